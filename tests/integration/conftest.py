@@ -9,6 +9,7 @@ import pytest
 from servers.chain import SOURCE, Chain
 from servers.documents import statements
 from servers.fixtures import Pool
+from servers.object_store import ObjectStore
 from servers.shell import Shell
 
 from kingbus_node.demo.servers import Flavor
@@ -40,3 +41,11 @@ def shell(request: pytest.FixtureRequest, pool: Pool, tmp_path: Path) -> Iterato
     shell = Shell(tmp_path, source)
     yield shell
     shell.end()
+
+
+@pytest.fixture(scope="module")
+def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ObjectStore]:
+    """A real S3 server."""
+    store = ObjectStore(tmp_path_factory.mktemp("store")).start()
+    yield store
+    store.stop()

@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import random
 import shutil
-import subprocess
-import sys
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
 from datetime import datetime
 from pathlib import Path
 
 import pytest
+from servers.archives import LITTLE, kingbus, restoring, wait_stored
 from servers.chain import SOURCE, Chain
 from servers.fixtures import Pool
 from servers.object_store import ObjectStore
@@ -20,59 +17,9 @@ from servers.workload import Workload
 
 from kingbus_node.demo import replication
 from kingbus_node.demo.instance import Server, text
-from kingbus_node.demo.node_process import NodeProcess
-from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.replication import FilePosition, Upstream, executed, replicate, status, wait_caught_up
 from kingbus_node.demo.servers import Flavor
 from kingbus_node.demo.waiting import wait_until
-
-LITTLE = {"segment_bytes": "64KiB", "retention": {"max_bytes": "200KB"}, "min_free_bytes": 0}
-"""So that hardly anything stays on the disk."""
-
-
-@pytest.fixture(scope="module")
-def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ObjectStore]:
-    store = ObjectStore(tmp_path_factory.mktemp("store")).start()
-    yield store
-    store.stop()
-
-
-def archived(node: NodeProcess) -> dict[str, object]:
-    _, told = node.ask("GET", "/v1/archive")
-    return told if isinstance(told, dict) else {}
-
-
-def wait_stored(node: NodeProcess) -> None:
-    """Until all that the node has now is in the archive."""
-    now = time.time()
-
-    def is_stored() -> bool:
-        until = archived(node).get("recoverable")
-        return isinstance(until, float) and until > now
-
-    wait_until(is_stored, 60, "all binlogs to be stored", found=lambda: str(archived(node)))
-
-
-def kingbus(node: NodeProcess, *arguments: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "kingbus_node.cli", *arguments, "--config", str(node.folder / "kingbus.yaml")]
-    return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
-
-
-@contextmanager
-def restoring(node: NodeProcess, log: Path, *arguments: str) -> Iterator[int]:
-    """``kingbus restore``; the port where it serves."""
-    port = ReservedPort()
-    command = [sys.executable, "-m", "kingbus_node.cli", "restore", "--config", str(node.folder / "kingbus.yaml")]
-    with log.open("wb") as output:
-        process = subprocess.Popen(
-            [*command, "--listen", f"127.0.0.1:{port.number}", *arguments], stdout=output, stderr=output
-        )
-    try:
-        wait_until(lambda: "Ctrl-C" in log.read_text(), 60, "the restore to begin", found=log.read_text)
-        yield port.number
-    finally:
-        process.terminate()
-        assert process.wait(30) == 0
 
 
 def rows(server: Server) -> str:
