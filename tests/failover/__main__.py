@@ -23,7 +23,7 @@ from kingbus_node.demo.waiting import wait_until
 
 _MORE = 3
 """Appends by each client after which all is well again."""
-_ROUNDS = 25
+_ROUNDS = len(FAULTS)
 """With the same servers. One that is made anew replays all that ever happened there, which takes longer and longer."""
 
 

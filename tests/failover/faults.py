@@ -12,8 +12,11 @@ import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 
+from servers.raw import dumping, file_command, read_packet
+
 from failover.stage import Refusal, Stage, asked, order
 from kingbus_node.demo.instance import Server
+from kingbus_node.demo.managed import APPLICATION
 from kingbus_node.demo.node_process import NodeProcess
 from kingbus_node.demo.servers import Flavor
 from kingbus_node.demo.waiting import wait_until
@@ -90,6 +93,25 @@ def prestop(source: Server) -> None:
     """What docs/failover.md has a MySQL do before it is told to end: whoever waits in a commit is told nothing."""
     if source.flavor is Flavor.MYSQL:
         source.sql("SET GLOBAL offline_mode = ON")
+
+
+def read_by_a_stranger(stage: Stage, source: Server, dice: random.Random) -> None:
+    """Commits wait at a former source that the cluster can't reach, and somebody there offers to acknowledge them."""
+    stage.cut_off(source)
+    time.sleep(dice.uniform(0, 0.5))
+    promoted(stage)
+    assert not acknowledges(source, APPLICATION, "")
+    stage.heal()
+
+
+def acknowledges(source: Server, user: str, password: str) -> bool:
+    """Comes as a semi-sync replica that has all of the binlog, which lets commits go on. Whether it was let in."""
+    file = max(source.data.glob("binlog.0*"))
+    command = file_command(file.name, file.stat().st_size, flags=0, server_id=77)
+    said = ["SET @master_binlog_checksum = 'CRC32', @rpl_semi_sync_slave = 1, @rpl_semi_sync_replica = 1"]
+    with dumping(source.port, command, said, user=user, password=password) as line:
+        first = read_packet(line)
+    return first is not None and first.payload[0] == 0
 
 
 def killed_with_the_leader(stage: Stage, source: Server, _dice: random.Random) -> None:
@@ -196,6 +218,7 @@ FAULTS: Mapping[str, Fault] = {
         frozen,
         restarted_while_cut_off,
         deleted_while_commits_wait,
+        read_by_a_stranger,
         killed_with_the_leader,
         leader_killed_meanwhile,
         leader_paused_meanwhile,

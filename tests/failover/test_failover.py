@@ -18,9 +18,9 @@ from servers.raw import dumping, file_command
 from tools import haproxy
 
 from failover.__main__ import play
-from failover.faults import promoted
+from failover.faults import acknowledges, promoted
 from failover.stage import Refusal, Stage, order
-from kingbus_node.demo.instance import REPLICATION_USER, Server, connect
+from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, connect
 from kingbus_node.demo.ledger import TABLE, Ledger
 from kingbus_node.demo.managed import ADMINISTRATOR, APPLICATION, accounts
 from kingbus_node.demo.node_process import TOKEN
@@ -268,7 +268,7 @@ def watch(server: Server, opened: threading.Event) -> None:
                 opened.set()
 
 
-@pytest.mark.parametrize("guard", ["begins closed", "closed before SIGTERM", "together"])
+@pytest.mark.parametrize("guard", ["begins closed", "closed before SIGTERM", "together", "nobody else may read"])
 def test_each_guard_is_needed(begin: Callable[..., Stage], monkeypatch: pytest.MonkeyPatch, guard: str) -> None:
     """Without it clients have evidence of commits that are missing afterwards: the ledger finds what it has to."""
     flavor = Flavor.MARIADB if guard == "together" else Flavor.MYSQL
@@ -301,6 +301,9 @@ def lose_without(guard: str, stage: Stage, source: Server, ledger: Ledger) -> No
     elif guard == "closed before SIGTERM":
         source.stop()
     promoted(stage)
+    if guard == "nobody else may read":
+        assert acknowledges(source, REPLICATION_USER, REPLICATION_PASSWORD)
+        wait_until(lambda: ledger.missing(stage.wait_source()), 60, "clients to be told of what is lost")
     stage.heal()
     wait_writing(ledger)
     time.sleep(1)
