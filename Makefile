@@ -127,6 +127,10 @@ chaos: venv servers ## faults of a real cluster under load, one or two at a time
 failover: venv servers ## sources lost, frozen, cut off under load, and leaders with them; what clients saw must be there (ARGS="--rounds 100 --flavor mariadb")
 	PYTHONPATH=tests $(PY) -m failover $(ARGS)
 
+.PHONY: archives
+archives: venv servers ## uploads to a real S3 server that go wrong, and leaders lost at each step of them (ARGS="--rounds 30 --flavor mariadb")
+	PYTHONPATH=tests $(PY) -m servers.storing $(ARGS)
+
 .PHONY: switches
 switches: venv servers ## the source changes twenty times, under load, leaders killed meanwhile (ARGS="--rounds 50 --flavor mariadb")
 	PYTHONPATH=tests $(PY) -m servers.switches $(ARGS)
@@ -184,6 +188,10 @@ bench-operator: venv programs ## one operator for hundreds of clusters, on a rea
 .PHONY: bench-promotion
 bench-promotion: venv servers ## how long nobody can write while another server takes the source's place, and what a commit costs (ARGS="--rounds 20")
 	$(PY) -m bench.promotion $(ARGS)
+
+.PHONY: bench-archive
+bench-archive: venv servers ## a restore beside mysqlbinlog | mysql; ingest, commits and failover with an archive and without (ARGS="restore")
+	PYTHONPATH=tests $(PY) -m servers.archive_speed $(ARGS)
 
 .PHONY: bench-sites
 bench-sites: venv servers ## a cluster of three sites far apart, beside plain TCP over the same lines (root only; ARGS="--megabytes 100")

@@ -155,6 +155,24 @@ groups:
           description: 'What came since is on the disks of the nodes alone: `kingbus archive status` says why.'
           runbook: docs/operations.md#kingbusarchivebehind
 
+      - alert: KingbusArchiveFailing
+        expr: max by (namespace, job) (kingbus_archive_failing{job=~".*"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Binlogs of {{ $labels.job }} are not stored in the archive, or are missing there'
+          description: 'Some moments can not be restored: `kingbus archive status` says why.'
+          runbook: docs/operations.md#kingbusarchivefailing
+
+      - alert: KingbusReaderLosesBinlogs
+        expr: max by (namespace, job) (kingbus_replicas_losing_binlogs{job=~".*"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A reader of {{ $labels.job }} is away, and its binlogs are purged within a day'
+          description: '`kingbus status` says who, and when.'
+          runbook: docs/operations.md#kingbusreaderlosesbinlogs
+
       - alert: KingbusCommitSlow
         expr: |
           histogram_quantile(0.99, sum by (namespace, job, le) (rate(kingbus_raft_commit_seconds_bucket{job=~".*"}[5m]))) > 0.5

@@ -265,6 +265,20 @@ tests:
         exp_samples:
           - {labels: '{alertname="KingbusArchiveBehind", job="orders"}', value: 1}
 
+  - name: a store that refuses, and a reader that stays away
+    interval: 1m
+    input_series:
+      - {series: 'kingbus_operator_is_leader{job="operator", pod="0"}', values: '1x300'}
+      - {series: 'kingbus_archive_failing{job="orders", instance="a"}', values: '0x10 1x10'}
+      - {series: 'kingbus_archive_failing{job="others", instance="a"}', values: '0x17 1x3'}
+      - {series: 'kingbus_replicas_losing_binlogs{job="others", instance="a"}', values: '0x10 2x10'}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="KingbusArchiveFailing", job="orders"}', value: 1}
+          - {labels: '{alertname="KingbusReaderLosesBinlogs", job="others"}', value: 1}
+
   - name: slow commits and a slow disk
     interval: 1m
     input_series:

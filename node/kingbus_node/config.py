@@ -378,6 +378,7 @@ class Retention(_Section):
     max_age: Annotated[Duration, Field(gt=0)] | None = 7 * 86400.0
     max_bytes: Size | None = 50 * 1024**3
     keep_for_replicas: bool = True
+    keep_for_replicas_for: Annotated[Duration, Field(ge=0)] = 86400.0
 
 
 def _interval(value: object) -> float | None:

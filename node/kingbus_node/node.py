@@ -40,6 +40,7 @@ from kingbus_node.kube.leader_service import LeaderService
 from kingbus_node.kube.own_cluster import own_cluster
 from kingbus_node.kube.source_service import SourceService
 from kingbus_node.leader.archiving import FACT_ARCHIVE, Archiving
+from kingbus_node.leader.away import away
 from kingbus_node.leader.failover import Failover
 from kingbus_node.leader.floors import ReplicaFloors
 from kingbus_node.leader.keeper import (
@@ -52,6 +53,7 @@ from kingbus_node.leader.promotion import is_primary
 from kingbus_node.leader.reading import LeaderWork
 from kingbus_node.leader.switching import Switching
 from kingbus_node.raft.errors import ConsensusError, RestoredError
+from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.serve.remembered import RememberedFile
 from kingbus_node.serve.settings import ServeOptions
 from kingbus_node.serve.sql.view import PurgeOutcome
@@ -171,6 +173,7 @@ class Node:
         self._leader: LeaderWork
         self._failover: Failover
         self._scrub: Scrub
+        self._archiving: Archiving | None = None
         self._level_again = 0.0  # when a follower looks again whether the leader has less on its disk
 
     def start(self) -> None:
@@ -207,6 +210,7 @@ class Node:
         self._undo.callback(self._fence.stop)
         self._leader = LeaderWork(config, self._log, lambda: cluster.cluster_id)
         floors = ReplicaFloors(cluster, self._replica_floors)
+        remembered = RememberedFile(config.node.data_dir / "replicas.json", self._supervisor, self._others_replicas)
         self._keeper = RetentionKeeper(
             self._log,
             cluster,
@@ -215,12 +219,17 @@ class Node:
             replica_floors=floors,
             purged=self._purged_by_leader,
             archived=self._archived,
+            on_hole=lambda text: logger.error(text) if self._archiving is None else self._archiving.note_hole(text),
+            readers_away=lambda: away(
+                self._left(), self._supervisor.replicas(), self._log.state.first_index, time.time()
+            ),
+            ask_for_readers=remembered.hear,
         )
         if self._archive is not None:
-            purge, interval = self._keeper.purge, config.archive.interval
-            archiving = Archiving(self._log, cluster, self._leader.facts, self._archive, purge, interval)
-            self._undo.callback(archiving.stop)
-            archiving.start()
+            purge, interval = self._keeper.give_up, config.archive.interval
+            self._archiving = Archiving(self._log, cluster, self._leader.facts, self._archive, purge, interval)
+            self._undo.callback(self._archiving.stop)
+            self._archiving.start()
         asking.answer(cluster, _SOURCE_STATUS, lambda _: snapshot.told_to_followers(self._source_status_here()))
         asking.answer(cluster, _ASK_SOURCE, self._ask_source_here)
         asking.answer(cluster, _VERDICT, self._verdict_here)
@@ -230,7 +239,6 @@ class Node:
         self._orders = Orders(config, self._log, cluster, self._leader, self._keeper, switching, self._failover)
         self._admin = AdminServer(config.admin, config.node.name, self, self._orders, self._metrics)
         self._undo.callback(self._admin.stop)
-        remembered = RememberedFile(config.node.data_dir / "replicas.json", self._supervisor, self._others_replicas)
         asking.answer(cluster, _REPLICAS, lambda _: remembered.shared())
         self._undo.callback(remembered.stop)
         self._undo.callback(self._supervisor.stop)
@@ -429,13 +437,23 @@ class Node:
             scrubbed=self._scrub.last,
             protected=self._failover.protection() if self._cluster.is_leader else None,
             archive=self._archive_now() if self._cluster.is_leader else None,
+            losing=self._keeper.losing,
         )
 
     def _archive_now(self) -> Archived | None:
-        if self._archive is None:
+        if self._archive is None or self._archiving is None:
             return None
-        now = self._archive.state
-        return Archived(self._config.archive.url, now.recoverable, now.trouble, now.parcels, now.bytes)
+        stored, now = self._archive.state, time.time()
+        until, lag = stored.recoverable, None
+        if until is not None:
+            lag = max(0.0, now - until - self._config.archive.interval)
+            source = self._leader.status()  # what has not come from there is not stored either
+            if source.lag_seconds is not None:
+                until -= source.lag_seconds
+            else:
+                until = min(until, float(self._log.state.timestamp)) or None
+        trouble, hole = self._archiving.trouble, self._archiving.hole
+        return Archived(self._config.archive.url, until, trouble, stored.parcels, stored.bytes, lag, hole)
 
     def is_primary(self, server: str) -> bool:
         """See `views.Node.is_primary`."""
@@ -474,10 +492,13 @@ class Node:
         return [found.state, found.text]
 
     def remembered(self) -> list[Replica]:
-        """Those that were. One that was promoted is not away: it is the source."""
+        """Those that were."""
+        return snapshot.replicas(self._left(), self._log_reader, self._config.node.name)
+
+    def _left(self) -> list[ReplicaReport]:
+        """One that was promoted is not away: it is the source."""
         source = (known_identity(self._log.state) or "").replace("server_id:", "server-").removeprefix("uuid:")
-        left = [one for one in self._supervisor.remembered() if one.identity != source]
-        return snapshot.replicas(left, self._log_reader, self._config.node.name)
+        return [one for one in self._supervisor.remembered() if one.identity != source]
 
     def counters(self) -> Counters:
         """The totals behind the metrics."""

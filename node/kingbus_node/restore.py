@@ -174,7 +174,7 @@ class Restore:
         """What is served begins with the oldest source file that the bucket has as a whole."""
         log.look_elsewhere(self._shelf)
         state = log.state
-        files = unlisted(log.directory, state, self._parcels.files_before, partly=True)
+        files = unlisted(log.directory, state, self._parcels.files_before)
         while files and self._parcels.about(files[0].start_index) is None:
             del files[0]
         log.add_files(files)

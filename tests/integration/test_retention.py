@@ -9,6 +9,7 @@ import sys
 import pymysql
 import pytest
 from pymysql.err import MySQLError as ClientError
+from servers.archives import wait_gone
 from servers.chain import SOURCE, Chain
 from servers.fixtures import Pool
 
@@ -146,3 +147,27 @@ def test_the_oldest_binlogs_go_by_themselves_and_connected_replicas_go_on(pool: 
     chain.workload.small()
     chain.converge(replica)
     assert "1236" in refusal(chain.replica())
+
+
+def test_a_replica_that_is_away_keeps_its_binlogs_and_status_says_for_how_long(pool: Pool) -> None:
+    retention = {"max_bytes": "200KB", "keep_for_replicas_for": "6h"}
+    chain = Chain.start(pool, Flavor.MYSQL, settings={"storage": {"segment_bytes": "64KiB", "retention": retention}})
+    replica = chain.replica()
+    chain.converge(replica)
+    replica.sql("STOP REPLICA")
+    chain.node.stop()
+    remembered = chain.node.data / "replicas.json"
+    (known,) = json.loads(remembered.read_text())
+    remembered.write_text(json.dumps([known | {"last_seen": known["last_seen"] - 1800}]))
+    chain.node.start()
+    for _ in range(3):
+        chain.workload.blobs((250_000,))
+        chain.workload.flush_logs()
+
+    def told() -> str:
+        return str(chain.node.status()["verdict"])
+
+    wait_until(lambda: "(user repl) is away, and loses its binlogs in 5 h" in told(), 60, "a warning", found=told)
+    replica.sql("START REPLICA")
+    chain.converge(replica)
+    wait_gone(chain.node)

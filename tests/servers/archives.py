@@ -30,7 +30,13 @@ def wait_stored(node: NodeProcess) -> None:
         until = archived(node).get("recoverable")
         return isinstance(until, float) and until > now
 
-    wait_until(is_stored, 60, "all binlogs to be stored", found=lambda: str(archived(node)))
+    wait_until(is_stored, 120, "all binlogs to be stored", found=lambda: str(archived(node)))
+
+
+def wait_gone(node: NodeProcess) -> None:
+    """Until its oldest binlogs are in the archive alone."""
+    first = node.data / "log" / f"{1:020d}.log"
+    wait_until(lambda: not first.exists(), 90, "the oldest binlogs to leave the disk")
 
 
 def kingbus(node: NodeProcess, *arguments: str) -> subprocess.CompletedProcess[str]:

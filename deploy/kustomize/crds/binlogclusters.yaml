@@ -562,6 +562,11 @@ spec:
                         description: Keep what a connected replica still needs, while there is room.
                         type: boolean
                         default: true
+                      keepForReplicasFor:
+                        description: 'For how long that holds for one that has left, up to 30d. Default: 1d.'
+                        type: string
+                        pattern: ^([0-9]+(s|m|h|d|w))+$
+                        maxLength: 24
                     x-kubernetes-validations:
                     - rule: '!has(self.maxAge) || self.maxAge.matches(''[1-9]'')'
                       message: 'storage.retention.maxAge is no time at all: set for example 7d, or leave it out'

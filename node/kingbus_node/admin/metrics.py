@@ -11,7 +11,6 @@ it connects again), ``code`` one of the error numbers that nodes send, ``member`
 from __future__ import annotations
 
 import platform
-import time
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, get_args
 
@@ -127,11 +126,15 @@ def snapshot(status: Status, counters: Counters, version: str) -> Iterator[Metri
     yield gauge("source_protected", text, protected.state == "protected" if protected is not None and known else None)
 
     archive = status.archive
-    text = "Seconds of binlogs that are not in the archive yet; only on the leader, and with an archive."
-    until = None if archive is None else archive.recoverable
-    yield gauge("archive_lag_seconds", text, None if until is None else max(0.0, time.time() - until))
+    text = "Seconds that binlogs have waited to be stored, beyond archive.interval; on a leader with an archive."
+    yield gauge("archive_lag_seconds", text, None if archive is None else archive.lag_seconds)
+    text = "1 while nothing can be stored in the archive, and for a day after binlogs were given up; only there, too."
+    yield gauge("archive_failing", text, None if archive is None else bool(archive.trouble or archive.hole))
     text = "Bytes in the archive; only on the leader, and with an archive."
     yield gauge("archive_bytes", text, None if archive is None else archive.bytes)
+
+    text = "Readers that are away, and whose binlogs are purged within a day; the leader counts them."
+    yield gauge("replicas_losing_binlogs", text, len(status.losing))
 
     yield gauge("raft_suspended", "1 while this node would not lead, because of its disk say.", bool(status.suspended))
 

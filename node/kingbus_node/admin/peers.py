@@ -28,6 +28,8 @@ HOP: Final = "Kingbus-Forwarded-By"
 """The header of a request that another node makes for somebody: that node's name."""
 
 _LOOK_SECONDS: Final = 1.5  # for a part of a list: a node that hangs must not hang the others' answers
+_LEADERS: Final = ("source", "members", "protected", "archive", "losing")
+"""What only the leader knows."""
 _LATELY: Final = 86400.0
 _ROTATE: Final = 100
 """Bytes that a ROTATE event may have, with the name of the source's next file. Hardly a transaction is so short."""
@@ -124,7 +126,7 @@ def put_together(
         verdicts.append(answer.get("verdict"))
         versions[name] = answer.get("version")
         if name == leader and answer.get("role") == "leader":
-            merged |= {part: answer[part] for part in ("source", "members", "protected", "archive") if part in answer}
+            merged |= {part: answer[part] for part in _LEADERS if part in answer}
     if isinstance(members := merged["members"], list):
         merged["members"] = [member | {"version": versions.get(member["name"])} for member in members]
     replicas, further = _once_each(replicas), list[str]()

@@ -28,6 +28,7 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.roster import MemberStatus
 from kingbus_node.config import Address, Config
+from kingbus_node.leader.away import Losing
 from kingbus_node.leader.protection import Protection
 from kingbus_node.leader.source_view import Source, source_view
 from kingbus_node.serve.connections import ReplicaReport
@@ -61,6 +62,7 @@ def status(
     scrubbed: int | None,
     protected: Protection | None = None,
     archive: Archived | None = None,
+    losing: Sequence[Losing] = (),
 ) -> Status:
     """All of ``GET /v1/status``, as one node sees it. `quorum`: it is in touch with one. `damaged`, `scrubbed`: see
     `Storage`.
@@ -103,6 +105,7 @@ def status(
         certificate_ends=first_end(file for file in shown if file is not None),
         protected=protected,
         archive=archive,
+        losing=list(losing),
     )
 
 
@@ -162,7 +165,7 @@ def replicas(reports: Sequence[ReplicaReport], reader: LogReader, node: str) -> 
     current = reader.current_file()
     files: list[Binlog] = []
     if current is not None and any(report.file not in ("", current.name) for report in reports):
-        files = binlogs(reader)
+        files = binlogs(reader, min(report.index for report in reports if report.file))
     elif current is not None:
         files = [binlog(current, 0)]
     ends = ends_of(files)
@@ -313,10 +316,12 @@ def counters(source: SourceStatus, supervisor: Supervisor, leader_changes: int =
     )
 
 
-def binlogs(reader: LogReader) -> list[Binlog]:
-    """The files that are served, oldest first, without what is in them (`contents.listed`)."""
+def binlogs(reader: LogReader, index: int = 0) -> list[Binlog]:
+    """The files that are served, oldest first, without what is in them (`contents.listed`). `index`: see
+    `LogReader.files`.
+    """
     since = since_file(reader)
-    return [binlog(file, since) for file in reader.files()]
+    return [binlog(file, since) for file in reader.files(index)]
 
 
 def since_file(reader: LogReader) -> int:

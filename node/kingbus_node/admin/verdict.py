@@ -16,6 +16,9 @@ from kingbus_node.raft.errors import NO_ROOM
 
 _BEHIND: Final = 60.0
 """Seconds, as for the alert KingbusSourceLagHigh."""
+_NOT_STORED: Final = 600.0
+"""As for KingbusArchiveBehind."""
+_NAMED: Final = 3
 _CLOCK: Final = 60.0
 _DAY: Final = 86400.0
 _SOON: Final = 14 * _DAY
@@ -54,6 +57,7 @@ def _troubles(status: Status) -> Iterator[str]:
     if status.role == "leader":
         yield from _source(status)
         yield from _members(status.members)
+        yield from _binlogs(status)
     if status.suspended:
         yield f"{status.node} takes nothing more: {status.suspended.partition(': ')[0]}"
         yield "make room there, or drop old binlogs: `kingbus binlogs purge --to FILE`"
@@ -95,11 +99,27 @@ def _source(status: Status) -> Iterator[str]:
     protected = status.protected
     if protected is not None and protected.state == "unprotected" and NOT_YET not in protected.reasons:
         yield f"if the source were lost now: {'; '.join(protected.reasons)}"
-    archive = status.archive
-    if archive is not None and archive.trouble:
-        yield f"binlogs are not stored in the archive: {archive.trouble}"
     if abs(source.clock_ahead or 0.0) > _CLOCK:
         yield f"the clocks of {status.node} and of the source are {abs(source.clock_ahead or 0.0):.0f} s apart"
+
+
+def _binlogs(status: Status) -> Iterator[str]:
+    """Which are not kept as somebody expects it."""
+    if (archive := status.archive) is not None:
+        if archive.trouble:
+            yield f"binlogs are not stored in the archive: {archive.trouble}"
+        elif (lag := archive.lag_seconds or 0.0) > _NOT_STORED:
+            yield f"the archive is {_span(lag)} behind"
+        if archive.hole:
+            yield f"{archive.hole}: no restore gets past that, take a new backup"
+    for one in status.losing[:_NAMED]:
+        yield f"reader {one.id} (user {one.user}) is away, and loses its binlogs in {_span(one.seconds)}"
+    if status.losing:
+        yield "bring it back, or say `kingbus replicas forget ID`"
+
+
+def _span(seconds: float) -> str:
+    return f"{seconds // 3600:.0f} h" if seconds >= 2 * 3600 else f"{seconds // 60:.0f} min"
 
 
 def _members(members: Iterable[Member]) -> Iterator[str]:

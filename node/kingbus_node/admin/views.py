@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Literal, Protocol
 
+from kingbus_node.leader.away import Losing
 from kingbus_node.leader.protection import Protection
 from kingbus_node.leader.source_view import Source
 from kingbus_node.store.entry import Json
@@ -115,9 +116,10 @@ class Storage:
 
 @dataclass(frozen=True, slots=True)
 class Archived:
-    """The archive. ``url``: null without one. ``recoverable``: the moment up to which all that the cluster had is
-    there, Unix seconds, null while that is not known. ``trouble``: why nothing more is stored, empty while all is well.
-    ``parcels`` and ``bytes``: objects there, and their size.
+    """The archive. ``url``: null without one. ``recoverable``: the moment up to which all that the source has
+    committed is there, Unix seconds, and ``lag_seconds``: for how long something is overdue there; null while
+    that is not known. ``trouble``: why nothing more is stored, and ``hole``: what was given up within the last day;
+    empty while all is well. ``parcels`` and ``bytes``: objects there, and their size.
     """
 
     url: str | None = None
@@ -125,6 +127,8 @@ class Archived:
     trouble: str = ""
     parcels: int = 0
     bytes: int = 0
+    lag_seconds: float | None = None
+    hole: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,7 +167,7 @@ class Status:
     ``overruled``: what this node's configuration says of the source and the log says otherwise, which counts.
     ``certificate_ends``: when the first certificate ends that this node shows to others, in Unix seconds. ``verdict``:
     of all nodes together. ``protected``: whether the source could be lost without a loss, and ``archive``: the leader
-    knows of both.
+    knows of both, and of ``losing``: readers that are away, and have less than a day to come back.
     """
 
     node: str
@@ -195,6 +199,7 @@ class Status:
     verdict: Verdict | None = None
     protected: Protection | None = None
     archive: Archived | None = None
+    losing: Sequence[Losing] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,7 +20,7 @@ from kingbus_node.archive.parcels import Part
 from kingbus_node.archive.process import FOLDER, Task
 from kingbus_node.config import ArchiveSettings
 from kingbus_node.store.catalogue import FileInfo
-from kingbus_node.store.errors import LaterError, PurgedError
+from kingbus_node.store.errors import LaterError
 from kingbus_node.util.backoff import Backoff
 from kingbus_node.util.control import ControlClosedError, ControlSocket, Message, Questions, text_of
 
@@ -36,8 +36,8 @@ class ArchiveState:
 
     stored: the last entry that is there with all before it; None: not known yet. recoverable: the moment up to which
     all that the cluster had committed is there, Unix seconds. trouble: why nothing more is stored. parcels, bytes:
-    objects, as far as they were looked at. fetched: how many were read from there. damaged: the segment of this disk
-    that can't be stored, by its first entry. foreign: another history is stored there.
+    objects there. missing: an entry that somebody wanted to read, and no object holds. damaged: the segment of this
+    disk that can't be stored, by its first entry. foreign: another history is stored there.
     """
 
     stored: int | None = None
@@ -47,7 +47,7 @@ class ArchiveState:
     foreign: bool = False
     parcels: int = 0
     bytes: int = 0
-    fetched: int = 0
+    missing: int | None = None
 
 
 class Archive:
@@ -119,8 +119,6 @@ class Archive:
         answer = self._questions.ask(what, seconds, index=index, within=seconds, **more)
         if answer is None:
             raise LaterError(f"the archive has not answered within {seconds:g} s")
-        if text := text_of(answer, "purged"):
-            raise PurgedError(text)
         if text := text_of(answer, "later"):
             raise LaterError(text)
         return answer

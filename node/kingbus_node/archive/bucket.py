@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import configparser
 import contextlib
+import heapq
 import os
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
@@ -20,9 +22,7 @@ import obstore
 from obstore.exceptions import (
     AlreadyExistsError,
     BaseError,
-    PermissionDeniedError,
     PreconditionError,
-    UnauthenticatedError,
 )
 from obstore.store import LocalStore, S3Store
 
@@ -32,6 +32,9 @@ from kingbus_node.store.errors import StoreError
 if TYPE_CHECKING:
     from obstore.store import S3Config, S3Credential
 
+PAGE: Final = 1000
+"""Names that a store tells in one answer."""
+_NUMBER: Final = re.compile(r"0[0-8][0-9]{18}")
 _CONNECT: Final = "5s"
 _TIMEOUT: Final = "60s"
 """For one request: 16 MiB go in that time at 300 kB/s."""
@@ -43,11 +46,7 @@ _NOISE: Final = re.compile(r"\?\S+| in \d[\d.]*[a-zµ]+|, after \d+ retries, max
 
 
 class BucketError(StoreError):
-    """The store did not do what was asked. `refused`: it will not either if it is asked again."""
-
-    def __init__(self, text: str, *, refused: bool = False) -> None:
-        super().__init__(text)
-        self.refused = refused
+    """The store did not do what was asked."""
 
 
 class NoObjectError(StoreError):
@@ -79,11 +78,11 @@ class Bucket:
                 _make_durable(self._folder / name, self._folder)
         return True
 
-    def read(self, name: str, end: int | None = None) -> bytes:
-        """An object, or what it has up to byte `end`. NoObjectError, BucketError."""
+    def read(self, name: str, end: int) -> bytes:
+        """What an object has up to byte `end`: how long it is, somebody else may have chosen. NoObjectError,
+        BucketError.
+        """
         try:
-            if end is None:
-                return bytes(obstore.get(self._store, name).bytes())
             return bytes(obstore.get_range(self._store, name, start=0, end=end))
         except FileNotFoundError as error:
             if self._folder is None and _NO_KEY not in str(error):  # somebody else's 404, on the way to the store
@@ -92,24 +91,26 @@ class Bucket:
         except BaseError as error:
             raise self._error("read", error) from error
 
-    def names(self, folder: str, after: str = "") -> Iterator[Sequence[tuple[str, int]]]:
-        """Names and sizes of the objects in a folder, rising, from behind `after` on: some hundred at a time.
-        BucketError.
-        """
+    def numbers(self, folder: str, after: int) -> list[int]:
+        """Of the objects in a folder whose names are 20 digits the first `PAGE` behind `after`, rising. BucketError."""
+        last = f"{after:020d}"
         try:
-            pages = (
-                [(str(one["path"]).rpartition("/")[2], int(one["size"])) for one in page]
-                for page in obstore.list(self._store, f"{folder}/", offset=f"{folder}/{after}" if after else None)
-            )
-            if self._folder is None:
-                yield from pages
-            else:  # a file system has no order
-                yield sorted(one for page in pages for one in page)
+            if self._folder is not None:  # a file system has no order
+                with os.scandir(self._folder / folder) as files:
+                    later = (one.name for one in files if one.name > last)
+                    return [*map(int, heapq.nsmallest(PAGE, filter(_NUMBER.fullmatch, later)))]
+            pages = obstore.list(self._store, f"{folder}/", offset=f"{folder}/{last}", chunk_size=PAGE)
+            names = (str(one["path"]).removeprefix(f"{folder}/") for page in pages for one in page)
+            found = [*map(int, islice(filter(_NUMBER.fullmatch, names), PAGE))]
         except FileNotFoundError as error:
             if self._folder is None:
                 raise BucketError(f"{self.url} is not found: {_plain(str(error))}") from error
+            return []
         except BaseError as error:
             raise self._error("list", error) from error
+        if found != sorted({one for one in found if one > after}):
+            raise BucketError(f"{self.url} lists objects in no order: expected a bucket for general purposes")
+        return found
 
     def folders(self) -> Sequence[str]:
         """Those that objects lie in. BucketError."""
@@ -122,15 +123,14 @@ class Bucket:
     def probe(self) -> None:
         """Finds out whether the store refuses a second object of the same name. BucketError."""
         name = f"{_PROBE}/{os.urandom(8).hex()}"
-        if not self.create(name, b"Kingbus asks: does this store refuse a second object of this name?"):
-            return
+        self.create(name, b"Kingbus asks: does this store refuse a second object of this name?")
+        self.read(name, 1)  # "it exists" may be the echo of a lost answer, or a conflict in which nothing was stored
         twice = self.create(name, b"It does not.")
         self.delete(name)
         if twice:
             raise BucketError(
                 f"{self.url} takes a second object of the same name, and forgets the first: expected a store that "
-                "knows If-None-Match, as S3, MinIO, Ceph and SeaweedFS do in their present releases",
-                refused=True,
+                "knows If-None-Match, as S3, MinIO, Ceph and SeaweedFS do in their present releases"
             )
 
     def delete(self, name: str) -> None:
@@ -141,8 +141,7 @@ class Bucket:
             return
 
     def _error(self, doing: str, error: BaseError) -> BucketError:
-        refused = isinstance(error, PermissionDeniedError | UnauthenticatedError)
-        return BucketError(f"{self.url} does not {doing} what it should: {_plain(str(error))}", refused=refused)
+        return BucketError(f"{self.url} does not {doing} what it should: {_plain(str(error))}")
 
 
 def _plain(text: str) -> str:
@@ -187,7 +186,7 @@ def _store_of(settings: ArchiveSettings) -> S3Store | LocalStore:
             retry_config={"max_retries": 2, "retry_timeout": timedelta(seconds=60)},
         )
     except BaseError as error:
-        raise BucketError(f"archive.url {settings.url} cannot be used: {_plain(str(error))}", refused=True) from error
+        raise BucketError(f"archive.url {settings.url} cannot be used: {_plain(str(error))}") from error
 
 
 def _credentials(path: Path) -> S3Credential:

@@ -44,7 +44,8 @@ HEAD_SIZE: Final = _HEAD.size
 _NONCE: Final = 12
 _OPTIONS: Final = {int(zstd.CompressionParameter.compression_level): 3, int(zstd.CompressionParameter.checksum_flag): 1}
 _KEY_BYTES: Final = 32
-_MAX_ABOUT: Final = 256 << 20
+_PLAIN: Final = "plain"
+_MAX_ABOUT: Final = 64 << 20
 MAX_ENTRIES: Final = 256 << 20
 """Bytes of entries, not compressed: one entry may have some 128 MiB."""
 
@@ -61,7 +62,8 @@ class About:
     times: when the cluster had committed up to which entry, Unix milliseconds, rising; not for all of them, where
     nobody was there to note it. snapshot: the state before the first entry, of term `previous_term`. files: the source
     files that were followed by another one in here. cancelled: the transaction that is open at the end never came to
-    be.
+    be. number, offset: how many parcels its part has before it, and their bytes in the store. length: its own there,
+    once it is stored.
     """
 
     first: int
@@ -73,6 +75,9 @@ class About:
     snapshot: dict[str, Json]
     files: Sequence[FileInfo]
     cancelled: bool = False
+    number: int = 0
+    offset: int = 0
+    length: int = 0
 
     def up_to(self, last: int) -> About:
         """Without what is behind entry `last`, for a log that went on in another way from there. A transaction that was
@@ -99,9 +104,13 @@ class Digest:
 
 
 class Keys:
-    """Those of ``archive.encryption.key_file``: the last one seals, all of them open."""
+    """Those of ``archive.encryption.key_file``: the last one seals, all of them open.
 
-    def __init__(self, keys: Sequence[bytes] = ()) -> None:
+    What is not sealed anybody could have made who may write to the bucket: beside keys it is read only if `plain`.
+    """
+
+    def __init__(self, keys: Sequence[bytes] = (), *, plain: bool = False) -> None:
+        self._plain = plain or not keys
         self._keys = {_number_of(key): AESGCM(key) for key in keys}
         self._newest = _number_of(keys[-1]) if keys else 0
 
@@ -110,10 +119,9 @@ class Keys:
         """One key a line, as 64 hexadecimal digits; the newest is the last. ParcelError, OSError."""
         if path is None:
             return cls()
-        keys = []
-        for number, line in enumerate(path.read_text("ascii", "replace").splitlines(), 1):
-            text = line.strip()
-            if not text or text.startswith("#"):
+        keys, lines = [], [line.strip() for line in path.read_text("ascii", "replace").splitlines()]
+        for number, text in enumerate(lines, 1):
+            if text in ("", _PLAIN) or text.startswith("#"):
                 continue
             try:
                 key = bytes.fromhex(text)
@@ -128,7 +136,7 @@ class Keys:
             raise ParcelError(
                 f"{path} holds no key: expected one a line, as 64 hexadecimal digits (openssl rand -hex 32)"
             )
-        return cls(keys)
+        return cls(keys, plain=_PLAIN in lines)
 
     @property
     def newest(self) -> int:
@@ -144,8 +152,13 @@ class Keys:
 
     def open(self, data: bytes, number: int, name: str) -> bytes:
         """The inverse. ParcelError."""
-        if not number:
+        if not number and self._plain:
             return data
+        if not number:
+            raise ParcelError(
+                f"{name} is not sealed, so anybody could have written it. Is it from before the archive had keys? "
+                f"Then add the line `{_PLAIN}` to archive.encryption.key_file"
+            )
         key = self._keys.get(number)
         if key is None:
             raise ParcelError(f"{name} is sealed with a key that is not in archive.encryption.key_file")
@@ -167,6 +180,7 @@ def name_of(archive: str, first: int) -> str:
 def pack(about: About, entries: bytes | bytearray, keys: Keys, name: str) -> bytes:
     """The object."""
     told = asdict(about) | {"files": [[*asdict(one).values()] for one in about.files]}
+    del told["length"]
     parts = [
         keys.seal(zstd.compress(data, options=_OPTIONS), f"{name}/{part}")
         for part, data in (("about", json.dumps(told, separators=(",", ":")).encode()), ("entries", entries))
@@ -193,6 +207,8 @@ def layout_of(data: bytes, name: str) -> Layout:
         raise ParcelError(f"{name} is damaged: its head does not match its checksum")
     if version != _VERSION:
         raise ParcelError(f"{name} has format version {version}, this release reads version {_VERSION}")
+    if about > _MAX_ABOUT or entries > MAX_ENTRIES:
+        raise ParcelError(f"{name} says that it has {about + entries} bytes, which no parcel has")
     return Layout(key, HEAD_SIZE + about, HEAD_SIZE + about + entries)
 
 
@@ -202,8 +218,9 @@ def read_about(data: bytes, layout: Layout, keys: Keys, name: str) -> About:
     try:
         told = json.loads(text)
         files = [FileInfo(*one) for one in told.pop("files")]
-        return About(**{**told, "files": files, "times": [(int(index), int(at)) for index, at in told["times"]]})
-    except (ValueError, TypeError, KeyError) as error:
+        times = [(int(index), int(at)) for index, at in told["times"]]
+        return About(**{**told, "files": files, "times": times, "length": layout.end})
+    except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
         raise ParcelError(f"{name} says nothing sensible of itself: {error!r}") from error
 
 

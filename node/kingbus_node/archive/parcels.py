@@ -9,15 +9,15 @@ and write on.
 from __future__ import annotations
 
 import threading
-from array import array
 from bisect import bisect_right
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from kingbus_node.archive.bucket import Bucket, NoObjectError
+from kingbus_node.archive.names import Names
 from kingbus_node.archive.parcel import (
     HEAD_SIZE,
     About,
@@ -34,7 +34,8 @@ from kingbus_node.store.state import LogState
 
 _HEAD: Final = 16 << 10
 """Bytes that are asked for to learn what a parcel says of itself. With many servers in its GTIDs it says more."""
-_KEPT: Final = 1000
+_KEPT: Final = 128
+_NO_END: Final = 1 << 62
 
 
 class Part(NamedTuple):
@@ -48,15 +49,6 @@ class Part(NamedTuple):
         """What `FACT_ARCHIVE` says."""
         told = value if isinstance(value, list) else []
         return [cls(str(one[0]), int(str(one[1]))) for one in told if isinstance(one, list)]
-
-
-@dataclass(slots=True)
-class _Names:
-    """The names in one part, as far as they were listed."""
-
-    part: Part
-    firsts: array[int] = field(default_factory=lambda: array("Q"))
-    bytes: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,61 +65,72 @@ class Parcels:
     def __init__(self, bucket: Bucket, keys: Keys, parts: Sequence[Part]) -> None:
         self.bucket = bucket
         self.keys = keys
-        self._lock = threading.Lock()
-        self._names = [_Names(part) for part in parts]
-        self._known: OrderedDict[str, About] = OrderedDict()
-
-    @property
-    def parts(self) -> list[Part]:
+        self.parts = list(parts)
         """The oldest first."""
-        return [one.part for one in self._names]
+        self._names = [Names(bucket, part.name) for part in parts]
+        self._lock = threading.Lock()
+        self._known: OrderedDict[str, About] = OrderedDict()
+        self._origin: Sizes | None = None  # what to add to that which the newest parcel counts
 
     def about(self, index: int) -> About | None:
         """The parcel that holds an entry; None if there is none, or none yet."""
-        found = self._find(index)
-        return None if found is None else found[1]
+        number = self._part_of(index)
+        if number < 0:
+            return None
+        try:
+            about = self._seen(number, index)
+            if about is None or about.last < index:
+                first = self._names[number].up_to(index)
+                about = None if first is None else self.read(name_of(self.parts[number].name, first))
+        except NoObjectError:
+            self.forget()
+            return None
+        if about is None or about.last < index:
+            return None
+        end = self._end_of(number)
+        return about if about.last < end else about.up_to(end - 1)
 
     def entries(self, index: int) -> tuple[About, bytes] | None:
         """The same, with what is in it: entries as they lie in a segment."""
-        found = self._find(index)
-        if found is None:
+        about = self.about(index)
+        if about is None:
             return None
-        name, about = found
-        data = self.bucket.read(name)
-        return about, read_entries(data, about, layout_of(data, name), self.keys, name)
+        name = name_of(self.parts[self._part_of(index)].name, about.first)
+        try:
+            data = self.bucket.read(name, about.length)
+            return about, read_entries(data, about, layout_of(data, name), self.keys, name)
+        except NoObjectError:
+            self.forget()
+            return None
+        except ParcelError:
+            self.forget()  # it may have been lost, and stored anew
+            raise
+
+    def following(self, about: About, count: int) -> list[int]:
+        """The first entries of up to `count` parcels behind one, as far as the store need not be asked for that."""
+        number = self._part_of(about.first)
+        known = self._names[number].known_from(about.first)[1 : 1 + count]
+        return [first for first in known if first < self._end_of(number)]
 
     def newest(self) -> About | None:
         """The last one of the newest part."""
-        with self._lock:
-            one = self._names[-1]
-            self._list(one)
-            last = one.firsts[-1] if one.firsts else None
-        return None if last is None else self.read(name_of(one.part.name, last))
+        first = self._names[-1].up_to(_NO_END)
+        return None if first is None else self.read(name_of(self.parts[-1].name, first))
 
     def first_behind(self, index: int) -> int | None:
         """The first entry of the oldest parcel that begins with entry `index` or later, where that part counts."""
-        with self._lock:
-            for number, one in enumerate(self._names):
-                self._list(one)
-                at = bisect_right(one.firsts, max(index, one.part.first) - 1)
-                if at < len(one.firsts) and one.firsts[at] < self._end_of(number):
-                    return one.firsts[at]
+        for number in range(max(0, self._part_of(index)), len(self.parts)):
+            page = self._names[number].behind(max(index, self.parts[number].first) - 1)
+            if page and page[0] < self._end_of(number):
+                return page[0]
         return None
 
     def oldest(self, index: int) -> int | None:
-        """The first entry from `index` on that is there now: somebody may have removed the oldest objects. None if
-        there is nothing at all: then it is rather the wrong place.
+        """The first entry from `index` on that is there now: somebody may have removed objects. None if there is
+        nothing at all: then it is rather the wrong place.
         """
-        found = self._find(index)
-        if found is not None:
-            try:
-                self.bucket.read(found[0], HEAD_SIZE)
-            except NoObjectError:
-                pass
-            else:
-                return index
         self.forget()
-        return self.first_behind(index)
+        return index if self.about(index) is not None else self.first_behind(index)
 
     def all(self, index: int) -> Iterator[About]:
         """What holds entry `index` and all behind it, in order, up to the first gap."""
@@ -144,25 +147,29 @@ class Parcels:
                 return
             index = found[0].start_index
 
-    def firsts(self) -> list[int]:
-        """The first entry of each, of all parts."""
-        with self._lock:
-            found: list[int] = []
-            for number, one in enumerate(self._names):
-                self._list(one)
-                found += [first for first in one.firsts if one.part.first <= first < self._end_of(number)]
-            return found
-
-    def sizes(self) -> Sizes:
-        """As far as the names were listed."""
-        with self._lock:
-            return Sizes(sum(len(one.firsts) for one in self._names), sum(one.bytes for one in self._names))
+    def sizes(self, newest: About) -> Sizes:
+        """From the oldest that is there up to that one. Each counts those before it, so few are looked at, and once."""
+        origin = self._origin
+        if origin is None:
+            parcels = size = 0
+            for number, part in enumerate(self.parts):
+                end = self._end_of(number)
+                if (page := self._names[number].behind(0)) and page[0] < end:
+                    first = self.read(name_of(part.name, page[0]))
+                    parcels, size = parcels - first.number, size - first.offset
+                    if end < _NO_END:
+                        last = self.about(end - 1) or first
+                        parcels, size = parcels + last.number + 1, size + last.offset + last.length
+            origin = self._origin = Sizes(parcels, size)
+        return Sizes(origin.parcels + newest.number + 1, origin.bytes + newest.offset + newest.length)
 
     def forget(self) -> None:
         """Objects may have gone: all is looked at anew."""
+        for names in self._names:
+            names.forget()
         with self._lock:
-            self._names = [_Names(one.part) for one in self._names]
             self._known.clear()
+            self._origin = None
 
     def read(self, name: str) -> About:
         """What a parcel says of itself. NoObjectError."""
@@ -184,54 +191,27 @@ class Parcels:
                 self._known.popitem(last=False)
         return about
 
-    def _find(self, index: int) -> tuple[str, About] | None:
+    def _seen(self, number: int, index: int) -> About | None:
+        """The last parcel of a part that begins with entry `index` or before, if no names have to be listed for it."""
+        part = self.parts[number].name
+        if firsts := self._names[number].known_from(index):
+            return self.read(name_of(part, firsts[0]))
         with self._lock:
-            number = bisect_right([one.part.first for one in self._names], index) - 1
-        if number < 0:
-            return None
-        one = self._names[number]
-        for looks_again in (True, False):
-            with self._lock:
-                at = bisect_right(one.firsts, index)
-                first = one.firsts[at - 1] if at else None
-            if first is not None:
-                name = name_of(one.part.name, first)
-                try:
-                    about = self.read(name)
-                except NoObjectError:
-                    self.forget()
-                    return None
-                if index <= about.last:
-                    return name, self._cut(about, number)
-            if looks_again:
-                with self._lock:  # somebody else may have listed what is new
-                    self._list(one)
-        return None
+            holders = ((name, one) for name, one in self._known.items() if one.first <= index <= one.last)
+            return next((one for name, one in holders if name == name_of(part, one.first)), None)
+
+    def _part_of(self, index: int) -> int:
+        """Its number; -1 before the first."""
+        return bisect_right([part.first for part in self.parts], index) - 1
 
     def _end_of(self, number: int) -> int:
-        return self._names[number + 1].part.first if number + 1 < len(self._names) else 1 << 63
-
-    def _cut(self, about: About, number: int) -> About:
-        """Without what is another part's."""
-        end = self._end_of(number)
-        return about if about.last < end else about.up_to(end - 1)
-
-    def _list(self, one: _Names) -> None:
-        """Takes up the names that are new."""
-        after = f"{one.firsts[-1]:020d}" if one.firsts else ""
-        for names in self.bucket.names(one.part.name, after):
-            for name, size in names:
-                if name.isdecimal() and len(name) == 20:
-                    one.firsts.append(int(name))
-                    one.bytes += size
+        return self.parts[number + 1].first if number + 1 < len(self.parts) else _NO_END
 
 
-def unlisted(
-    log: Path, state: LogState, before: Callable[[int, int], Iterable[FileInfo]], *, partly: bool = False
-) -> list[FileInfo]:
+def unlisted(log: Path, state: LogState, before: Callable[[int, int], Iterable[FileInfo]]) -> list[FileInfo]:
     """The source files that a log holds and the catalogue in its folder `log` lacks, the oldest first: a disk that has
-    got its log from elsewhere knows only of those that begin in there. `before`: see `Parcels.files_before`. None, too,
-    while some of them are not stored yet, unless they are wanted `partly`.
+    got its log from elsewhere knows only of those that begin in there. As far back as `before` tells them: see
+    `Parcels.files_before`.
     """
     known = CatalogueReader(log)
     if state.file is None or known.first_id <= state.oldest_file:
@@ -239,4 +219,4 @@ def unlisted(
     oldest = known.get(known.first_id) if known.first_id <= known.last_id else FileInfo(*state.file)
     found = [] if oldest.id == known.first_id else [oldest]
     found += before(oldest.start_index, state.oldest_file)
-    return found[::-1] if found and (partly or found[-1].id == state.oldest_file) else []
+    return found[::-1]

@@ -24,11 +24,11 @@ from typing import Final, Literal
 from kingbus_node import logs
 from kingbus_node.archive.bucket import Bucket, BucketError
 from kingbus_node.archive.parcel import Keys
-from kingbus_node.archive.parcels import Parcels, Part
+from kingbus_node.archive.parcels import Parcels, Part, Sizes
 from kingbus_node.archive.shelf import Shelf
 from kingbus_node.archive.writing import ForeignError, Moments, Writer
 from kingbus_node.config import ArchiveSettings
-from kingbus_node.store.errors import CorruptLogError, LaterError, PurgedError, StoreError
+from kingbus_node.store.errors import CorruptLogError, LaterError, StoreError
 from kingbus_node.store.watermark import Watermark
 from kingbus_node.util.backoff import Backoff
 from kingbus_node.util.control import ControlClosedError, ControlSocket, Message, number_of, text_of
@@ -39,7 +39,8 @@ FOLDER: Final = "archived"
 """In that of the log: what was fetched."""
 _LOOK: Final = 0.1
 _TOLD: Final = 1.0
-_FILES: Final = 1000
+_FILES: Final = 100
+"""In one answer: each may take a request."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,6 +85,8 @@ class Archivist:
         self._damaged: int | None = None
         self._foreign = False
         self._stored: int | None = None
+        self._stored_at: float | None = None  # when the cluster had that entry
+        self._sizes = Sizes(0, 0)
 
     def run(self) -> int:
         """Until the core goes away."""
@@ -143,12 +146,13 @@ class Archivist:
                 case "forget":
                     self._opened().forget(index)
                 case "oldest":
-                    answer["oldest"] = self._opened().parcels.oldest(index)
+                    shelf = self._opened()
+                    answer["oldest"] = shelf.parcels.oldest(index)
+                    if answer["oldest"] == index == shelf.missing:
+                        shelf.missing = None
                 case "files":
                     found = self._opened().parcels.files_before(index, number_of(message, "oldest"))
                     answer["files"] = [[*asdict(file).values()] for file in islice(found, _FILES)]
-        except PurgedError as error:
-            answer = {"purged": str(error)}
         except (StoreError, OSError) as error:
             answer = {"later": str(error)}
         except Exception as error:
@@ -180,6 +184,10 @@ class Archivist:
                 if writer.stored is not None:
                     self._trouble, self._damaged = "", None
                     backoff.reset()
+                if (newest := writer.newest) is not None:
+                    self._stored_at = max((at / 1000 for _, at in newest.times if at), default=None)
+                    with contextlib.suppress(StoreError):  # it is only told
+                        self._sizes = parcels.sizes(newest)
                 if not busy:
                     time.sleep(_LOOK)
             except (StoreError, OSError) as error:
@@ -204,6 +212,9 @@ class Archivist:
         while True:
             time.sleep(_TOLD)
             self._follow_keys()
+            if (shelf := self._shelf) is not None:
+                with contextlib.suppress(OSError):
+                    shelf.give_way()
             self._tell(self._state())
 
     def _follow_keys(self) -> None:
@@ -215,10 +226,9 @@ class Archivist:
 
     def _state(self) -> Message:
         shelf, stored, visible = self._shelf, self._stored, self._watermark.visible_index
-        sizes = None if shelf is None else shelf.parcels.sizes()
         recoverable: float | None = None
         if stored is not None:
-            since = self._moments.oldest
+            since = self._moments.oldest or self._stored_at
             recoverable = time.time() if stored >= visible else since
         return {
             "op": "state",
@@ -227,9 +237,9 @@ class Archivist:
             "trouble": self._trouble,
             "damaged": self._damaged,
             "foreign": self._foreign,
-            "parcels": 0 if sizes is None else sizes.parcels,
-            "bytes": 0 if sizes is None else sizes.bytes,
-            "fetched": 0 if shelf is None else shelf.fetched,
+            "parcels": self._sizes.parcels,
+            "bytes": self._sizes.bytes,
+            "missing": None if shelf is None else shelf.missing,
         }
 
     def _tell(self, message: Message) -> None:

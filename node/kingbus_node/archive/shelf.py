@@ -16,11 +16,11 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
-from kingbus_node.archive.bucket import BucketError
 from kingbus_node.archive.parcel import About, ParcelError
 from kingbus_node.archive.parcels import Parcels
+from kingbus_node.archive.writing import MOST
 from kingbus_node.store.durable import FileHandle, write_at
-from kingbus_node.store.errors import CorruptLogError, LaterError
+from kingbus_node.store.errors import CorruptLogError, LaterError, StoreError
 from kingbus_node.store.recovery import verify_entries
 from kingbus_node.store.segment import SegmentHeader, index_path, list_segments, log_path
 from kingbus_node.store.segments import Segment, derive_index
@@ -28,8 +28,10 @@ from kingbus_node.store.segments import Segment, derive_index
 logger = logging.getLogger(__name__)
 
 _AT_ONCE: Final = 4
-_AHEAD: Final = 3
-"""Parcels that are fetched with the one that is wanted."""
+_AHEAD: Final = 16
+"""Parcels that are fetched behind the one that a reader has come to, if they take up to a quarter of the room."""
+_FILES: Final = 1000
+"""Parcels in the folder, however small they are: readers list it."""
 _PART: Final = ".part"
 
 
@@ -42,12 +44,14 @@ class Shelf:
         """
         self.directory = directory
         self.parcels = parcels
-        self.fetched = 0
-        """Parcels, since the beginning."""
+        self.missing: int | None = None
+        """The last entry that somebody has asked for, and that no parcel holds."""
+        self._trouble = ""
+        self._finding = threading.Lock()
         self._limit = limit
         self._least = least
         self._lock = threading.Lock()
-        self._coming: dict[int, Future[int]] = {}
+        self._coming: dict[int, Future[None]] = {}
         self._pool = ThreadPoolExecutor(_AT_ONCE, "fetch")
         shutil.rmtree(directory, ignore_errors=True)
         directory.mkdir()
@@ -59,11 +63,19 @@ class Shelf:
     def fetch(self, index: int, seconds: float = 60.0) -> None:
         """Waits until the parcel with entry `index` lies in the folder. LaterError."""
         ends = time.monotonic() + seconds
-        last = self._wanted(index, ends)
-        for _ in range(_AHEAD):  # for who reads on; nobody waits for them
-            if last is None:
-                return
-            last = self._begun(last + 1)
+        try:
+            about = self._find(index, seconds)
+            coming = self._coming_with(about.first)
+            if index == about.first:  # else somebody searches, and does not read on
+                for first in self.parcels.following(about, min(_AHEAD, self._limit // (4 * MOST))):
+                    self._coming_with(first)
+            coming.result(max(0.0, ends - time.monotonic()))
+        except (StoreError, OSError) as error:
+            why = str(error) or "it takes too long"
+            if why != self._trouble:
+                logger.warning("binlogs of the archive can't be read now: %s", why)
+            self._trouble = why
+            raise LaterError(f"the archive does not give entry {index} now: {why}") from error
 
     def forget(self, index: int) -> None:
         """What lies in the folder with entry `index` is damaged: it is fetched again when somebody wants it."""
@@ -71,64 +83,60 @@ class Shelf:
         if firsts:
             self._remove(firsts[-1])
 
-    def _wanted(self, index: int, ends: float) -> int | None:
-        """The last entry of what was wanted."""
+    def _find(self, index: int, seconds: float) -> About:
+        """One at a time: mostly they all want the same."""
+        if not self._finding.acquire(timeout=seconds):
+            raise TimeoutError
         try:
             about = self.parcels.about(index)
-            if about is None:  # what is gone for good is said by the log alone
-                raise LaterError(f"entry {index} is not in the archive now")
-            return self._coming_with(about).result(max(0.0, ends - time.monotonic()))
-        except TimeoutError as error:
-            raise LaterError(f"the archive takes too long to give entry {index}") from error
-        except LaterError:
-            raise
-        except (BucketError, ParcelError, CorruptLogError, OSError) as error:
-            raise LaterError(f"the archive does not give entry {index} now: {error}") from error
+        finally:
+            self._finding.release()
+        if about is None:  # what is gone for good is said by the log alone
+            self.missing = index
+            raise ParcelError(f"no object holds entry {index}")
+        return about
 
-    def _begun(self, index: int) -> int | None:
-        with contextlib.suppress(BucketError, ParcelError, RuntimeError):
-            about = self.parcels.about(index)
-            if about is not None:
-                self._coming_with(about)
-                return about.last
-        return None
-
-    def _coming_with(self, about: About) -> Future[int]:
+    def _coming_with(self, first: int) -> Future[None]:
         with self._lock:
-            known = self._coming.get(about.first)
+            known = self._coming.get(first)
             if known is None:
-                known = self._coming[about.first] = self._pool.submit(self._bring, about)
-                known.add_done_callback(lambda _: self._coming.pop(about.first, None))
+                known = self._coming[first] = self._pool.submit(self._bring, first)
+                known.add_done_callback(lambda _: self._coming.pop(first, None))
         return known
 
-    def _bring(self, about: About) -> int:
-        if log_path(self.directory, about.first).exists():
-            return about.last
-        found = self.parcels.entries(about.first)
+    def _bring(self, first: int) -> None:
+        if log_path(self.directory, first).exists():
+            return
+        found = self.parcels.entries(first)
         if found is None:
-            raise ParcelError(f"what held entry {about.first} is gone")
-        self.fetched += 1
-        self._make_room(2 * about.size)
+            raise ParcelError(f"what held entry {first} is gone")
+        if not self._make_room(2 * found[0].size):
+            raise LaterError("the disk has no room for them")
         unpack(self.directory, *found)
-        return about.last
 
-    def _make_room(self, wanted: int) -> None:
-        """Removes what nobody has opened for the longest time."""
+    def give_way(self) -> None:
+        """To the log, where that has grown into the room that is to stay free."""
+        if self._lacking(0) > 0:
+            self._make_room(0)
+
+    def _lacking(self, wanted: int) -> int:
+        return self._least + wanted - shutil.disk_usage(self.directory).free
+
+    def _make_room(self, wanted: int) -> bool:
+        """Removes what nobody has opened for the longest time. False: the disk is too full all the same."""
         used, files = wanted, []
         for first in list_segments(self.directory):
             with contextlib.suppress(FileNotFoundError):
                 found = log_path(self.directory, first).stat()
                 files.append((found.st_mtime, first, found.st_size))
                 used += found.st_size
-        disk = os.statvfs(self.directory)
-        lacking = self._least + wanted - disk.f_bavail * disk.f_frsize
-        for _, first, size in sorted(files):
-            if used <= self._limit and lacking <= 0:
-                return
+        lacking = self._lacking(wanted)
+        for removed, (_, first, size) in enumerate(sorted(files)):
+            if used <= self._limit and lacking <= 0 and len(files) - removed < _FILES:
+                break
             self._remove(first)
             used, lacking = used - size, lacking - size
-        if lacking > 0:
-            raise LaterError("the disk has no room for binlogs of the archive")
+        return lacking <= 0
 
     def _remove(self, first: int) -> None:
         log_path(self.directory, first).unlink(missing_ok=True)

@@ -12,7 +12,7 @@ import logging
 import threading
 import time
 from collections import deque
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import islice
 from pathlib import Path
 from typing import Final
@@ -42,6 +42,14 @@ _NOTED: Final = 1 << 17
 
 class ForeignError(StoreError):
     """What is stored under this log's name is of another history."""
+
+
+def foreign(url: str) -> str:
+    """What people are told of it."""
+    return (
+        f"{url} holds other binlogs than this log: another cluster, made from a copy of this one, writes there. "
+        "Nothing is stored any more. Give this cluster another archive.url (docs/archive.md#a-copy-of-a-cluster)"
+    )
 
 
 class GapError(StoreError):
@@ -112,7 +120,8 @@ class Writer:
         self._segments = Segments(log, lambda: watermark.commit_index, lambda: watermark.changes)
         self._changes = watermark.changes
         self._state: LogState | None = None  # after the last entry that is stored; None: not known yet
-        self._last = ""  # the name of the parcel that holds it
+        self.newest: About | None = None
+        """The parcel that holds it."""
         self._waits_since: float | None = None  # for this log to get as far as the archive
 
     @property
@@ -138,15 +147,18 @@ class Writer:
         self._check_place()
         about, entries = self._gather(state, visible)
         name = name_of(self._parcels.parts[-1].name, about.first)
-        if not self._parcels.bucket.create(name, pack(about, entries, self._parcels.keys, name)):
+        if self.newest is not None:
+            about = replace(about, number=self.newest.number + 1, offset=self.newest.offset + self.newest.length)
+        data = pack(about, entries, self._parcels.keys, name)
+        if not self._parcels.bucket.create(name, data):
             try:
                 there = self._parcels.read(name)
             except NoObjectError:
-                return True  # two were about to store it, and neither has
+                return False  # two were about to store it, and neither has
             if there.digest != about.digest:
                 self._state = self._beside(there)
                 return True
-        self._state, self._last = state, name
+        self._state, self.newest = state, replace(about, length=len(data))
         return True
 
     def _check_place(self) -> None:
@@ -154,16 +166,17 @@ class Writer:
         stored there.
         """
         try:
-            if self._last:
-                self._parcels.bucket.read(self._last, HEAD_SIZE)
+            if self.newest is not None:
+                self._parcels.bucket.read(name_of(self._parcels.parts[-1].name, self.newest.first), HEAD_SIZE)
         except NoObjectError as error:
             raise GapError(
-                f"what was stored last is gone. {error}: is it the right place? Nothing is stored"
+                f"what was stored last is gone: {error}. Is it the right place? If so, let another node lead, or "
+                "restart this one: then it is stored anew"
             ) from error
 
     def _is_due(self, state: LogState, visible: int) -> bool:
         since = self._moments.oldest
-        if since is None or time.time() - since >= self._interval:
+        if since is None or abs(time.time() - since) >= self._interval:
             return True
         segment, first = self._segments.record(state.index + 1)
         _, last = self._segments.record(visible)
@@ -190,12 +203,8 @@ class Writer:
         self._waits_since = None
         self._segments.refresh()
         if there.last >= self._segments.oldest and not self._is_same(there):
-            raise ForeignError(
-                f"{self._parcels.bucket.url} holds other binlogs from entry {there.first} on than this log: another "
-                "cluster, made from a copy of this one, writes there. Nothing is stored any more. Give one of the two "
-                "another archive.url"
-            )
-        self._last = name_of(self._parcels.parts[-1].name, there.first)
+            raise ForeignError(foreign(self._parcels.bucket.url))
+        self.newest = there
         return self._state_before(there.last + 1)
 
     def _is_same(self, there: About) -> bool:

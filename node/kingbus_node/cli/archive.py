@@ -37,6 +37,7 @@ def _report(answer: object) -> Report:
             "Recoverable": recoverable(answer),
             "Size": f"{size(field(answer, 'bytes'))} in {text(field(answer, 'parcels'))} objects",
             **({"Trouble": text(field(answer, "trouble"))} if field(answer, "trouble") else {}),
+            **({"Hole": text(field(answer, "hole"))} if field(answer, "hole") else {}),
         }
     )
     return made

@@ -2,7 +2,8 @@
 
 The log names the parts of its archive: each counts from an entry on, and the newest is written to. A cluster that went
 on from the log of another one begins a part of its own. What is stored goes from the disks as retention says; for the
-log, and for replicas, it is still there.
+log, and for replicas, it is still there. Where something is missing there, all before it is purged: no reader is led
+over a hole. The objects before it stay, for restores.
 """
 
 from __future__ import annotations
@@ -12,10 +13,13 @@ import secrets
 import threading
 import time
 from collections.abc import Callable, Mapping
+from itertools import islice
 from typing import Final
 
 from kingbus_node.archive.archive import Archive
 from kingbus_node.archive.parcels import Part, unlisted
+from kingbus_node.archive.writing import foreign
+from kingbus_node.cluster import asking
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.leader.facts import Facts
 from kingbus_node.raft.errors import ConsensusError
@@ -30,6 +34,12 @@ FACT_ARCHIVE: Final = "archive"
 """``{"cluster", "parts", "foreign"}``: which cluster writes to the newest of these `Part`s, and at which URL another
 history was found there: nothing is stored there ever after.
 """
+FACT_HOLE: Final = "archive_hole"
+"""``[Unix seconds, text]``: when binlogs were last given up that should be in the archive, and which."""
+_TOLD_FOR: Final = 86400.0
+_MISSING: Final = "archive-missing"
+_FILES: Final = 10_000
+"""That are taken into the catalogue at once."""
 _INTERVAL: Final = 1.0
 _PATIENCE: Final = 10.0
 _LOST: Final = 60
@@ -45,41 +55,70 @@ class Archiving:
         cluster: Cluster,
         facts: Facts,
         archive: Archive,
-        purge: Callable[[str, None], object],
+        purge: Callable[[str], None],
         interval: float,
     ) -> None:
-        """`purge`: makes the file of that name the oldest. `interval`: ``archive.interval``."""
+        """`purge`: makes the file of that name the oldest, whoever reads. `interval`: ``archive.interval``."""
         self._purge = purge
         self._patience = _LOST * interval
         self._look_for_lost = time.monotonic() + self._patience
-        self._lost: int | None = None
+        self._lost: set[int] = set()  # entries that were not there at the last look
+        self._missed: int | None = None  # what a reader of any node has not found
         self._log = log
         self._cluster = cluster
         self._facts = facts
         self._archive = archive
         self._stopping = threading.Event()
-        self._trouble = ""
-        self._thread = threading.Thread(target=self._run, name="archiving", daemon=True)
+        self._threads = [
+            threading.Thread(target=self._run, args=(work,), name=name, daemon=True)
+            for name, work in (("archiving", self._look), ("archive-survey", self._survey))
+        ]
+        asking.answer(cluster, _MISSING, self._hear)
 
     def start(self) -> None:
         """From now on do what there is to do."""
-        self._thread.start()
+        for thread in self._threads:
+            thread.start()
 
     def stop(self) -> None:
-        """Do nothing more."""
+        """Do nothing more. Who waits for the store is not waited for."""
         self._stopping.set()
-        if self._thread.ident is not None:
-            self._thread.join(_PATIENCE)
+        for thread in self._threads:
+            if thread.ident is not None:
+                thread.join(_INTERVAL)
 
-    def _run(self) -> None:
+    @property
+    def trouble(self) -> str:
+        """Why nothing is stored, whoever has found that out; empty while all is well."""
+        fact, url = self._log.state.facts.get(FACT_ARCHIVE), self._archive.url
+        is_foreign = isinstance(fact, dict) and fact.get("foreign") == url
+        return foreign(str(url)) if is_foreign else self._archive.state.trouble
+
+    @property
+    def hole(self) -> str:
+        """What was given up within the last day; empty if nothing was."""
+        match self._log.state.facts.get(FACT_HOLE):
+            case [int(at), str(text)] if time.time() - at < _TOLD_FOR:
+                return text
+            case _:
+                return ""
+
+    def note_hole(self, text: str) -> None:
+        """Has people told, whoever leads then. ConsensusError."""
+        logger.error("%s", text)
+        fact: dict[str, Json] = {FACT_HOLE: [int(time.time()), text]}
+        self._facts.change(self._cluster.reign(), lambda _: fact, time.monotonic() + _PATIENCE)
+
+    def _run(self, work: Callable[[], None]) -> None:
+        trouble = ""
         while not self._stopping.wait(_INTERVAL):
             try:
-                self._look()
-                self._trouble = ""
+                work()
+                trouble = ""
             except (ConsensusError, StoreError, OSError) as error:
-                if str(error) != self._trouble:
+                if str(error) != trouble:
                     logger.info("the archive has to wait: %s", error)
-                self._trouble = str(error)
+                trouble = str(error)
 
     def _look(self) -> None:
         leads = self._cluster.is_leader
@@ -88,19 +127,42 @@ class Archiving:
         fact = self._log.state.facts.get(FACT_ARCHIVE)
         if isinstance(fact, dict):
             if leads and self._archive.state.foreign and fact.get("foreign") != self._archive.url:
-                foreign: dict[str, Json] = {FACT_ARCHIVE: {**fact, "foreign": self._archive.url}}
-                self._facts.change(self._cluster.reign(), lambda _: foreign, time.monotonic() + _PATIENCE)
+                found: dict[str, Json] = {FACT_ARCHIVE: {**fact, "foreign": self._archive.url}}
+                self._facts.change(self._cluster.reign(), lambda _: found, time.monotonic() + _PATIENCE)
             writes = leads and fact.get("cluster") == self._cluster.cluster_id
             writes = writes and fact.get("foreign") != self._archive.url
             self._archive.follow(Part.all_of(fact.get("parts")), writes=writes)
-            if files := unlisted(self._log.directory, self._log.state, self._archive.files_before):
-                self._log.add_files(files)
-                logger.info("%d binlogs are in the archive alone", len(files))
         if (damaged := self._archive.state.damaged) is not None:
             self._cluster.mender.look(damaged)
-        if leads and time.monotonic() >= self._look_for_lost:
+
+    def _survey(self) -> None:
+        """What has to wait for the store."""
+        if FACT_ARCHIVE not in self._log.state.facts:
+            return
+        before = self._archive.files_before
+        if files := unlisted(self._log.directory, self._log.state, lambda *place: islice(before(*place), _FILES)):
+            self._log.add_files(files)
+            logger.info("binlogs %s to %s are in the archive alone", files[0].name, files[-1].name)
+        elif time.monotonic() >= self._look_for_lost:
             self._look_for_lost = time.monotonic() + self._patience
-            self._give_up_lost()
+            missed = self._missed_here()
+            if self._cluster.is_leader:
+                self._hear(missed)
+                self._give_up_lost()
+            elif missed is not None:
+                asking.ask_leader(self._cluster, _MISSING, missed, _PATIENCE)
+
+    def _missed_here(self) -> int | None:
+        """An entry that this node needs, and does not find: to learn of older files, or for a reader."""
+        state, known = self._log.state, CatalogueReader(self._log.directory)
+        index = self._archive.state.missing or 0
+        if state.oldest_file < known.first_id <= known.last_id:
+            index = max(index, known.get(known.first_id).start_index)
+        return index if index >= state.first_index and self._archive.oldest(index) != index else None
+
+    def _hear(self, missed: object) -> None:
+        if isinstance(missed, int):
+            self._missed = missed
 
     def _first(self) -> int:
         """The first entry here with which something begins: a part must not begin inside a transaction."""
@@ -114,21 +176,26 @@ class Archiving:
         return index
 
     def _give_up_lost(self) -> None:
-        """The store's own rules may delete what is old: then the oldest file is the first one that is there as a whole,
-        and everybody is told so. It has to be gone twice.
+        """The store's own rules may delete what is old, and people anything: then the oldest file is the first one
+        behind which nothing is missing, and everybody is told so. It has to be gone at two looks in a row.
         """
         state = self._log.state
-        if state.first_index >= self._log.first_index:
-            return
-        found, before = self._archive.oldest(state.first_index), self._lost
-        self._lost = None if found in (None, state.first_index) else found
-        if found is None or before is None or self._lost is None:
+        begins, oldest = state.first_index, state.oldest_file
+        wanted = {one for one in (begins, self._missed or 0, *self._lost) if begins <= one < self._log.first_index}
+        behind = {index: self._archive.oldest(index) or index for index in wanted}
+        before, self._lost = self._lost, {index for index in wanted if behind[index] > index}
+        found = max((behind[index] for index in before & self._lost), default=None)
+        if found is None:
             return
         known = CatalogueReader(self._log.directory)
-        file = known.starting_from(found, state.oldest_file, min(state.file_id, known.last_id))
-        if file is not None:
-            logger.warning("binlogs before %s are gone from the archive: they are purged", file.name)
-            self._purge(file.name, None)
+        file = known.starting_from(found, oldest, min(state.file_id, known.last_id))
+        if file is None or (file.id == known.first_id and file.start_index > found):  # older ones may be whole
+            return
+        if found == behind[begins]:
+            logger.info("binlogs before %s have expired in the archive: they are purged", file.name)
+        else:
+            self.note_hole(f"somebody has deleted objects amid the archive, so binlogs before {file.name} are purged")
+        self._purge(file.name)
 
     def _missing(self, facts: Mapping[str, Json]) -> dict[str, Json]:
         """The fact, if it is to be another one."""
@@ -138,8 +205,6 @@ class Archiving:
             return {}
         first = self._first()
         earlier: list[Json] = []
-        if (
-            isinstance(known, dict) and self._log.state.first_index < first and not has_moved
-        ):  # there is what was before
+        if isinstance(known, dict) and self._log.state.first_index < first:  # there is what was before
             earlier = [[*part] for part in Part.all_of(known.get("parts")) if part.first < first]
         return {FACT_ARCHIVE: {"cluster": cluster, "parts": [*earlier, [secrets.token_hex(8), first]]}}

@@ -8,6 +8,9 @@ No single clock decides that something is old, for a clock can be wrong by days:
 resumed. What is old by this machine's clock goes only if it is old by the source's, too, which is asked at that moment:
 what it said earlier proves nothing, as it may have been wrong then, and this one now. Without an answer that is old
 which this node, leading, has seen lie unchanged for so long: no clock has to be right for that.
+
+What the policy condemns waits for the archive, or without one for readers that are away. But neither may ever stop the
+cluster: before the disk is so full that it takes nothing more, as much of it goes as is needed.
 """
 
 from __future__ import annotations
@@ -22,6 +25,7 @@ from typing import Final
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.reign import Reign
 from kingbus_node.config import StorageSettings
+from kingbus_node.leader import away
 from kingbus_node.leader.purging import (
     NothingGoes,
     PurgePlan,
@@ -44,7 +48,9 @@ logger = logging.getLogger(__name__)
 
 INTERVAL: Final = 1.0
 _PATIENCE: Final = 30.0
-_SILENCE: Final = 60.0
+_TIGHT: Final = 1.5
+"""Times ``storage.min_free_bytes``: with less room nobody is waited for who is not connected."""
+_SILENCE: Final = 10.0
 """Seconds after which binlogs go for want of room although it is not known whether they are in the archive."""
 CLOCK_INTERVAL: Final = 60.0
 """Seconds after which the source is asked for its time although nothing is to go: whoever looks at the metrics, and
@@ -55,7 +61,9 @@ KingbusClockWrong, which waits for longer, go by its last answer.
 def policy_of(settings: StorageSettings) -> RetentionPolicy:
     """The policy that a node's configuration sets."""
     keep = settings.retention
-    return RetentionPolicy(keep.max_age, keep.max_bytes, keep.keep_for_replicas, settings.min_free_bytes)
+    return RetentionPolicy(
+        keep.max_age, keep.max_bytes, keep.keep_for_replicas, settings.min_free_bytes, keep.keep_for_replicas_for
+    )
 
 
 class PurgeUnfinishedError(ConsensusError):
@@ -91,6 +99,9 @@ class RetentionKeeper:
         replica_floors: Callable[[], Iterable[int]] = _nobody,
         purged: Callable[[], int] = _enough_room,
         archived: Callable[[], int | None] = _no_archive,
+        on_hole: Callable[[str], None] = logger.error,
+        readers_away: Callable[[], Sequence[away.Away]] = tuple,
+        ask_for_readers: Callable[[], object] = _nobody,
         interval: float = INTERVAL,
     ) -> None:
         """
@@ -99,6 +110,9 @@ class RetentionKeeper:
             the one that it was sent last
         :param purged: asked on a follower: 0, or if it is to have no more than the leader, the first entry of that
         :param archived: the last entry that is in the archive with all before it, None: not known; or `NO_ARCHIVE`
+        :param on_hole: is told, in words for people, when something is purged that is not in the archive
+        :param readers_away: those that have left, as far as this node has heard
+        :param ask_for_readers: has this node hear what the others know of those
         :param interval: seconds between looks
         """
         self._log = log
@@ -108,6 +122,11 @@ class RetentionKeeper:
         self._floors = replica_floors
         self._purged = purged
         self._archived = archived
+        self._on_hole = on_hole
+        self._away = readers_away
+        self._ask_for_readers = ask_for_readers
+        self.losing: list[away.Losing] = []
+        """On the leader: the readers whose binlogs will go soon."""
         self._known = time.monotonic()  # when it was known how far the archive is
         self._interval = interval
         self._space = DiskSpace(log.directory, policy.min_free_bytes)
@@ -130,6 +149,7 @@ class RetentionKeeper:
     def run_once(self) -> Decision:
         """Looks, and purges what the policy says if this node leads. ConsensusError, StoreError, OSError."""
         if not self._cluster.is_leader:
+            self.losing, self._known = [], time.monotonic()
             self._log.make_room(self._purged())
             return NOTHING
         reign = self._cluster.reign()
@@ -137,36 +157,73 @@ class RetentionKeeper:
             policy, now = self._policy, time.time()
             segments, free_bytes = self._purger.survey(now), self._space.free_bytes()
             self._watch(segments)
-            decision = decide(segments, policy, free_bytes, ())
-            if decision.cut is not None and policy.max_age is not None:
-                theirs = self._source_clock()
-                if theirs is None:
-                    segments = self._watched(segments)
-                else:
-                    segments = self._purger.survey(min(now, theirs))
-                decision = decide(segments, policy, free_bytes, ())
             archived = self._archived()
-            if decision.cut is not None and archived == NO_ARCHIVE:  # only now, for other nodes are asked as well
-                decision = decide(segments, policy, free_bytes, self._floors())
+            self.losing = away.losing(self._away(), segments, policy) if archived == NO_ARCHIVE else []
+            if archived is not None:
+                self._known = time.monotonic()
+            if archived == NO_ARCHIVE:  # while somebody is waited for, nobody is asked
+                decision = self._sparing(segments, free_bytes, ())
+            else:
+                decision = decide(segments, policy, free_bytes, ())
             if decision.cut is None:
                 return decision
-            if archived != NO_ARCHIVE:  # replicas read it from there
-                if archived is not None:
-                    self._known = time.monotonic()
-                    self._log.make_room(min(decision.cut, archived))  # with what was stored last, to compare it
-                if decision.cut <= (archived or 0) or free_bytes >= policy.min_free_bytes:
-                    return decision
-                if time.monotonic() - self._known < _SILENCE:
-                    return decision
-                logger.warning("the disk is low on space: purging what is not in the archive yet")
-            order = self._purger.order(decision.cut)
+            if policy.max_age is not None:
+                theirs = self._source_clock()
+                segments = self._watched(segments) if theirs is None else self._purger.survey(min(now, theirs))
+            if archived != NO_ARCHIVE:
+                return self._leave_to_archive(reign, segments, free_bytes, archived)
+            decision = self._sparing(segments, free_bytes, ())
+            if decision.cut is not None:  # only now, for other nodes are asked as well
+                floors = list(self._floors())
+                self._ask_for_readers()
+                decision = self._sparing(segments, free_bytes, floors)
+            if decision.cut is None:
+                return decision
             if decision.forced is not None:
                 logger.warning(
                     "the disk is low on space: purging what a connected replica still needs, from entry %d on",
                     decision.forced,
                 )
-            self._carry_out(reign, order, decision.reason)
+            self._carry_out(reign, self._purger.order(decision.cut), decision.reason)
         return decision
+
+    def _sparing(self, segments: Sequence[SegmentUse], free_bytes: int, connected: Sequence[int]) -> Decision:
+        """Without an archive: what may go beside replicas that need those entries, and the readers that are away."""
+        needed = self._needed(segments, free_bytes)
+        absent = [max(floor, needed) for floor in away.floors(self._away(), self._policy)]
+        return decide(segments, self._policy, free_bytes, [*connected, *absent])
+
+    def _needed(self, segments: Sequence[SegmentUse], free_bytes: int) -> int:
+        """The entry before which all has to go for the disk to have room; 0 while it has."""
+        lacking = int(_TIGHT * self._policy.min_free_bytes) - free_bytes
+        fitting = RetentionPolicy(max_bytes=sum(one.bytes for one in segments) - lacking)
+        return decide(segments, fitting, free_bytes, ()).cut or 0
+
+    def _leave_to_archive(
+        self, reign: Reign, segments: Sequence[SegmentUse], free_bytes: int, archived: int | None
+    ) -> Decision:
+        """What is condemned and stored leaves this disk, and replicas read it from there."""
+        decision = decide(segments, self._policy, free_bytes, ())
+        if decision.cut is None:
+            return decision
+        if archived is not None:
+            self._log.make_room(min(decision.cut, archived))  # with what was stored last, to compare it
+        elif time.monotonic() - self._known < _SILENCE:
+            return decision
+        cut = min(decision.cut, self._needed(self._purger.survey(), self._space.free_bytes()))
+        if cut > (archived or 0) + 1:
+            order = self._purger.order(cut)
+            self._carry_out(reign, order, "the disk is low on space")
+            self._on_hole(f"the disk was full, so binlogs before {order.oldest.name} were purged, stored or not")
+        return decision
+
+    def give_up(self, name: str) -> None:
+        """Purges the files before that one, whoever waits for them: they are nowhere. Errors as of `purge`."""
+        reign = self._all_known()
+        order = Purger(self._log).to_file(name)
+        with self._one_at_a_time:
+            if isinstance(order, PurgePlan) and order.oldest.id > self._log.state.oldest_file:
+                self._carry_out(reign, order, "the archive has them no more")
 
     def _watch(self, segments: Sequence[SegmentUse]) -> None:
         now = time.monotonic()

@@ -30,6 +30,7 @@ class RetentionPolicy:
     max_bytes: int | None = None
     keep_for_replicas: bool = True
     min_free_bytes: int = 0
+    keep_for_replicas_for: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)

@@ -86,10 +86,11 @@ class RememberedFile:
                 self._write()
             known = here
             if looks % _HEAR == 0:
-                self._hear()
+                self.hear()
         self._write()
 
-    def _hear(self) -> None:
+    def hear(self) -> None:
+        """Asks the other nodes now. For any thread."""
         for told in self._others():
             try:
                 match told:

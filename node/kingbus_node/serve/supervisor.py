@@ -49,7 +49,7 @@ from kingbus_node.serve.sql.view import (
 )
 from kingbus_node.serve.users import load_users
 from kingbus_node.serve.worker import tls_context
-from kingbus_node.store.errors import PurgedError, StoreError, UnknownLogError
+from kingbus_node.store.errors import StoreError, UnknownLogError
 from kingbus_node.util.backoff import Backoff
 from kingbus_node.util.control import (
     ControlClosedError,
@@ -111,7 +111,7 @@ class Supervisor:
         carries out PURGE BINARY LOGS to a file or before a time (Unix seconds), and may take its time; UnknownLogError,
         other StoreErrors and ConsensusErrors are told to the client. ask_source: carries out the methods of
         `lateness.Source`, by name. mended: see `cluster.mender.Mender.mended`. fetch: has the binlogs with an entry put
-        where `ServeOptions.archived` says, in so many seconds; PurgedError, LaterError.
+        where `ServeOptions.archived` says, in so many seconds; LaterError.
         """
         self._options = options
         self._purge = purge
@@ -553,8 +553,6 @@ class Supervisor:
         seconds = message.get("within")
         try:
             self._fetch(number_of(message, "entry"), seconds if isinstance(seconds, int | float) else 0.0)
-        except PurgedError as gone:
-            return {"purged": str(gone)}
         except StoreError as problem:
             return {"later": str(problem)}
         return {}

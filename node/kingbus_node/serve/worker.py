@@ -54,7 +54,7 @@ from kingbus_node.serve.sql.view import (
 )
 from kingbus_node.serve.tls import TlsContext
 from kingbus_node.serve.users import Users
-from kingbus_node.store.errors import CorruptLogError, LaterError, PurgedError
+from kingbus_node.store.errors import CorruptLogError, LaterError
 from kingbus_node.store.reader import LogReader
 from kingbus_node.util.control import (
     ControlClosedError,
@@ -449,8 +449,6 @@ class _Archived:
             answer = self._worker.ask("fetch", _FETCH_SECONDS, entry=index, within=_FETCH_SECONDS)
         except MySQLError as silence:
             raise LaterError(str(silence)) from silence
-        if text := text_of(answer, "purged"):
-            raise PurgedError(text)
         if text := text_of(answer, "later"):
             raise LaterError(text)
 

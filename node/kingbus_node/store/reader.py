@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 import threading
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import numpy as np
@@ -114,9 +115,14 @@ class LogReader:
 
     # Source files
 
-    def files(self) -> Iterator[FileInfo]:
-        """The retained source files, oldest first, up to the current one as far as it is visible."""
-        return self._files(self.state())
+    def files(self, index: int = 0) -> Iterator[FileInfo]:
+        """The retained source files, oldest first, up to the current one as far as it is visible; with `index`, perhaps
+        only from the one with that entry on.
+        """
+        state, first = self.state(), None
+        with suppress(LaterError):
+            first = self._last_file_before(state, index + 1) if index else None
+        return self._files(state, 0 if first is None else first.id)
 
     def oldest_file(self) -> FileInfo | None:
         """The oldest retained source file, None if there is none yet."""
@@ -194,20 +200,20 @@ class LogReader:
         state = self.state()
         if state.flavor is None or _current(state) is None:
             return None
-        oldest = self._file(state, state.oldest_file).start_index
+        oldest = state.first_index if self.lacks_some else self._file(state, state.oldest_file).start_index
         # All files that start before that segment are accepted; those in it are looked at one by one.
         segment = self._last_segment_where(accepts, oldest, state.index) or self._segments.find(oldest)
         begin, behind = max(segment.first_index, oldest), self._segments.behind(segment)
         end = state.index if behind is None else min(behind - 1, state.index)
-        best = self._last_file_before(state, begin)
         folded = self._segments.state_at(begin - 1)
+        best = folded.file_id
         for located, segment in self._segments.entries(begin, end):
             if located.header.kind == Kind.DATA and located.header.flags & Flag.FILE_START:
                 if not accepts(executed_set(state.flavor) if folded.executed is None else folded.executed):
                     break
-                best = self._file(state, located.header.file_id)
+                best = located.header.file_id
             fold_stored(folded, located, segment)
-        return best
+        return self._file(state, best) if best >= state.oldest_file else None
 
     @healing
     def first_entry_where(self, holds: Callable[[ExecutedSet], bool]) -> int | None:
@@ -231,8 +237,12 @@ class LogReader:
 
     def _last_segment_where(self, accepts: Callable[[ExecutedSet], bool], first: int, last: int) -> Segment | None:
         """Of the segments with the entries `first` to `last` the last one for which ``accepts(executed before it)``,
-        which must hold for those before it as well; None if it does for none.
+        which must hold for those before it as well; None if it does for none. Whom this disk can serve does not wait
+        for what is elsewhere.
         """
+        if first < (here := self.first_here) <= last:
+            found_here = self._last_segment_where(accepts, here, last)
+            return found_here or self._last_segment_where(accepts, first, here - 1)
         found: Segment | None = None
         while first <= last:
             segment = self._segments.find((first + last) // 2)
@@ -333,11 +343,11 @@ class LogReader:
                 del self._sets[next(iter(self._sets))]
             self._sets[file_id] = executed
 
-    def _files(self, state: LogState) -> Iterator[FileInfo]:
+    def _files(self, state: LogState, first: int = 0) -> Iterator[FileInfo]:
         current = _current(state)
         if current is None:
             return
-        following = state.oldest_file
+        following = max(first, state.oldest_file)
         if following < current.id:
             try:
                 for info in CatalogueReader(self._directory).range(following, current.id - 1):

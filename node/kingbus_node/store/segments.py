@@ -58,7 +58,7 @@ class Elsewhere(Protocol):
     def directory(self) -> Path: ...
 
     def fetch(self, index: int) -> None:
-        """Has the segment that holds entry `index` put there. PurgedError if there is none, LaterError."""
+        """Has the segment that holds entry `index` put there. LaterError."""
 
 
 class Segment:

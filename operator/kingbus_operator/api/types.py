@@ -448,6 +448,9 @@ class Retention(Model):
     keep_for_replicas: bool = Field(
         default=True, description="Keep what a connected replica still needs, while there is room."
     )
+    keep_for_replicas_for: Duration | None = Field(
+        default=None, description="For how long that holds for one that has left, up to 30d. Default: 1d."
+    )
 
 
 class Reclaim(StrEnum):

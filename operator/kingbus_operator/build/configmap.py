@@ -124,6 +124,7 @@ def node_config(inputs: Inputs) -> Json:
                 "max_age": retention.max_age,
                 "max_bytes": int(quantity(retention.max_bytes) if retention.max_bytes else size * 4 / 5),
                 "keep_for_replicas": retention.keep_for_replicas,
+                **({"keep_for_replicas_for": waited} if (waited := retention.keep_for_replicas_for) else {}),
             },
             # A twentieth of the volume: a fixed number would be nothing on a big one and everything on a small one.
             "min_free_bytes": int(max(_LEAST_FREE, size / 20)),

@@ -237,7 +237,7 @@ def _archive(told: object) -> ArchiveView | None:
     until, moment = told.get("recoverable"), None
     if isinstance(until, int | float) and 0 < until < _LAST_SECOND:
         moment = datetime.fromtimestamp(int(until), UTC)
-    return ArchiveView(_text(told.get("url")), moment, _text(told.get("trouble")))
+    return ArchiveView(_text(told.get("url")), moment, _text(told.get("trouble")) or _text(told.get("hole")))
 
 
 def _member(member: Mapping[str, object], host: str) -> MemberView:

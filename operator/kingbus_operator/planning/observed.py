@@ -59,7 +59,7 @@ class ArchiveView:
     recoverable: datetime | None = None
     """Up to when all that the cluster had is there; None: not known yet."""
     trouble: str | None = None
-    """Why nothing more is stored."""
+    """Why nothing more is stored, or what was given up lately."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -207,7 +207,7 @@ def _archived(desired: Desired, view: Quorum | None, now: str) -> Iterator[_Foun
     elif told.url is None or told.recoverable is None:
         yield _Found("Archived", None, "Pending", "the leader has not begun to store binlogs, or to look what is there")
     elif datetime.fromisoformat(now) - told.recoverable > _BEHIND + _duration(wanted.interval):
-        text = "binlogs come faster than they are stored: what came after lastRecoverableTime is on the volumes alone"
+        text = "what was written after lastRecoverableTime is not stored: the store is slow, or the source is away"
         yield _Found("Archived", False, "Behind", text)
     else:
         yield _Found("Archived", True, "Stored", f"binlogs are stored in {told.url}")

@@ -20,14 +20,13 @@ from unit.store.test_reader import within
 from kingbus_node.archive import writing
 from kingbus_node.archive.bucket import Bucket
 from kingbus_node.archive.parcel import Keys, ParcelError
-from kingbus_node.archive.parcels import Parcels, Part
+from kingbus_node.archive.parcels import Parcels, Part, Sizes
 from kingbus_node.archive.process import Archivist, Task
 from kingbus_node.archive.shelf import Shelf
 from kingbus_node.archive.writing import ForeignError, GapError, Moments, Writer
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.config import ArchiveSettings, Encryption
 from kingbus_node.store.errors import LaterError
-from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.watermark import Watermark
 
@@ -220,4 +219,31 @@ def test_what_is_nowhere_may_come_again(tmp_path: Path) -> None:
     with shelved(tmp_path / "log", parcels_in(tmp_path / "bucket")) as shelf, pytest.raises(LaterError):
         LogReader(tmp_path / "log", elsewhere=shelf).cursor(1).read(65536)
     log.close()
-    assert isinstance(log, Log)
+
+
+def test_beside_keys_what_is_not_sealed_is_read_only_if_the_file_says_so(tmp_path: Path) -> None:
+    log, _ = started(tmp_path / "log", transactions=3)
+    stored(tmp_path / "log", parcels_in(tmp_path / "bucket", keys=Keys()))
+    log.close()
+    with pytest.raises(ParcelError, match="is not sealed"):
+        parcels_in(tmp_path / "bucket").about(1)
+    (tmp_path / "keys").write_text(f"plain\n{KEY.hex()}\n")
+    assert parcels_in(tmp_path / "bucket", keys=Keys.read(tmp_path / "keys")).entries(1) is not None
+
+
+def test_the_size_is_that_of_what_is_left_of_all_parts(tmp_path: Path) -> None:
+    log, source = started(tmp_path / "log", transactions=3)
+    parts: list[Part] = []
+    for name in "ab":
+        parts.append(Part(name, log.last_index + 1 if parts else 1))
+        for _ in range(3):
+            write(log, source.transaction())
+            stored(tmp_path / "log", parcels_in(tmp_path / "bucket", *parts))
+    log.close()
+    files = sorted((tmp_path / "bucket").glob("*/*"))
+    while files:
+        parcels = parcels_in(tmp_path / "bucket", *parts)
+        newest = parcels.newest()
+        assert newest is not None
+        assert parcels.sizes(newest) == Sizes(len(files), sum(file.stat().st_size for file in files))
+        files.pop(0).unlink()

@@ -18,6 +18,7 @@ from unit.store.samples import UUID, Source, append, executed, started, write
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.config import Retention, StorageSettings
 from kingbus_node.leader import keeper as keeper_module
+from kingbus_node.leader.away import Away
 from kingbus_node.leader.keeper import (
     PurgeUnfinishedError,
     RetentionKeeper,
@@ -35,6 +36,7 @@ from kingbus_node.store.errors import PurgedError, UnknownLogError
 from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.segment import list_segments
+from kingbus_node.store.space import DiskSpace
 
 
 class Alone:
@@ -78,7 +80,7 @@ class Node:
         self.floors: list[int] = []
         self.source_clock: Callable[[], float | None] = time.time
 
-    def keeper(self, policy: RetentionPolicy, interval: float = 0.01) -> RetentionKeeper:
+    def keeper(self, policy: RetentionPolicy, interval: float = 0.01, **more: Any) -> RetentionKeeper:  # noqa: ANN401
         return RetentionKeeper(
             self.log,
             self.cluster,
@@ -86,6 +88,7 @@ class Node:
             source_clock=lambda: self.source_clock(),
             replica_floors=lambda: self.floors,
             interval=interval,
+            **more,
         )
 
     def files(self) -> list[str]:
@@ -387,4 +390,32 @@ def test_what_was_looked_up_once_is_known_until_its_segment_is_gone(node: Node) 
 def test_the_policy_is_the_configurations() -> None:
     keep = Retention(max_age=5.0, max_bytes=1 << 30, keep_for_replicas=False)
     settings = StorageSettings(retention=keep, min_free_bytes=77)
-    assert policy_of(settings) == RetentionPolicy(5.0, 1 << 30, False, 77)
+    assert policy_of(settings) == RetentionPolicy(5.0, 1 << 30, False, 77, 86400.0)
+
+
+def test_who_has_left_any_node_is_waited_for_and_not_for_ever(node: Node) -> None:
+    known: list[Away] = []
+    theirs = Away("x", "cdc", node.start_of(4) + 2, 10.0)
+    policy = RetentionPolicy(max_bytes=1, keep_for_replicas_for=60.0)
+    node.keeper(policy, readers_away=lambda: known, ask_for_readers=lambda: known.append(theirs)).run_once()
+    assert node.files()[0] in names(2, 4)
+    node.keeper(policy, readers_away=lambda: [replace(theirs, seconds=61.0)]).run_once()
+    assert node.files()[0] in names(9)
+
+
+@pytest.mark.parametrize("who", ["reader", "archive"])
+def test_nobody_is_waited_for_until_the_disk_is_full(node: Node, monkeypatch: pytest.MonkeyPatch, who: str) -> None:
+    told: list[str] = []
+    keeper = node.keeper(
+        RetentionPolicy(max_bytes=1, min_free_bytes=100_000, keep_for_replicas_for=60.0),
+        readers_away=lambda: [Away("x", "cdc", 2, 10.0)],
+        archived=lambda: 2 if who == "archive" else keeper_module.NO_ARCHIVE,
+        on_hole=told.append,
+    )
+    monkeypatch.setattr(DiskSpace, "free_bytes", lambda _: 150_000)
+    keeper.run_once()
+    assert (node.files(), told) == (names(1), [])
+    monkeypatch.setattr(DiskSpace, "free_bytes", lambda _: 149_000)
+    keeper.run_once()
+    assert node.files()[0] in names(2, 3)  # no more than is needed
+    assert len(told) == (who == "archive")

@@ -102,6 +102,12 @@ def damaged() -> MySQLError:
     return error(ErrorCode.SERVER_SHUTDOWN, text)
 
 
+def not_fetched() -> MySQLError:
+    """ER_SERVER_SHUTDOWN, after which replicas connect again."""
+    text = "These binlogs are in the archive, which does not give them now: connect again. The node's log says why"
+    return error(ErrorCode.SERVER_SHUTDOWN, text)
+
+
 def has_written(name: str) -> MySQLError:
     """A server would leave out, without a word, what has its own server_id; and with the server_uuid of the old source
     it would give its GTIDs again. `name`: the one or the other.

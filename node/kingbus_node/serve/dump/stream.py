@@ -69,6 +69,7 @@ from kingbus_node.serve.dump.refusals import (
     damaged,
     has_written,
     left_out,
+    not_fetched,
     purged,
     purged_between,
     same_replica,
@@ -96,6 +97,7 @@ from kingbus_node.serve.sql.logview import (
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.cursor import Block, Cursor
 from kingbus_node.store.errors import (
+    BeingReplacedError,
     CorruptLogError,
     LaterError,
     PositionInsideEventError,
@@ -203,6 +205,16 @@ class _Stream:
 
     def run(self) -> None:
         """See `run_dump`."""
+        try:
+            self._stream()
+        except BeingReplacedError:
+            raise
+        except LaterError:
+            if not self._artificial.file:
+                self._show_life()
+            raise not_fetched() from None
+
+    def _stream(self) -> None:
         start = self._find_start()
         if start is None:
             return
@@ -238,7 +250,8 @@ class _Stream:
                     raise late.refusal from None
                 wait = lateness.wait(late, seen)
                 if wait is None:
-                    raise self._come_again(late.refusal) from None
+                    self._show_life()
+                    raise come_again(late.refusal) from None
                 if wait > 0:
                     self._wait(wait)
             except PurgedError:
@@ -260,14 +273,13 @@ class _Stream:
             if self._reader.visible_index < noted and not self._wait(left):
                 return
 
-    def _come_again(self, refusal: MySQLError) -> MySQLError:
-        """Send a sign of life, and make the error that follows it: see `lateness`."""
+    def _show_life(self) -> None:
+        """Before an error after which the client is to come again, however often: see `lateness`."""
         request, current = self._dump.request, self._reader.current_file()
         self._artificial.file = request.file or ("" if current is None else current.name)
         if self._artificial.file:
             self._out.event(self._artificial.rotate(request.position))
             self._flush()
-        return come_again(refusal)
 
     def _start(self) -> Start:
         request, facts = self._dump.request, self._dump.facts
@@ -551,6 +563,8 @@ class _Stream:
         """
         try:
             state, index = self._reader.state(), self._dump.index
+            if index + 1 < self._reader.first_here:  # who asks must not wait for the archive
+                return ""
             if index < state.index:
                 state = self._folded = self._reader.state_after(index, self._folded)
         except StoreError:  # purged while a slow client is still reading it; what else it may be ends the dump itself

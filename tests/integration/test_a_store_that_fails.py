@@ -1,0 +1,176 @@
+"""A real object store that is away, loses objects, or is shared with a copy of the cluster: people are told, nobody who
+needs nothing of it waits, and no reader is led over a hole.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import shutil
+from collections import Counter
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+
+import pytest
+from servers import semi_sync, storing
+from servers.archives import LITTLE, archived, kingbus, wait_gone, wait_stored
+from servers.chain import Chain
+from servers.fixtures import Pool
+from servers.gate import Fate, Gate
+from servers.object_store import ObjectStore
+from servers.raw import dump, file_command
+
+from kingbus_node.archive.bucket import Bucket, BucketError
+from kingbus_node.archive.parcel import name_of
+from kingbus_node.config import ArchiveSettings
+from kingbus_node.demo.instance import Options
+from kingbus_node.demo.node_process import NodeProcess
+from kingbus_node.demo.replication import FilePosition, replicate, status
+from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.waiting import wait_until
+from kingbus_node.restore import parcels_of
+
+CHECKSUMS = ["SET @source_binlog_checksum = 'CRC32'"]
+
+
+@pytest.fixture
+def gate(store: ObjectStore) -> Iterator[Gate]:
+    with closing(Gate(store.port)) as gate:
+        yield gate
+
+
+def with_history(pool: Pool, flavor: Flavor, archive: dict[str, object], options: Options | None = None) -> Chain:
+    """Six files, each in objects of its own, of which the first five are in the archive alone."""
+    chain = Chain.start(pool, flavor, options=options, settings={"archive": archive, "storage": LITTLE})
+    chain.source.sql("CREATE TABLE w.noise (id SERIAL, data MEDIUMBLOB)")
+    for _ in range(5):
+        chain.source.sql(f"INSERT INTO w.noise (data) VALUES (0x{os.urandom(250_000).hex()})")
+        chain.workload.flush_logs()
+        chain.wait_node()
+        wait_stored(chain.node)
+    wait_gone(chain.node)
+    return chain
+
+
+def names(node: NodeProcess) -> list[str]:
+    _, files = node.ask("GET", "/v1/binlogs")
+    assert isinstance(files, list)
+    return [one["name"] for one in files]
+
+
+def wait_verdict(node: NodeProcess, words: str) -> None:
+    def told() -> str:
+        return str(node.status()["verdict"])
+
+    wait_until(lambda: words in told(), 120, words, interval=0.2, found=told)
+
+
+@pytest.mark.timeout(900)
+def test_each_entry_is_stored_once_whatever_happens_to_uploads_and_leaders(pool: Pool, store: ObjectStore) -> None:
+    storing.play(pool, store, Flavor.MYSQL, 3, 18, lambda _: None)
+
+
+def test_a_store_that_writes_over_objects_is_refused(store: ObjectStore, gate: Gate) -> None:
+    bucket = Bucket(ArchiveSettings.model_validate(store.settings(gate.port)))
+    bucket.probe()
+    gate.fate = lambda _: Fate.OVERWRITES
+    with pytest.raises(BucketError, match="takes a second object"):
+        bucket.probe()
+
+
+def test_only_who_needs_the_store_waits_for_it(pool: Pool, store: ObjectStore, gate: Gate, flavor: Flavor) -> None:
+    archive = store.settings(gate.port, url=f"s3://binlogs/away-{flavor}")
+    chain = with_history(pool, flavor, archive, semi_sync.OPTIONS[flavor])
+    replica = chain.replica()
+    chain.converge(replica)
+    gate.fate = lambda _: Fate.HANGS
+    chain.node.stop()
+    shutil.rmtree(chain.node.data / "log" / "archived")
+    chain.node.start()
+    semi_sync.wait_for_node(chain.source)
+    chain.workload.blobs((250_000,))
+    chain.workload.flush_logs()
+    chain.converge(replica)
+
+    gate.heal()
+    gate.fate = lambda _: Fate.FULL
+    chain.workload.small(1)
+    wait_verdict(chain.node, "binlogs are not stored in the archive")
+    late = pool.server(chain.source.binaries.release.name)
+    replicate(late, chain.upstream)
+    wait_until(lambda: "can't be read now" in chain.node.log.read_text(), 60, "the late one to be sent away")
+    gate.heal()
+    chain.converge(replica, late)
+    wait_stored(chain.node)
+    assert kingbus(chain.node, "archive", "verify").returncode == 0
+
+
+@pytest.mark.parametrize("where", ["oldest", "amid"])
+def test_a_hole_raises_the_boundary_and_is_in_no_stream(pool: Pool, store: ObjectStore, where: str) -> None:
+    archive = store.settings(url=f"s3://binlogs/hole-{where}", interval="100ms")
+    chain = with_history(pool, Flavor.MYSQL, archive)
+    files, parcels = names(chain.node), parcels_of(ArchiveSettings.model_validate(archive))
+    stored = list(parcels.all(1))
+    ends = next(at for at, about in enumerate(stored) if files[1] in (file.name for file in about.files))
+    for about in stored[0 if where == "oldest" else ends : ends + 1]:  # where the third file begins
+        parcels.bucket.delete(name_of(parcels.parts[-1].name, about.first))
+    replica = chain.replica(FilePosition(files[0]))
+    wait_until(
+        lambda: names(chain.node) == files[3:], 120, "a purge", interval=0.2, found=lambda: str(names(chain.node))
+    )
+    stopped = wait_until(lambda: (now := status(replica)) and now.broken and now, 60, "the replica to be refused")
+    assert not isinstance(stopped, str)
+    assert "1236" in stopped.io_error
+    assert stopped.source_file in files[:3]
+    assert bool(archived(chain.node)["hole"]) == (where == "amid")
+    ours, theirs = (dump(port, file_command(files[3]), CHECKSUMS) for port in (chain.node.port, chain.source.port))
+    assert [len(one.payload) for one in ours.events] == [len(one.payload) for one in theirs.events]
+
+
+def test_a_copy_of_a_cluster_writes_over_nothing_and_says_so(pool: Pool, store: ObjectStore, gate: Gate) -> None:
+    archive = store.settings(gate.port, url="s3://binlogs/copied")
+    chain = with_history(pool, Flavor.MYSQL, archive)
+    own = dict(archive)
+    copy = NodeProcess(chain.source, pool.folder / "copy", settings={"archive": own, "source": {"server_id": 800_000}})
+    chain.node.stop()
+    shutil.copytree(chain.node.data, copy.data)
+    chain.node.start()
+    for _ in range(3):  # an entry each; the copy gets them as one
+        chain.workload.small(1)
+        chain.wait_node()
+    wait_stored(chain.node)
+    chain.node.stop()
+    asked = len(gate.requests)
+    with copy:
+        with chain.workload.in_background():
+            wait_verdict(copy, "made from a copy")
+        copy.stop()
+        wait_verdict(copy.start(), "made from a copy")
+        assert [one for one in gate.requests[asked:] if one.method == "PUT" and "/probe/" not in one.path] == []
+        copy.stop()
+        own["url"] = "s3://binlogs/copy"
+        wait_stored(copy.start())
+    assert kingbus(chain.node, "archive", "verify").returncode == 0
+
+
+def test_200_readers_of_an_old_file_have_each_object_fetched_once(pool: Pool, store: ObjectStore, gate: Gate) -> None:
+    archive = store.settings(gate.port, url="s3://binlogs/crowd")
+    chain = with_history(pool, Flavor.MYSQL, archive)
+    command = file_command(names(chain.node)[0])
+    stored = parcels_of(ArchiveSettings.model_validate(archive)).all(1)
+    lengths = {f"{about.first:020d}": about.length for about in stored}
+    asked = len(gate.requests)
+
+    def read(_: int) -> bytes:
+        got = dump(chain.node.port, command, CHECKSUMS)
+        assert got.end is not None
+        assert got.end.payload[0] == 0xFE, got.end
+        return hashlib.sha256(b"".join(one.payload for one in got.events)).digest()
+
+    with ThreadPoolExecutor(200) as readers:
+        assert len(set(readers.map(read, range(200)))) == 1
+    whole = Counter(one.path[-20:] for one in gate.requests[asked:] if lengths.get(one.path[-20:]) == one.size)
+    big = [count for name, count in whole.items() if lengths[name] > 16 << 10]  # of others a look at the head gets all
+    assert len(big) >= 4
+    assert set(big) == {1}

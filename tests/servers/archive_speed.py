@@ -1,0 +1,252 @@
+"""``make bench-archive``: what an archive costs, each figure beside the same without one; and how fast a restore is.
+
+A real MySQL and a real S3 server. ``restore crowd`` measures only those.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import shlex
+import shutil
+import statistics
+import subprocess
+import time
+from collections import Counter, defaultdict
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from unittest import mock
+
+from bench.failover import Failover, usage
+from bench.figures import settle
+from bench.promotion import commits
+from unit.store.samples import Source, write
+
+from kingbus_node.archive import bucket, writing
+from kingbus_node.config import ArchiveSettings
+from kingbus_node.demo.compare import differences
+from kingbus_node.demo.instance import Server, text
+from kingbus_node.demo.ledger import Ledger
+from kingbus_node.demo.managed import accounts
+from kingbus_node.demo.node_process import NodeProcess, Settings
+from kingbus_node.demo.replication import Upstream, replicate, wait_caught_up
+from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.waiting import wait_until
+from kingbus_node.restore import parcels_of
+from kingbus_node.store.log import Log
+from kingbus_node.store.watermark import Watermark
+from servers import semi_sync
+from servers.archives import LITTLE, archived, restoring, wait_gone, wait_stored
+from servers.chain import SOURCE, Chain
+from servers.fixtures import Pool
+from servers.gate import Gate
+from servers.object_store import ObjectStore
+from servers.processes import children, command_line, processor_seconds
+from servers.raw import dumping, file_command
+from servers.running import Say, own_pool, teller
+from servers.workload import Workload
+
+_MYSQL = SOURCE[Flavor.MYSQL]
+_CLIENTS = 8
+_TURNS = 3
+_FILES = 100_000
+
+
+def _filled(pool: Pool, transactions: int, rows: int) -> Server:
+    """A source whose clients have written so many transactions, each of so many rows with some 200 bytes."""
+    source = pool.server(_MYSQL)
+    values = ", ".join(["(UUID(), RAND() * 1e6, CONCAT(HEX(RANDOM_BYTES(24)), REPEAT(' as usual', 12)))"] * rows)
+    source.sql(
+        "CREATE DATABASE shop",
+        "CREATE TABLE shop.t (id INT PRIMARY KEY AUTO_INCREMENT, who CHAR(36), cents INT, note VARCHAR(200))",
+        "CREATE PROCEDURE shop.fill(n INT) BEGIN WHILE n > 0 DO "
+        f"INSERT INTO shop.t (who, cents, note) VALUES {values}; SET n = n - 1; END WHILE; END",
+    )
+    with ThreadPoolExecutor(_CLIENTS) as clients:
+        list(clients.map(source.sql, [f"CALL shop.fill({transactions // _CLIENTS})"] * _CLIENTS))
+    source.sql("FLUSH BINARY LOGS")
+    return source
+
+
+def _settings(store: ObjectStore, port: int = 0) -> Settings:
+    return {"archive": store.settings(port, url=f"s3://binlogs/{os.urandom(4).hex()}", interval="10s")}
+
+
+def _tell(found: dict[str, list[float]], say: Say) -> None:
+    for name, values in sorted(found.items()):
+        say(f"{name}: median {statistics.median(values):.2f} ({min(values):.2f} to {max(values):.2f})")
+
+
+def restore(pool: Pool, store: ObjectStore, say: Say) -> None:
+    """From the bucket, the start of the command included; beside files that lie on the disk already."""
+    source = _filled(pool, 20_000, 3)
+    node = pool.node(source, _settings(store))
+    Chain(pool, Workload(source), node).wait_node()
+    wait_stored(node)
+    node.stop()
+    tool = source.binaries.binlog
+    files = shlex.join([str(tool), *(str(source.data / name) for name in source.binary_logs())])
+    for name, syncs in (("default", 1), ("relaxed", 0)):
+        options = {"sync-binlog": syncs, "innodb-flush-log-at-trx-commit": syncs}
+        ours, theirs = pool.server(_MYSQL, options), pool.server(_MYSQL, options)
+        begun = time.monotonic()
+        with restoring(node, pool.folder / "restore.log") as port:
+            replicate(ours, Upstream(port))
+            wait_caught_up(source, ours, 900)
+            took = time.monotonic() - begun
+        begun = time.monotonic()
+        client = f"{tool.with_name('mysql')} --no-defaults --ssl-mode=DISABLED -h127.0.0.1 -P{theirs.port} -uroot"
+        subprocess.run(["sh", "-c", f"{files} | {client}"], check=True)
+        piped = time.monotonic() - begun
+        assert differences(source, ours) == differences(source, theirs) == []
+        say(f"restore, {name} durability: {took:.1f} s, mysqlbinlog | mysql {piped:.1f} s: {piped / took:.1f} x")
+        ours.kill()
+        theirs.kill()
+
+
+def ingest(pool: Pool, store: ObjectStore, say: Say) -> None:
+    """One node catches up."""
+    source = _filled(pool, 4_000, 400)
+    size = sum(int(text(row[1])) for row in source.sql("SHOW BINARY LOGS"))
+    found: dict[str, list[float]] = defaultdict(list)
+    with closing(Gate(store.port)) as gate:
+        for name in ("without", "with") * _TURNS:
+            settle()
+            gate.requests.clear()
+            source.sql("SET GLOBAL offline_mode = ON")  # until all processes of the node have started
+            often = {"source": {"retry": {"initial": "20ms", "max": "20ms"}}}
+            node = pool.node(source, {**often, **_settings(store, gate.port)} if name == "with" else often, ready=False)
+            if name == "with":
+                wait_until(lambda: len(gate.requests) > 4, 60, "the store to be tried")
+            source.sql("SET GLOBAL offline_mode = OFF")
+            begun = time.monotonic()
+            Chain(pool, Workload(source), node).wait_node()
+            found[f"ingest {name}, MB/s"].append(size / 1e6 / (time.monotonic() - begun))
+            if name == "with":
+                wait_stored(node)
+                (pid,) = (one for one in children(node.pid) if b"archive.process" in command_line(one))
+                found["processor seconds a GB"].append(processor_seconds(pid) / size * 1e9)
+                found["stored, of the binlog's bytes"].append(int(str(archived(node)["bytes"])) / size)
+                asked = Counter("LIST" if "?" in one.path else one.method for one in gate.requests)
+                say(f"{size / 1e6:.0f} MB in {archived(node)['parcels']} objects by {dict(asked)}")
+            node.kill()
+            shutil.rmtree(node.data)
+    _tell(found, say)
+
+
+def cluster(pool: Pool, store: ObjectStore, say: Say) -> None:
+    """Three nodes: commits that wait for them, and the loss of their leader."""
+    found: dict[str, list[float]] = defaultdict(list)
+    for name in ("without", "with", "with", "without"):
+        source, replica = pool.server(_MYSQL, semi_sync.OPTIONS[Flavor.MYSQL]), pool.server(_MYSQL)
+        source.sql(*accounts(Flavor.MYSQL))
+        Ledger.create(source)
+        nodes = pool.cluster(source, 3, _settings(store) if name == "with" else None)
+        failover = Failover(source, replica, nodes)
+        found[f"leader killed, seconds to the next row, {name}"] += [
+            failover.measure(NodeProcess.kill) for _ in range(_TURNS)
+        ]
+        replica.kill()
+        semi_sync.wait_for_node(source)
+        for _ in range(_TURNS):
+            source.sql("TRUNCATE TABLE ledger.entries")
+            found[f"commits/s of {_CLIENTS} clients, {name}"].append(commits(source.port, _CLIENTS))
+        nodes.kill()
+        source.kill()
+    _tell(found, say)
+
+
+def crowd(pool: Pool, store: ObjectStore, say: Say) -> None:
+    """How late a row is at a replica while 200 readers read an old file of 30 MB, from the disk or from the archive."""
+    source, replica = _filled(pool, 400, 400), pool.server(_MYSQL)
+    Workload(source).create().blobs()
+    source.sql("FLUSH BINARY LOGS")
+    command = file_command(source.binary_logs()[0])
+
+    def lag() -> float:
+        begun = time.monotonic()
+        ((row,),) = source.sql("INSERT INTO shop.t () VALUES ()", "SELECT LAST_INSERT_ID()")
+        wait_until(lambda: replica.sql(f"SELECT 1 FROM shop.t WHERE id = {text(row)}"), 60, "a row", interval=0.002)
+        return 1000 * (time.monotonic() - begun)
+
+    def read(port: int) -> None:
+        with dumping(port, command, ["SET @source_binlog_checksum = 'CRC32'"]) as line:
+            room, left = memoryview(bytearray(1 << 20)), 30_000_000
+            while left > 0:
+                got = line.recv_into(room, len(room))
+                assert got
+                left -= got
+
+    found: dict[str, list[float]] = defaultdict(list)
+    for name in ("disk", "archive") * 2:
+        node = pool.node(source, {**_settings(store), "storage": LITTLE} if name == "archive" else None)
+        replicate(replica, Upstream(node.port))
+        wait_caught_up(source, replica)
+        if name == "archive":
+            wait_stored(node)
+            wait_gone(node)
+        found["lag in ms, no readers"] += [lag() for _ in range(20)]
+        with ThreadPoolExecutor(200) as readers:
+            reading = [readers.submit(read, node.port) for _ in range(200)]
+            while not all(one.done() for one in reading):
+                found[f"lag in ms, 200 read from the {name}"].append(lag())
+            for one in reading:
+                one.result()
+        node.kill()
+    _tell(found, say)
+
+
+def files(pool: Pool, _store: ObjectStore, say: Say) -> None:
+    """A node with one binlog, and with 100,000 made-up ones more, each in an object of its own, in a folder."""
+    (folder := pool.folder / "bucket").mkdir()
+    archive = {"url": f"file://{folder}", "interval": "100ms"}
+    node = pool.node(pool.server(_MYSQL), {"archive": archive})
+    wait_stored(node)
+    node.order("POST", "/v1/source/stop")
+
+    def restart(count: int) -> None:
+        begun = time.monotonic()
+        node.start()
+        ready = time.monotonic() - begun
+        wait_until(lambda: int(str(archived(node)["parcels"])) >= count, 120, "the end of the archive to be found")
+        known, memory = time.monotonic() - begun, usage(node).resident / 2**20
+        say(f"{count} files: ready after {ready:.1f} s, stores after {known:.1f} s, {memory:.0f} MiB in all processes")
+        node.stop()
+
+    node.stop()
+    restart(1)
+    with closing(Log.open(node.data / "log", segment_bytes=1 << 20)) as log:
+        made, watermark = Source(), Watermark.open(log.directory)
+        made.file_id = log.state.file_id
+        for _ in range(_FILES // 1000):
+            write(log, *(made.file() for _ in range(1000)), term=log.state.term)
+        parcels = parcels_of(ArchiveSettings.model_validate(archive))
+        writer = writing.Writer(log.directory, watermark, parcels, writing.Moments(watermark), 0)
+        with mock.patch.object(writing, "MOST", 1), mock.patch.object(bucket, "_make_durable", lambda *_: None):
+            while writer.step():
+                pass
+        log.make_room(log.last_index)
+    restart(_FILES)
+
+
+def main() -> None:
+    """The command line."""
+    known: dict[str, Callable[[Pool, ObjectStore, Say], None]]
+    known = {one.__name__: one for one in (restore, ingest, cluster, crowd, files)}
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("what", nargs="*", help=", ".join(known))
+    chosen, say = parser.parse_args(), teller()
+    with own_pool("store") as outer:
+        store = ObjectStore(outer.folder)
+        try:
+            store.start()
+            for name in chosen.what or known:
+                with own_pool(name) as pool:
+                    known[name](pool, store, say)
+        finally:
+            store.stop()
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,112 @@
+"""A proxy before an object store that counts requests, and does to them what stores and networks do now and then."""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import threading
+from collections.abc import Callable
+from enum import StrEnum
+from http import HTTPStatus
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import NamedTuple
+
+_LATE = 1.5
+_HOP = ("connection", "content-length", "transfer-encoding")
+
+
+class Fate(StrEnum):
+    """Of a request."""
+
+    PASSES = "passes"
+    LOST = "request lost"
+    UNANSWERED = "answer lost"
+    CUT = "answer cut"
+    LATE = "late"
+    HANGS = "hangs"
+    CONFLICT = "409"
+    THROTTLED = "503"
+    FULL = "507"
+    OVERWRITES = "condition ignored"
+
+
+_REFUSALS = {
+    Fate.CONFLICT: "ConditionalRequestConflict",
+    Fate.THROTTLED: "SlowDown",
+    Fate.FULL: "StorageFull",
+}
+
+
+class Request(NamedTuple):
+    """One that the store has answered. size: bytes of the answer."""
+
+    method: str
+    path: str
+    status: int
+    size: int
+
+
+class Gate:
+    """Listens on `port`. `fate` is asked about each request, by its method; `answered` hears of each that the store has
+    answered, before the client does.
+    """
+
+    def __init__(self, target: int) -> None:
+        self.fate: Callable[[str], Fate] = lambda _: Fate.PASSES
+        self.answered: Callable[[Request], object] = lambda _: None
+        self.requests: list[Request] = []
+        self._target = target
+        self._healed = threading.Event()
+        gate = self
+
+        class Handler(BaseHTTPRequestHandler):
+            def do_GET(self) -> None:
+                with contextlib.suppress(OSError, http.client.HTTPException):  # the client was killed
+                    gate._handle(self)
+
+            do_PUT = do_POST = do_DELETE = do_GET  # noqa: N815
+
+            def log_message(self, *_: object, **__: object) -> None:
+                """Silent."""
+
+        self._server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
+        self.port = self._server.server_port
+        threading.Thread(target=self._server.serve_forever, daemon=True).start()
+
+    def heal(self) -> None:
+        """All pass from now on, and those that hang."""
+        self.fate = lambda _: Fate.PASSES
+        healed, self._healed = self._healed, threading.Event()
+        healed.set()
+
+    def close(self) -> None:
+        self.heal()
+        self._server.shutdown()
+        self._server.server_close()
+
+    def _handle(self, asked: BaseHTTPRequestHandler) -> None:
+        length, healed = int(asked.headers.get("Content-Length", 0)), self._healed
+        body, fate = asked.rfile.read(length), self.fate(asked.command)
+        if fate is Fate.LOST or len(body) < length:
+            return
+        if fate in (Fate.LATE, Fate.HANGS):
+            healed.wait(_LATE if fate is Fate.LATE else None)
+        headers: list[tuple[str, str]] = []
+        if fate in _REFUSALS:
+            status, data = int(fate), f"<Error><Code>{_REFUSALS[fate]}</Code></Error>".encode()
+        else:
+            with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self._target, timeout=120)) as store:
+                store.request(asked.command, asked.path, body, dict(asked.headers))
+                answer = store.getresponse()
+                status, headers, data = answer.status, answer.getheaders(), answer.read()
+            self.requests.append(request := Request(asked.command, asked.path, status, len(data)))
+            self.answered(request)
+        if fate is Fate.UNANSWERED:
+            return
+        if fate is Fate.OVERWRITES and status == HTTPStatus.PRECONDITION_FAILED:
+            status, headers, data = HTTPStatus.OK, [("ETag", '"0"')], b""
+        asked.send_response_only(status)
+        for name, value in [*(one for one in headers if one[0].lower() not in _HOP), ("Content-Length", len(data))]:
+            asked.send_header(name, str(value))
+        asked.end_headers()
+        asked.wfile.write(data[: len(data) // 2] if fate is Fate.CUT else data)

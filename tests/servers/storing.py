@@ -1,0 +1,136 @@
+"""``make archives``: three nodes store binlogs in a real S3 server, by a way on which every fourth request goes wrong.
+
+In each round the leader is killed, or hangs until another one stores, at one step of an upload. In the end each object
+was created once, nothing is missing between them, and what nodes serve from there has the source's bytes.
+"""
+
+from __future__ import annotations
+
+import argparse
+import itertools
+import os
+import random
+import signal
+import threading
+from collections import Counter
+from contextlib import closing, suppress
+
+from kingbus_node.demo.cluster_process import ClusterProcess
+from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.waiting import wait_until
+from servers.archives import LITTLE, kingbus, wait_gone, wait_stored
+from servers.chain import SOURCE, Chain
+from servers.files import assert_files_equal
+from servers.fixtures import Pool
+from servers.gate import Fate, Gate
+from servers.object_store import ObjectStore
+from servers.running import Say, own_pool, teller
+from servers.workload import Workload
+
+_BAD = (Fate.LOST, Fate.UNANSWERED, Fate.CUT, Fate.LATE, Fate.CONFLICT, Fate.THROTTLED)
+_STEPS = ("before the store has it", "before it hears the answer", "while it looks what is there")
+
+
+class _Trap:
+    """Deals out fates, and holds the next request that comes to a step."""
+
+    def __init__(self, gate: Gate, dice: random.Random) -> None:
+        self.dealt: Counter[str] = Counter()
+        self._dice = dice
+        self._step = ""
+        self._holds, self._goes_on = threading.Event(), threading.Event()
+        gate.fate = self._fate
+        gate.answered = lambda request: self._come_to(_STEPS[1 if request.method == "PUT" else 2])
+
+    def hold(self, step: str) -> None:
+        self._holds, self._goes_on = threading.Event(), threading.Event()
+        self._step = step
+        assert self._holds.wait(180), f"no upload came to that step: {step}"
+
+    def let_go(self) -> None:
+        self._goes_on.set()
+
+    def _fate(self, method: str) -> Fate:
+        if method == "PUT" and self._come_to(_STEPS[0]):
+            return Fate.PASSES
+        fate = self._dice.choice(_BAD) if self._dice.random() < 0.25 else Fate.PASSES
+        self.dealt[fate] += 1
+        return fate
+
+    def _come_to(self, step: str) -> bool:
+        if step != self._step:
+            return False
+        self._step, goes_on = "", self._goes_on
+        self._holds.set()
+        return goes_on.wait(300)
+
+
+def _created(gate: Gate) -> Counter[str]:
+    return Counter(
+        one.path for one in gate.requests if (one.method, one.status) == ("PUT", 200) and "/probe/" not in one.path
+    )
+
+
+def _lose_leader(cluster: ClusterProcess, gate: Gate, trap: _Trap, step: str, *, killed: bool) -> None:
+    """Its request goes on when the next leader has stored something."""
+    trap.hold(step)
+    leader, before = cluster.wait_leader(), len(_created(gate))
+    if killed:
+        with suppress(ProcessLookupError):
+            os.killpg(leader.pid, signal.SIGKILL)
+        leader.kill()
+    else:
+        leader.pause()
+    try:
+        wait_until(lambda: len(_created(gate)) > before, 180, "the next leader to store something")
+    finally:
+        trap.let_go()
+        if not killed:
+            leader.resume()
+    leader.start()
+
+
+def play(pool: Pool, store: ObjectStore, flavor: Flavor, rounds: int, seed: int, say: Say) -> None:
+    """See the module. AssertionError."""
+    workload = Workload(pool.server(SOURCE[flavor])).create()
+    with closing(Gate(store.port)) as gate:
+        settings = {"archive": store.settings(gate.port, url=f"s3://binlogs/rough-{flavor}"), "storage": LITTLE}
+        cluster = pool.cluster(workload.source, 3, settings)
+        trap = _Trap(gate, random.Random(seed))
+        with workload.in_background():
+            for number, step in zip(range(rounds), itertools.cycle(_STEPS)):
+                _lose_leader(cluster, gate, trap, step, killed=bool(number % 2))
+                workload.blobs((300_000,))
+                workload.flush_logs()
+                say(f"{number + 1:3}  the leader {'is killed' if number % 2 else 'hangs'} {step}")
+        gate.heal()
+        for node in cluster.nodes:
+            wait_stored(node)
+            wait_gone(node)
+            assert_files_equal(Chain(pool, workload, node))
+        found = kingbus(cluster.nodes[0], "archive", "verify")
+        assert found.returncode == 0, found.stdout + found.stderr
+        assert set(_created(gate).values()) == {1}
+        refused = sum(one.status == 412 and "/probe/" not in one.path for one in gate.requests)
+        say(", ".join(f"{fate}: {count}" for fate, count in trap.dealt.most_common()))
+        say(f"{len(_created(gate))} objects, each created once, {refused} second ones refused; all bytes are equal")
+
+
+def main() -> None:
+    """The command line."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--rounds", type=int, default=30)
+    parser.add_argument("--seed", type=int, default=random.randrange(1 << 20))
+    parser.add_argument("--flavor", type=Flavor, choices=list(Flavor), default=Flavor.MYSQL)
+    chosen, say = parser.parse_args(), teller()
+    say(f"{chosen.rounds} rounds, seed {chosen.seed}, {chosen.flavor}")
+    with own_pool("archives") as pool:
+        store = ObjectStore(pool.folder / "store")
+        try:
+            play(pool, store.start(), chosen.flavor, chosen.rounds, chosen.seed, say)
+        finally:
+            store.stop()
+
+
+if __name__ == "__main__":
+    main()
