@@ -384,3 +384,11 @@ def test_a_replica_that_lags_applies_all_before_it_is_opened(begin: Callable[...
     assert other.value(f"SELECT COUNT(*) FROM {TABLE} WHERE list = 5") == 199
     stage.rejoin(source)
     wait_caught_up(other, source)
+
+
+def test_that_a_mariadb_begins_closed_is_noted_before_it_is_opened(
+    begin: Callable[..., Stage], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PYTHONPATH", str(UNGUARDED))
+    monkeypatch.setenv("FAILOVER_UNGUARDED", "looks")
+    assert begin(Flavor.MARIADB, nodes=1).view()["protected"] == {"state": "protected", "reasons": []}

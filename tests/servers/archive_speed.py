@@ -223,7 +223,7 @@ def files(pool: Pool, _store: ObjectStore, say: Say) -> None:
             write(log, *(made.file() for _ in range(1000)), term=log.state.term)
         parcels = parcels_of(ArchiveSettings.model_validate(archive))
         writer = writing.Writer(log.directory, watermark, parcels, writing.Moments(watermark), 0)
-        with mock.patch.object(writing, "MOST", 1), mock.patch.object(bucket, "_make_durable", lambda *_: None):
+        with mock.patch.object(writing, "MOST", 1), mock.patch.object(bucket, "_make_durable", return_value=None):
             while writer.step():
                 pass
         log.make_room(log.last_index)

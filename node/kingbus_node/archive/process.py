@@ -33,7 +33,7 @@ from kingbus_node.store.watermark import Watermark
 from kingbus_node.util.backoff import Backoff
 from kingbus_node.util.control import ControlClosedError, ControlSocket, Message, number_of, text_of
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("kingbus_node.archive.process")
 
 FOLDER: Final = "archived"
 """In that of the log: what was fetched."""

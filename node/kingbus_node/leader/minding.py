@@ -20,7 +20,7 @@ from kingbus_node.cluster.reign import Reign
 from kingbus_node.config import Address
 from kingbus_node.leader.promoting import Progress, Promoting
 from kingbus_node.leader.promotion import FACT_EVENTS, FACT_OPENED, FACT_PROTECTED, Promotion
-from kingbus_node.leader.protection import FACT_BEGIN_CLOSED, FACT_LACK, listed, why_open
+from kingbus_node.leader.protection import FACT_LACK, listed, why_open
 from kingbus_node.leader.reading import LeaderWork
 from kingbus_node.leader.servers import Servers
 from kingbus_node.source.errors import Refused, SourceError
@@ -67,6 +67,7 @@ class Minding:
         look = self._servers.look(source)
         if look is None:
             return
+        self._servers.note_beginning(reign, source, look)
         opened = self._servers.state.facts.get(FACT_OPENED)
         is_known = isinstance(opened, dict) and opened.get("server") == str(source)
         if lost := self._lost_by(source, look):
@@ -122,6 +123,7 @@ class Minding:
     def _mind_other(self, reign: Reign, endpoint: Address) -> None:
         with self._servers.changing(endpoint) as server:
             look = server.look()
+            self._servers.note_beginning(reign, endpoint, look)
             time.sleep(_SENT)  # a replica may have been sent what this node is about to take for committed
             reign.check()
             if self._fits(endpoint, look):
@@ -170,15 +172,13 @@ class Minding:
     def note_servers(self, reign: Reign) -> None:
         """What can be seen of them only for a while."""
         source, state = self._servers.source(), self._servers.state
-        begin, lack = listed(state, FACT_BEGIN_CLOSED), listed(state, FACT_LACK)
+        lack = listed(state, FACT_LACK)
         written = self._servers.look(source)
         for endpoint, seen in self._servers.seen.items():
             look = seen.present
             if look is None:
                 continue
-            if look.begins_closed is not None:
-                begin = [one for one in begin if one != str(endpoint)]
-                begin += [str(endpoint)] if look.begins_closed else []
+            self._servers.note_beginning(reign, endpoint, look)
             if (
                 look.flavor is Flavor.MARIADB
                 and endpoint != source
@@ -188,7 +188,7 @@ class Minding:
                 and str(endpoint) not in lack
             ):
                 lack.append(str(endpoint))
-        self._servers.note(reign, {FACT_BEGIN_CLOSED: [*sorted(begin)] or None, FACT_LACK: [*lack] or None})
+        self._servers.note(reign, {FACT_LACK: [*lack] or None})
 
     def note_protection(self, reign: Reign) -> None:
         """See `FACT_PROTECTED`."""

@@ -250,6 +250,7 @@ class Promoting:
         """Has a server replicate from the cluster; ``Declined`` when it has what the cluster has not."""
         reign.check()
         look = server.look()
+        self._servers.note_beginning(reign, endpoint, look)
         if look.identity == known_identity(self._servers.state):
             raise Declined(HTTPStatus.CONFLICT, f"{endpoint} is the source by another name, or has a copy of its disk")
         is_fit = not (why_not_replica(look, self._servers.state) or self._servers.own(look))

@@ -5,6 +5,7 @@ they are reached to be changed.
 from __future__ import annotations
 
 import contextlib
+import threading
 import time
 from collections.abc import Iterator, Mapping
 from http import HTTPStatus
@@ -15,7 +16,14 @@ from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.reign import Reign
 from kingbus_node.config import Address, Config, SourceSettings
 from kingbus_node.leader.promotion import FACT_PROMOTION, FACT_PROTECTED, FACT_UPSTREAM, Promotion
-from kingbus_node.leader.protection import FACT_SERVER_IDS, Candidate, is_ours, listed, troubles_of_candidate
+from kingbus_node.leader.protection import (
+    FACT_BEGIN_CLOSED,
+    FACT_SERVER_IDS,
+    Candidate,
+    is_ours,
+    listed,
+    troubles_of_candidate,
+)
 from kingbus_node.leader.reading import LeaderWork
 from kingbus_node.leader.watching import Seen, Watching
 from kingbus_node.raft.errors import DeadlineError
@@ -45,6 +53,7 @@ class Servers:
         self._work = work
         self._watching: Watching | None = None
         self._marks: tuple[tuple[float, ExecutedSet], ...] = ()  # replaced as a whole: others read it meanwhile
+        self._noting = threading.Lock()
         self._acted = 0.0  # when a server was last changed
 
     @property
@@ -150,6 +159,13 @@ class Servers:
         """Whether it was the source: this very server, not another one at its address."""
         known = self.state.facts.get(FACT_SERVER_IDS)
         return isinstance(known, dict) and [look.identity, str(endpoint)] in known.values()
+
+    def note_beginning(self, reign: Reign, endpoint: Address, look: Look) -> None:
+        """See `FACT_BEGIN_CLOSED`. Before its door is touched: of a MariaDB it can't be seen afterwards."""
+        with self._noting:
+            known = set(listed(self.state, FACT_BEGIN_CLOSED))
+            if look.begins_closed not in (None, str(endpoint) in known):
+                self.note(reign, {FACT_BEGIN_CLOSED: [*sorted(known ^ {str(endpoint)})] or None})
 
     def known_by(self, look: Look) -> dict[str, Json]:
         """`FACT_SERVER_IDS` with the source, which looks like this."""

@@ -3,6 +3,7 @@ PYTHONPATH has this folder. What it does is up to FAILOVER_UNGUARDED and FAILOVE
 
 ``FAILOVER_UNGUARDED=lease``: a statement that opens a server means something however late it comes.
 ``FAILOVER_UNGUARDED=together``: a MariaDB's clients are sent away in the wrong order.
+``FAILOVER_UNGUARDED=looks``: each look at a server comes just too late for the round in which looks are noted.
 ``FAILOVER_PAUSE=FILE``: the process that is about to open a server takes FILE away, if it is there, and stops.
 """
 
@@ -18,7 +19,7 @@ from pathlib import Path
 from types import ModuleType
 
 WHAT, PAUSE = os.environ.get("FAILOVER_UNGUARDED", ""), os.environ.get("FAILOVER_PAUSE", "")
-MODULES = "kingbus_node.source.managed", "kingbus_node.source.connection"
+MODULES = "kingbus_node.source.managed", "kingbus_node.source.connection", "kingbus_node.leader.minding"
 
 
 class Changed(MetaPathFinder):
@@ -46,6 +47,8 @@ class Changing(Loader):
         if WHAT == "together" and hasattr(module, "_ACKNOWLEDGEMENT"):
             vars(module)["_ACKNOWLEDGEMENT"] = "nobody's state"
             send_waiting_first(module.SERVERS["mariadb"])
+        if WHAT == "looks" and module.__name__ == MODULES[2]:
+            module.Minding.note_servers = lambda *_: None
         if module.__name__ == MODULES[1]:
             change(module.SourceConnection)
 
