@@ -391,4 +391,4 @@ def test_that_a_mariadb_begins_closed_is_noted_before_it_is_opened(
 ) -> None:
     monkeypatch.setenv("PYTHONPATH", str(UNGUARDED))
     monkeypatch.setenv("FAILOVER_UNGUARDED", "looks")
-    assert begin(Flavor.MARIADB, nodes=1).view()["protected"] == {"state": "protected", "reasons": []}
+    assert begin(Flavor.MARIADB).view()["protected"] == {"state": "protected", "reasons": []}
