@@ -24,7 +24,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from decimal import Decimal
 from pathlib import Path
-from typing import Annotated, Literal, Self
+from typing import Annotated, Literal, Self, TypeVar
 
 import yaml
 from pydantic import (
@@ -471,6 +471,18 @@ class Config(_Section):
         return self
 
 
+class Reading(_Section):
+    """What those take of a configuration who only read the archive."""
+
+    model_config = ConfigDict(extra="ignore")
+
+    serve: ServeSettings = ServeSettings()
+    archive: ArchiveSettings = ArchiveSettings()
+
+
+_Whole = TypeVar("_Whole", Config, Reading)
+
+
 def _contradictions(config: Config) -> Iterator[str]:
     """Sentences about keys that cannot hold together although each is fine alone."""
     source, serve, storage, raft, admin = config.source, config.serve, config.storage, config.raft, config.admin
@@ -573,6 +585,22 @@ def load(path: Path, environment: Mapping[str, str] | None = None) -> Config:
     Raises ``ConfigError`` when the file cannot be read, is not YAML, or holds something that cannot be used; a file
     that the configuration names and that cannot be read is an error as well.
     """
+    variables = os.environ if environment is None else environment
+    config = parse(_document(path), path.absolute().parent, variables, where=str(path))
+    if unreadable := list(_unreadable_files(config, ())):
+        raise ConfigError(str(path), unreadable)
+    return config
+
+
+def load_reading(path: Path) -> Reading:
+    """As `load`, on a machine that need have nothing but the section ``archive`` and the files that it names."""
+    config = _checked(Reading, _document(path), path.absolute().parent, os.environ, str(path))
+    if unreadable := list(_unreadable_files(config.archive, ("archive",))):
+        raise ConfigError(str(path), unreadable)
+    return config
+
+
+def _document(path: Path) -> object:
     try:
         text = path.read_text(encoding="utf-8")
     except OSError as error:
@@ -587,23 +615,22 @@ def load(path: Path, environment: Mapping[str, str] | None = None) -> Config:
         raise ConfigError(str(path), [f"{place}not valid YAML: {error.problem}"]) from error
     except yaml.YAMLError as error:
         raise ConfigError(str(path), ["not valid YAML"]) from error
-    variables = os.environ if environment is None else environment
-    config = parse(document, path.absolute().parent, variables, where=str(path))
-    unreadable = list(_unreadable_files(config))
-    if unreadable:
-        raise ConfigError(str(path), unreadable)
-    return config
+    return document
 
 
 def parse(document: object, base: Path, environment: Mapping[str, str], *, where: str = "configuration") -> Config:
     """Check a parsed document (no file is touched). ``base`` is the folder that relative paths start from."""
+    return _checked(Config, document, base, environment, where)
+
+
+def _checked(model: type[_Whole], document: object, base: Path, environment: Mapping[str, str], where: str) -> _Whole:
     if document is None:
         document = {}
     if not isinstance(document, dict):
         raise ConfigError(where, [f"expected a mapping of sections ({', '.join(Config.model_fields)})"])
     overridden = _apply_environment(document, environment, where)
     try:
-        return Config.model_validate(overridden.document, context={"base": base})
+        return model.model_validate(overridden.document, context={"base": base})
     except ValidationError as error:
         told = [_problem(details, overridden.names) for details in error.errors(include_url=False)]
         raise ConfigError(where, "\n".join(told).split("\n")) from None  # contradictions come as one, a line each
@@ -710,8 +737,8 @@ def _known_keys(location: tuple[int | str, ...]) -> str:
     return f"did you mean {close[0]}?" if close else f"expected one of {', '.join(model.model_fields)}"
 
 
-def _unreadable_files(config: Config) -> Iterator[str]:
-    for path, value in _leaves(config, ()):
+def _unreadable_files(section: BaseModel, above: tuple[str, ...]) -> Iterator[str]:
+    for path, value in _leaves(section, above):
         if isinstance(value, Path) and path != ("node", "data_dir"):
             try:
                 if path == ("serve", "users_file") and value.is_dir():
