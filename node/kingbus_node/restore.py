@@ -6,7 +6,10 @@ get past it. Whatever is before the end is fetched when somebody reads there, so
 
 from __future__ import annotations
 
+import contextlib
 import shutil
+import threading
+from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
@@ -15,19 +18,21 @@ import numpy as np
 from kingbus_node.archive.bucket import Bucket
 from kingbus_node.archive.checking import folded
 from kingbus_node.archive.ending import End, Finder, RestoreError, Until
-from kingbus_node.archive.parcel import About, Keys, ParcelError
+from kingbus_node.archive.parcel import About, Keys, ParcelError, headers_in
 from kingbus_node.archive.parcels import Parcels, Part, unlisted
 from kingbus_node.archive.shelf import Shelf, unpack
 from kingbus_node.config import ArchiveSettings
 from kingbus_node.leader.archiving import FACT_ARCHIVE
 from kingbus_node.serve.connections import ReplicaReport
+from kingbus_node.serve.dump.mysql_start import FACT_WRITERS, writers
 from kingbus_node.serve.settings import ServeOptions
 from kingbus_node.serve.supervisor import Supervisor
-from kingbus_node.store.catalogue import CatalogueReader
+from kingbus_node.store.catalogue import CatalogueReader, FileInfo
 from kingbus_node.store.durable import fsync_directory
-from kingbus_node.store.entry import Kind, prepare
+from kingbus_node.store.entry import Entry, Kind, Meta, encode, prepare
+from kingbus_node.store.errors import CorruptLogError, LaterError, PurgedError
 from kingbus_node.store.log import Log
-from kingbus_node.store.state import LogState
+from kingbus_node.store.state import FACT_ANEW, LogState
 
 __all__ = ["Restore", "RestoreError", "Until", "fill", "parcels_of"]
 
@@ -105,7 +110,12 @@ class Restore:
         if newest is None:
             raise RestoreError("the archive is empty")
         self.end: End | None = None
-        """The first transaction that is not served; None: there is none."""
+        """Where what is served ends; None: where the archive does."""
+        self.reaches = max((at for _, at in newest.times), default=0)
+        """When the last of the archive came, in Unix milliseconds; 0: not known."""
+        self.trouble = ""
+        """Why a server has not got something of the archive, the last time."""
+        self._lock = threading.Lock()
         try:
             self._log = self._ending(until, newest)
         except BaseException:
@@ -120,7 +130,7 @@ class Restore:
         options = replace(
             options, log_dir=self._log.directory, archived=self._shelf.directory, isolation=None, ends=True
         )
-        self._supervisor = Supervisor(options, fetch=self._shelf.fetch)
+        self._supervisor = Supervisor(options, fetch=self._fetch)
         self._supervisor.start()
         return self._supervisor
 
@@ -148,44 +158,104 @@ class Restore:
             last -= 1
         return last
 
+    def _fetch(self, index: int, seconds: float) -> None:
+        """What is missing or damaged counts as purged, with all before it: who needs it is refused, and does not wait
+        for ever; who does not need it is served.
+        """
+        try:
+            self._shelf.fetch(index, seconds)
+        except LaterError as error:
+            if not _is_lost(error):
+                self.trouble = f"{error}. The server tries again"
+                raise
+            with self._lock:
+                state = self._log.state
+                file = CatalogueReader(self._log.directory).starting_from(index + 1, state.oldest_file, state.file_id)
+                if file is None:
+                    self.trouble = f"{error}. No server gets to this end: see `kingbus archive verify`"
+                    raise
+                self.trouble = f"{error}. Backups from before {file.name} are refused: see `kingbus archive verify`"
+                _append(self._log, self._log.purge_entry(file.id))
+            raise PurgedError(str(error)) from error
+
     def _ending(self, until: Until, newest: About) -> Log:
         """The log up to there."""
-        last = self._parcels.entries(newest.first)
-        state = None if last is None else folded(*last)[0]
-        flavor = None if state is None else state.flavor
-        if flavor is None:
-            raise RestoreError(f"the newest object of the archive, from entry {newest.first} on, holds no binlog")
-        self.end = end = Finder(self._parcels, flavor).find(until)
-        index, rest = (newest.last + 1, None) if end is None else end
-        about = self._parcels.about(index if rest is not None else index - 1)
-        found = None if about is None else self._parcels.entries(about.first)
-        if about is None or found is None:
-            raise RestoreError("the archive holds nothing from before that")
+        state = LogState.from_json(newest.snapshot)
+        try:
+            state = self._state_behind(newest)
+        except ParcelError:
+            if until == Until() or state.flavor is None:
+                raise
+        if state.flavor is None:
+            raise RestoreError("the archive holds no binlog yet")
+        self.end = Finder(self._parcels, state.flavor, newest.last).find(until)
+        index, rest = self.end or (state.visible_index + 1, None)
+        found = self._parcels.entries(index if rest is not None else index - 1)
+        if found is None:
+            raise RestoreError("what comes before that is not in the archive: see `kingbus archive verify`")
+        about, entries = _not_purged(*found)
         directory = self._folder / "log"
-        unpack(directory, about if about.last < index else about.up_to(index - 1), found[1])
+        unpack(directory, about if about.last < index else about.up_to(index - 1), entries)
         log = Log.open(directory)
-        if rest is not None:
-            log.append([prepare(rest).at(rest.index, rest.term)])
-        _commit(log)
-        self._begin(log)
+        try:
+            if rest is not None:
+                _append(log, rest)
+            _append(log, Entry(Kind.STATE, meta=Meta(json={FACT_WRITERS: [*sorted(writers(state))]})))
+            self._begin(log)
+        except BaseException:
+            log.close()
+            raise
         return log
 
+    def _state_behind(self, about: About) -> LogState:
+        found = self._parcels.entries(about.first)
+        state, problem = (None, f"what held entry {about.first} is gone") if found is None else folded(*found)
+        if state is None:
+            raise ParcelError(problem)
+        return state
+
     def _begin(self, log: Log) -> None:
-        """What is served begins with the oldest source file that the bucket has as a whole."""
+        """What is served begins with the oldest source file that the bucket has as a whole, of this history."""
         log.look_elsewhere(self._shelf)
         state = log.state
-        files = unlisted(log.directory, state, self._parcels.files_before)
-        while files and self._parcels.about(files[0].start_index) is None:
-            del files[0]
-        log.add_files(files)
-        oldest = CatalogueReader(log.directory).first_id
-        if oldest > state.file_id:
-            raise RestoreError("what begins the source file of that moment is gone from the archive")
-        if oldest > state.oldest_file:
-            log.append([prepare(log.purge_entry(oldest)).at(log.last_index + 1, state.term)])
-            _commit(log)
+        anew = state.facts.get(FACT_ANEW)
+        first = anew if isinstance(anew, int) else 1
+
+        def before(index: int, _: int) -> Iterator[FileInfo]:
+            with contextlib.suppress(ParcelError):
+                yield from self._parcels.files_before(index, first)
+
+        log.add_files(unlisted(log.directory, state, before))
+        for file in CatalogueReader(log.directory).range(first, state.file_id):
+            try:
+                self._shelf.fetch(file.start_index)
+            except LaterError as error:
+                if not _is_lost(error):
+                    raise
+            else:
+                _append(log, log.purge_entry(file.id))
+                return
+        raise RestoreError("what begins the source file of that moment is gone from the archive")
 
 
-def _commit(log: Log) -> None:
+def _is_lost(error: LaterError) -> bool:
+    """Whether it is the object that is missing or damaged, and not the store that fails."""
+    return isinstance(error.__cause__, ParcelError | CorruptLogError)
+
+
+def _not_purged(about: About, entries: bytes) -> tuple[About, bytes]:
+    """A parcel as if nothing was ever purged, and where the log begins was still to be said."""
+    kept, at = bytearray(), 0
+    for header in headers_in(entries):
+        if header.kind == Kind.PURGE:
+            kept += encode(Entry(Kind.NOOP), header.index, header.term, 0)[1]
+        else:
+            kept += entries[at : at + header.size]
+        at += header.size
+    return replace(about, snapshot={**about.snapshot, "oldest_file": 0, "first_index": 1}), bytes(kept)
+
+
+def _append(log: Log, entry: Entry) -> None:
+    log.append([prepare(entry).at(log.last_index + 1, log.last_term)])
     log.sync()
     log.commit(log.last_index)

@@ -8,40 +8,121 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from datetime import datetime
+from typing import NamedTuple
 
-from kingbus_node.archive.parcel import About, ParcelError
+from kingbus_node.archive.parcel import About, ParcelError, headers_in
 from kingbus_node.archive.parcels import Parcels
-from kingbus_node.store.entry import HEADER_SIZE, Meta, parse_header
+from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.store.entry import HEADER_SIZE, Flag, Kind, Meta, parse_header
 from kingbus_node.store.errors import InvalidEntryError
 from kingbus_node.store.state import LogState
 from kingbus_node.util.crc import crc32
 
 
-@dataclass(frozen=True, slots=True)
-class Checked:
-    """A parcel that was read. problem: what is wrong with it, or between it and the one before; else empty."""
+def walk(parcels: Parcels, index: int | None) -> Iterator[tuple[About, bytes] | str]:
+    """The parcels from the one with entry `index` on; in the place of what can't be read, why not. BucketError."""
+    while index is not None:
+        problem = ""
+        try:
+            found = parcels.entries(index)
+        except ParcelError as error:
+            found, problem = None, str(error)
+        if found is not None:
+            yield found
+            index = found[0].last + 1
+            continue
+        following = parcels.first_behind(index + bool(problem))
+        if following == index:  # it was stored just now, or is listed and gone
+            if parcels.about(index) is not None:
+                continue
+            following = parcels.first_behind(index + 1)
+        if problem:
+            yield problem
+        elif following is not None:
+            yield f"no object holds the entries {index} to {following - 1}"
+        index = following
 
-    about: About
-    problem: str
+
+def when(milliseconds: int) -> str:
+    """A moment as ``--until`` takes it; 0 is one that nobody has noted."""
+    if not milliseconds:
+        return "an unknown time"
+    return datetime.fromtimestamp(milliseconds / 1000).astimezone().isoformat(" ", "milliseconds")
 
 
-def check(parcels: Parcels) -> Iterator[Checked]:
-    """All of them, in order. BucketError; ParcelError for one that does not say what it holds."""
-    before: LogState | None = None
-    firsts = parcels.firsts()
-    index = firsts[0] if firsts else 0
-    while firsts and index <= firsts[-1]:
-        found = parcels.entries(index)
-        if found is None:
-            following = next(first for first in firsts if first > index)
-            raise ParcelError(f"nothing holds the entries {index} to {following - 1}: what is before can't be restored")
-        about, entries = found
-        state, problem = folded(about, entries)
-        if before is not None and before.to_json() != about.snapshot:
-            problem = problem or f"it does not go on where the one before ends, with {before.executed}"
-        before = state
-        yield Checked(about, problem)
-        index = about.last + 1
+class _Point(NamedTuple):
+    """A place in the archive: what was executed there, and when the cluster had that, in Unix milliseconds."""
+
+    executed: ExecutedSet | None
+    at: int
+
+    def __str__(self) -> str:
+        return f"{str(self.executed or '') or 'no transaction'} ({when(self.at)})"
+
+
+@dataclass(slots=True)
+class Check:
+    """read: bytes of entries, up to entry `last`."""
+
+    read: int = 0
+    last: int = 0
+    problems: int = 0
+
+    def run(self, parcels: Parcels) -> Iterator[str]:
+        """Says in order what can be restored, what is wrong, and what is missing for that. BucketError."""
+        before: LogState | None = None  # None: at the beginning, and behind a problem
+        since: _Point | None = None
+        until: _Point | None = None
+        for found in walk(parcels, parcels.first_behind(1)):
+            state, problem = (None, found) if isinstance(found, str) else _following(before, *found)
+            if isinstance(found, str) or state is None:
+                yield from _restorable(since, until)
+                yield f"Problem: {problem}"
+                self.problems += 1
+                before = since = None
+                continue
+            about, entries = found
+            if before is None and until is not None:
+                yield _missing(until, _Point(LogState.from_json(about.snapshot).executed, _noted(about, about.first)))
+            since = since or _first_file(about, entries)
+            before, until = state, _Point(state.executed, _noted(about, about.last))
+            self.read, self.last = self.read + about.size, about.last
+        yield from _restorable(since, until)
+        if before is None and until is not None:
+            yield f"Missing: all that follows {until}"
+
+
+def _following(before: LogState | None, about: About, entries: bytes) -> tuple[LogState | None, str]:
+    if before is not None and before.to_json() != about.snapshot:
+        return None, f"the object from entry {about.first} on does not go on where the one before ends"
+    return folded(about, entries)
+
+
+def _noted(about: About, index: int) -> int:
+    return next((at for last, at in about.times if last >= index and at), 0)
+
+
+def _first_file(about: About, entries: bytes) -> _Point | None:
+    """Where the first source file begins in a parcel: servers read from the beginning of one."""
+    for header in headers_in(entries):
+        if header.kind == Kind.DATA and header.flags & Flag.FILE_START and header.index <= about.last:
+            state, _ = folded(about.up_to(header.index - 1), entries)
+            return None if state is None else _Point(state.executed, _noted(about, header.index))
+    return None
+
+
+def _restorable(since: _Point | None, until: _Point | None) -> Iterator[str]:
+    if since is not None:
+        yield f"Can be restored: a backup with {since} or more, up to {until}"
+
+
+def _missing(begin: _Point, end: _Point) -> str:
+    if isinstance(begin.executed, GtidSet) and isinstance(end.executed, GtidSet):
+        what = str(end.executed - begin.executed) or "no transaction"
+        return f"Missing: {what}, between {when(begin.at)} and {when(end.at)}"
+    return f"Missing: what follows {begin}, up to {end}"
 
 
 def folded(about: About, entries: bytes) -> tuple[LogState | None, str]:

@@ -1,32 +1,38 @@
 """Where in an archive a moment or a transaction is: the first transaction behind the end that somebody wants.
 
 Only what the bucket holds is asked, from parcel to parcel, and not what the newest one says of those before it: much of
-that may have been purged since, or be gone.
+that may have been purged since, or be gone. There may be millions, so they are bisected by the numbers of entries and
+by what they say of themselves; whole ones are read near the end alone. Those that are missing or damaged matter only
+where the end may be in them.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
+from itertools import pairwise
 from typing import Final, NamedTuple
 
 import numpy as np
 
-from kingbus_node.archive.parcel import About
+from kingbus_node.archive.checking import walk, when
+from kingbus_node.archive.parcel import About, ParcelError
 from kingbus_node.archive.parcels import Parcels
 from kingbus_node.binlog.constants import GTID_EVENTS, ChecksumAlgorithm, EventType, Flavor
 from kingbus_node.binlog.errors import BinlogError
-from kingbus_node.binlog.event import FormatDescription, Gtid, gtid_in
+from kingbus_node.binlog.event import Gtid, gtid_in
 from kingbus_node.binlog.executed import one_gtid
 from kingbus_node.binlog.scan import Events, event_of
 from kingbus_node.binlog.transactions import TransactionTracker
 from kingbus_node.store.entry import OFFSET_MASK, Entry, Flag, Kind, Meta, decode
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.state import LogState
+from kingbus_node.util.crc import crc32
 
 _WRONG: Final = 60_000_000
 """Microseconds by which the source's clock may be ahead of the cluster's. If it is more, that one is believed."""
+_UNREADABLE: Final = 8
+"""Parcels in a row that are passed over. More are rather sealed by a key that is not here."""
 
 
 class RestoreError(StoreError):
@@ -45,17 +51,22 @@ class Until:
 
 
 class End(NamedTuple):
-    """The first transaction that is not to be served begins in entry `place`; `rest` is what this has before it."""
+    """Entry `place` is the first that is not served as a whole; `rest` is what is served of it."""
 
     place: int
     rest: Entry | None
 
 
 class _Begun(NamedTuple):
-    """A transaction where it begins: in event `row` of an entry. moment: when it was committed, Unix microseconds."""
+    """A transaction that begins with event `row` of an entry, and ends in entry `last`. following: the row of the next
+    one in the same entry, else 0. moment: when it was committed, Unix microseconds.
+    """
 
     entry: Entry
     row: int
+    following: int
+    last: int
+    checksum: bool
     gtid: str
     moment: int
 
@@ -63,102 +74,137 @@ class _Begun(NamedTuple):
 class Finder:
     """For one thread. BucketError, ParcelError and RestoreError from everything."""
 
-    def __init__(self, parcels: Parcels, flavor: Flavor) -> None:
+    def __init__(self, parcels: Parcels, flavor: Flavor, last: int) -> None:
+        """`last`: the archive's last entry."""
         self._parcels = parcels
         self._flavor = flavor
-        self._firsts = parcels.firsts()
-        self._checksums: dict[int, ChecksumAlgorithm] = {}  # by source file
+        self._last = last
 
     def find(self, until: Until) -> End | None:
-        """None: nothing is behind the end."""
+        """None: it is where the archive ends."""
         if until.moment is not None:
             return self._of_moment(until.moment)
         return self._of_gtid(until.gtid, before=until.before) if until.gtid else None
 
     def _of_moment(self, moment: int) -> End | None:
-        def is_behind(first: int) -> bool:
-            """Whether all that begins with that parcel is: what holds no transaction is behind the last one."""
-            return next((begun.moment > moment for begun in self._transactions(first)), True)
+        near = self._near(moment)
+        last: _Begun | None = None
+        hole = ""
+        for one in self._transactions(self._parcels.first_behind(1) or 1 if near is None else _begins(near)):
+            if isinstance(one, str):
+                hole = hole or one
+            elif one.moment <= moment:
+                last, hole = one, ""
+            elif hole:
+                break
+            elif near is None and last is None:
+                raise RestoreError(f"the archive begins later, with {one.gtid} of {when(one.moment // 1000)}")
+            else:
+                return self._cut(one, one.row)
+        if hole:
+            way = "" if last is None else f"--until-gtid {last.gtid} ends before that, at {when(last.moment // 1000)}. "
+            raise RestoreError(
+                f"what was committed by then is not known: {hole}. {way}`kingbus archive verify` tells what is missing"
+            )
+        return None
 
-        at = bisect_left(self._firsts, True, key=is_behind)
-        return self._end(self._firsts[max(0, at - 1)], lambda begun: begun.moment > moment)
+    def _near(self, moment: int) -> About | None:
+        """The last parcel before which all was committed by then. When the cluster had it says how early that is at
+        most: it may have been behind its source.
+        """
+        surely = moment - _WRONG * (self._flavor is Flavor.MYSQL)
 
-    def _of_gtid(self, text: str, *, before: bool) -> End | None:
+        def begins_before(about: About) -> bool:
+            return next(
+                (one.moment <= moment for one in self._transactions(about.first) if not isinstance(one, str)), False
+            )
+
+        found = self._last_where(lambda about: any(0 < at * 1000 <= surely for _, at in about.times), 1, self._last)
+        low, step = (1, self._last) if found is None else (found.last + 1, found.last + 1 - found.first)
+        while (about := self._from(low + step)) is not None and begins_before(about):
+            found, low, step = about, about.last + 1, 2 * step
+        return self._last_where(begins_before, low, min(low + step, self._last)) or found
+
+    def _of_gtid(self, text: str, *, before: bool) -> End:
         try:
             wanted, holds = one_gtid(self._flavor, text)
         except BinlogError as error:
             raise RestoreError(str(error)) from error
 
-        def held(first: int) -> bool:
-            executed = self._state_before(first).executed
-            return executed is not None and holds(executed)
+        def lacks(about: About) -> bool:
+            executed = LogState.from_json(about.snapshot).executed
+            return executed is None or not holds(executed)
 
-        at = bisect_left(self._firsts, True, key=held)
-        if not at:
-            raise RestoreError(f"{wanted} was executed before the archive begins")
-        first = self._firsts[at - 1]  # it ends in this parcel, if there is one of that name
-        last = self._firsts[at] if at < len(self._firsts) else None
-        begins = self._state_before(first).open_index or first
-        for begun in self._transactions(begins):
-            if last is not None and begun.entry.index >= last:
-                break
-            if begun.gtid == wanted:
-                if before:
-                    return End(begun.entry.index, self._rest(begun))
-                return self._end(begins, _behind(wanted))
-        raise RestoreError(
-            f"there is no transaction {wanted} in the archive: `kingbus binlogs find` tells those around it"
-        )
-
-    def _end(self, first: int, is_behind: Callable[[_Begun], bool]) -> End | None:
-        found = next(filter(is_behind, self._transactions(first)), None)
-        return None if found is None else End(found.entry.index, self._rest(found))
-
-    def _state_before(self, first: int) -> LogState:
-        about = self._parcels.about(first)
+        about = self._last_where(lacks, 1, self._last)  # it ends in this parcel, if there is one of that name
         if about is None:
-            raise RestoreError(f"the parcel with entry {first} is gone")
-        return LogState.from_json(about.snapshot)
+            raise RestoreError(f"{wanted} was executed before the archive begins")
+        why = "`kingbus binlogs find` tells those around it"
+        for one in self._transactions(_begins(about)):
+            if isinstance(one, str):
+                why = f"{one}. `kingbus archive verify` tells what is missing"
+            elif one.last > about.last:
+                break
+            elif one.gtid == wanted and before:
+                return self._cut(one, one.row)
+            elif one.gtid == wanted:
+                return self._cut(one, one.following) if one.following else End(one.last + 1, None)
+        raise RestoreError(f"there is no transaction {wanted} in the archive: {why}")
 
-    def _transactions(self, index: int) -> Iterator[_Begun]:
-        """Those that begin in entry `index` or behind it, but for what never came to its end."""
-        opened: _Begun | None = None
-        for about, entry in self._entries(index):
-            if entry.kind is Kind.CANCEL:
-                opened = None
-            if entry.kind is not Kind.DATA or entry.index < index:
-                continue
-            if not entry.flags & Flag.FIRST:
-                if entry.flags & Flag.LAST and opened is not None:
-                    yield opened
-                    opened = None
-                continue
-            begun = self._begun_in(about, entry)
-            if entry.flags & Flag.LAST:
-                yield from begun
+    def _last_where(self, fits: Callable[[About], bool], low: int, high: int) -> About | None:
+        """The last parcel with any of the entries `low` to `high` that fits; all before one that does are to fit."""
+        found = None
+        while low <= high:
+            middle = (low + high) // 2
+            about = self._from(middle)
+            if about is not None and about.first <= high and fits(about):
+                found, low = about, about.last + 1
             else:
-                opened = next(begun, None)
+                high = (middle if about is None else min(middle, about.first)) - 1
+        return found
 
-    def _entries(self, index: int) -> Iterator[tuple[About, Entry]]:
-        """From the parcel with entry `index` on."""
-        while (found := self._parcels.entries(index)) is not None:
+    def _from(self, index: int | None) -> About | None:
+        """The parcel with that entry, or the next one that can be read."""
+        unreadable = 0
+        while index is not None and index <= self._last:
+            try:
+                if (about := self._parcels.about(index)) is not None:
+                    return about
+            except ParcelError:
+                unreadable += 1
+                if unreadable > _UNREADABLE:
+                    raise
+            index = self._parcels.first_behind(index + 1)
+        return None
+
+    def _transactions(self, index: int) -> Iterator[_Begun | str]:
+        """Those that begin in entry `index` or behind it, but for what never came to its end. Texts: see `walk`."""
+        opened: Entry | None = None
+        for found in walk(self._parcels, index):
+            if isinstance(found, str):
+                opened = None
+                yield found
+                continue
             about, data = found
-            at, position = 0, about.first
-            while position <= about.last:
+            at = 0
+            for _ in range(about.first, about.last + 1):
                 entry, header = decode(data, at)
-                at, position = at + header.size, position + 1
-                if entry.flags & Flag.FILE_START and entry.kind is Kind.DATA:
-                    self._note_checksum(entry)
-                yield about, entry
-            index = about.last + 1
+                at += header.size
+                if entry.kind is Kind.DATA and entry.index >= index:
+                    opened = entry if entry.flags & Flag.FIRST else opened
+                    if entry.flags & Flag.LAST and opened is not None:
+                        yield from self._begun_in(opened, about, entry)
+            if about.last >= self._last:
+                return
 
-    def _begun_in(self, about: About, entry: Entry) -> Iterator[_Begun]:
+    def _begun_in(self, entry: Entry, about: About, last: Entry) -> Iterator[_Begun]:
+        """`last`: where they end, in the parcel `about`."""
         events = Events.gather(entry.payload, entry.packets)
-        checksum = self._checksum(about, entry) is ChecksumAlgorithm.CRC32
-        for row in np.flatnonzero(np.isin(events.type, GTID_EVENTS)).tolist():
+        for row, following in pairwise([*np.flatnonzero(np.isin(events.type, GTID_EVENTS)).tolist(), 0]):
             event = event_of(memoryview(entry.payload), int(entry.packets[int(events.packet[row])]))
+            checksum = crc32(event[:-4]) == int.from_bytes(event[-4:], "little")  # its file's head may be far, or gone
             said = 0 if event[4] == EventType.MARIADB_GTID else Gtid.parse(event, checksum).immediate_commit_timestamp
-            yield _Begun(entry, row, gtid_in(event, checksum) or "", self._moment_of(about, entry, said))
+            gtid, moment = gtid_in(event, checksum) or "", self._moment_of(about, last, said)
+            yield _Begun(entry, row, following, last.index, checksum, gtid, moment)
 
     def _moment_of(self, about: About, entry: Entry, said: int) -> int:
         """`said`: what a MySQL says of it. A MariaDB says when the statement began, or what its client wished: so it is
@@ -173,22 +219,23 @@ class Finder:
         following: About | None = about
         while following is not None and not came:
             came = next((at * 1000 for index, at in following.times if at and index >= entry.index), 0)
-            following = self._parcels.about(following.last + 1)
+            following = self._from(following.last + 1)
         written = max(entry.timestamp * 1_000_000, before)
         return min(written, came) if came else written
 
-    def _rest(self, begun: _Begun) -> Entry | None:
-        """What the entry has before the transaction."""
-        entry, row = begun.entry, begun.row
+    def _cut(self, begun: _Begun, row: int) -> End:
+        """Before that event of the entry in which a transaction begins."""
+        entry = begun.entry
         if not row:
-            return None
+            return End(entry.index, None)
         events = Events.gather(entry.payload, entry.packets)
         packet = int(events.packet[row])
         end = int(entry.packets[packet]) & OFFSET_MASK
         payload, packets = bytes(memoryview(entry.payload)[:end]), entry.packets[:packet]
         kept = Events.gather(payload, packets)
-        found = TransactionTracker(self._flavor, self._checksums[entry.file_id]).feed(payload, kept)
-        return replace(
+        checksum = ChecksumAlgorithm.CRC32 if begun.checksum else ChecksumAlgorithm.NONE
+        found = TransactionTracker(self._flavor, checksum).feed(payload, kept)
+        rest = replace(
             entry,
             flags=entry.flags & ~Flag.FILE_END | Flag.LAST,
             timestamp=int(kept.timestamp[-1]),
@@ -199,32 +246,9 @@ class Finder:
             event_count=row,
             transaction_count=len(found),
         )
-
-    def _checksum(self, about: About, entry: Entry) -> ChecksumAlgorithm:
-        """The events' in an entry: its source file says it at its head."""
-        if entry.file_id not in self._checksums:
-            file = LogState.from_json(about.snapshot).file
-            if file is None or file.id != entry.file_id:
-                raise RestoreError(f"where the source file of entry {entry.index} begins is not known")
-            next((one for _, one in self._entries(file.start_index) if one.index == file.start_index), None)
-        if entry.file_id not in self._checksums:
-            raise RestoreError(f"the beginning of the source file of entry {entry.index} is gone from the archive")
-        return self._checksums[entry.file_id]
-
-    def _note_checksum(self, entry: Entry) -> None:
-        description = FormatDescription.parse(event_of(memoryview(entry.payload), int(entry.packets[0])))
-        self._checksums[entry.file_id] = description.checksum
+        return End(entry.index, rest)
 
 
-def _behind(wanted: str) -> Callable[[_Begun], bool]:
-    """Whether a transaction comes after that one; to be asked of each in turn."""
-    seen = False
-
-    def is_behind(begun: _Begun) -> bool:
-        nonlocal seen
-        if seen:
-            return True
-        seen = begun.gtid == wanted
-        return False
-
-    return is_behind
+def _begins(about: About) -> int:
+    """The entry from which on the transactions begin that end in a parcel."""
+    return LogState.from_json(about.snapshot).open_index or about.first

@@ -94,25 +94,21 @@ def fetch(path: Path, name: str | None) -> None:
 @_of_a_bucket
 @click.pass_context
 def verify(context: click.Context, path: Path, name: str | None) -> None:
-    """Read all of it, and tell whether any binlog is missing or damaged.
+    """Read all of it, and tell what can be restored, and what is missing or damaged.
 
     No cluster has to be running. Exits with 1 if something can't be restored.
     """
     with needs_node_extra():
-        from kingbus_node.archive.checking import check
-        from kingbus_node.config import ConfigError, load
+        from kingbus_node.archive.checking import Check
+        from kingbus_node.config import ConfigError, load_reading
         from kingbus_node.restore import parcels_of
         from kingbus_node.store.errors import StoreError
-    read = problems = 0
-    last = None
+    check = Check()
     try:
-        for one in check(parcels_of(load(path).archive, name)):
-            read, last = read + one.about.size, one.about
-            if one.problem:
-                problems += 1
-                click.echo(f"entries {one.about.first} to {one.about.last}: {one.problem}")
+        for line in check.run(parcels_of(load_reading(path).archive, name)):
+            click.echo(line)
     except (ConfigError, StoreError, OSError) as error:
         raise click.ClickException(str(error)) from error
-    end = "nothing" if last is None else f"entry {last.last}"
-    click.echo(f"Read {size(read)} of binlogs, up to {end}: {problems or 'no'} problem{'' if problems == 1 else 's'}.")
-    context.exit(1 if problems else 0)
+    problems = f"{check.problems or 'no'} problem{'' if check.problems == 1 else 's'}"
+    click.echo(f"Read {size(check.read)} of binlogs, up to entry {check.last}: {problems}.")
+    context.exit(1 if check.problems else 0)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import secrets
 import socket
 import tempfile
 import time
@@ -15,21 +17,22 @@ from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.moments import moment
 
 if TYPE_CHECKING:
+    from kingbus_node.config import Address, ServeSettings
     from kingbus_node.restore import Restore
     from kingbus_node.serve.connections import ReplicaReport
 
 _LOOK: Final = 1.0
 _MYSQL: Final = """\
   CHANGE REPLICATION SOURCE TO SOURCE_HOST='{host}', SOURCE_PORT={port}, SOURCE_USER='{user}',
-    SOURCE_PASSWORD='…', SOURCE_AUTO_POSITION=1, GET_SOURCE_PUBLIC_KEY=1;
+    SOURCE_PASSWORD='{password}', SOURCE_AUTO_POSITION=1, SOURCE_SSL=1;
   START REPLICA;
   SELECT WAIT_FOR_EXECUTED_GTID_SET('{gtids}');
   STOP REPLICA; RESET REPLICA ALL;
 """
 _MARIADB: Final = """\
-  SET GLOBAL gtid_slave_pos='…';  -- that of the backup
+  -- gtid_slave_pos has to be that of the backup
   CHANGE MASTER TO MASTER_HOST='{host}', MASTER_PORT={port}, MASTER_USER='{user}',
-    MASTER_PASSWORD='…', MASTER_USE_GTID=slave_pos;
+    MASTER_PASSWORD='{password}', MASTER_USE_GTID=slave_pos, MASTER_SSL={tls:d}, MASTER_SSL_VERIFY_SERVER_CERT=0;
   START SLAVE;
   SELECT MASTER_GTID_WAIT('{gtids}');
   STOP SLAVE; RESET SLAVE ALL;
@@ -46,7 +49,7 @@ _MARIADB: Final = """\
     required=True,
     metavar="FILE",
     type=click.Path(dir_okay=False, path_type=Path),
-    help="A node's configuration: where the archive is, and who may read.",
+    help="A node's configuration, or its section `archive` alone.",
 )
 @click.option(
     "--listen", default="0.0.0.0:3307", show_default=True, metavar="HOST:PORT", help="Where the server finds it."
@@ -58,6 +61,12 @@ _MARIADB: Final = """\
     type=click.Path(file_okay=False, path_type=Path),
     help="For what is being read: up to archive.cache bytes.",
 )
+@click.option(
+    "--sql",
+    metavar="FILE",
+    type=click.Path(dir_okay=False, path_type=Path),
+    help="Write the statements for the server into this file, with a one-time account. It is there while they work.",
+)
 def restore(
     until: str | None,
     until_gtid: str | None,
@@ -66,6 +75,7 @@ def restore(
     listen: str,
     archive: str | None,
     folder: Path | None,
+    sql: Path | None,
 ) -> None:
     """Serve the binlogs of the archive up to a moment or a transaction, and not one more.
 
@@ -76,25 +86,28 @@ def restore(
         raise click.UsageError("expected one end: --until, --until-gtid or --before-gtid")
     with needs_node_extra():
         from kingbus_node import logs
-        from kingbus_node.config import Address, ConfigError, load
+        from kingbus_node.archive.checking import when
+        from kingbus_node.config import Address, ConfigError, load_reading
         from kingbus_node.restore import Restore, Until, parcels_of
-        from kingbus_node.serve.settings import ServeOptions
         from kingbus_node.serve.tls import TlsError
         from kingbus_node.serve.users import UsersError
+        from kingbus_node.store.durable import write_file
         from kingbus_node.store.errors import StoreError
         from kingbus_node.util.ending import told_to_end
     if "" in (until_gtid, before_gtid):
         raise click.UsageError("expected a GTID")
+    if sql is not None and os.path.lexists(sql):
+        raise click.UsageError(f"{sql} is there already: --sql names a file that is to be made")
     wanted = None if until is None else moment(until, "--until")
     if wanted is not None:
         click.echo(f"Up to {datetime.fromtimestamp(wanted).astimezone().isoformat(' ')}", err=True)
     end = Until(
-        moment=None if wanted is None else int(wanted * 1_000_000),
+        moment=None if wanted is None else round(wanted * 1_000_000),
         gtid=until_gtid or before_gtid or "",
         before=before_gtid is not None,
     )
     try:
-        config, address = load(path), Address.parse(listen)
+        config, address = load_reading(path), Address.parse(listen)
         logs.configure("warning", "text")
         if config.archive.url is None:
             raise click.ClickException(f"{path} names no archive.url")
@@ -102,64 +115,83 @@ def restore(
             click.echo(f"Looking for the end in {config.archive.url} …", err=True)
             found = Restore(parcels_of(config.archive, archive), Path(place) / "binlogs", config.archive.cache, end)
             try:
-                serve = config.serve
-                found.serve(
-                    ServeOptions(
-                        log_dir=Path(place),
-                        keys_dir=Path(place) / "keys",
-                        users_file=serve.users_file,
-                        host=address.host,
-                        port=address.port,
-                        workers=1,
-                        server_id=serve.server_id,
-                        version=serve.advertised_version,
-                        tls_certificate=serve.tls.cert,
-                        tls_key=serve.tls.key,
-                        log_level="warning",
-                    )
-                )
-                if found.end is None and end != Until():
-                    click.echo("The archive ends before that: what follows is all that it has.", err=True)
-                _tell(found, address.port, serve.users_file)
+                statements = _serve(found, config.serve, address, Path(place), once=sql is not None)
+                if found.end is None:
+                    short = "" if wanted is None else ", and has nothing later than what was asked for"
+                    click.echo(f"The archive reaches until {when(found.reaches)}{short}: all is served.", err=True)
+                if sql is not None:
+                    write_file(sql, statements.encode())
+                    statements = f"  source {sql}\n"
+                click.echo(f"It ends with {found.state.executed}. On the server, when the backup is there:\n")
+                click.echo(f"{statements}\nCtrl-C ends this, when no server needs it any more.")
                 followed = _Followed(found)
                 while not ending.wait(_LOOK):
                     followed.look()
             finally:
                 found.close()
+                if sql is not None:
+                    sql.unlink(missing_ok=True)
     except (ConfigError, StoreError, UsersError, TlsError, OSError, ValueError) as error:
         raise click.ClickException(str(error)) from error
 
 
-def _tell(found: Restore, port: int, users: Path) -> None:
-    """What there is, and what to type at the server."""
+def _serve(found: Restore, serve: ServeSettings, address: Address, place: Path, *, once: bool) -> str:
+    """With a node's users and certificate, as far as they are on this machine. Returns what to type at the server."""
     from kingbus_node.binlog.constants import Flavor
+    from kingbus_node.serve.settings import ServeOptions
     from kingbus_node.serve.users import replication_user
 
-    text = _MARIADB if found.state.flavor is Flavor.MARIADB else _MYSQL
-    told = text.format(
-        host=socket.gethostname(), port=port, user=replication_user(users) or "…", gtids=str(found.state.executed)
+    users, password = serve.users_file, "…"
+    user = None if once else replication_user(users)
+    if user is None:
+        users, user, password = place / "users", "restore", secrets.token_hex(16)
+        users.mkdir()
+        (users / user).write_text(password)
+    tls = all(file is not None and os.access(file, os.R_OK) for file in (serve.tls.cert, serve.tls.key))
+    found.serve(
+        ServeOptions(
+            log_dir=place,
+            keys_dir=place / "keys",
+            users_file=users,
+            host=address.host,
+            port=address.port,
+            workers=1,
+            server_id=serve.server_id,
+            version=serve.advertised_version,
+            tls_certificate=serve.tls.cert if tls else None,
+            tls_key=serve.tls.key if tls else None,
+            log_level="warning",
+        )
     )
-    click.echo(f"It ends with {found.state.executed}. On the server, when the backup is there:\n\n{told}")
-    click.echo("Ctrl-C ends this, when no server needs it any more.")
+    host = socket.gethostname() if address.host in ("0.0.0.0", "::") else address.host
+    text = _MARIADB if found.state.flavor is Flavor.MARIADB else _MYSQL
+    return text.format(host=host, port=address.port, user=user, password=password, tls=tls, gtids=found.state.executed)
 
 
 class _Followed:
-    """Tells how far the servers are that read."""
+    """Tells how far the servers are that read, and what keeps them."""
 
     def __init__(self, found: Restore) -> None:
         self._found = found
         self._told: dict[str, str] = {}
+        self._begun: dict[str, int] = {}  # the entry at which each was seen first
 
     def look(self) -> None:
+        self._tell("the archive", self._found.trouble)
         for one in self._found.readers():
-            now = self._of(one)
-            name = one.host
-            if self._told.get(name) != now:
-                self._told[name] = now
-                click.echo(f"{time.strftime('%H:%M:%S')} {name}: {now}")
+            self._tell(f"{one.host} (server_id {one.server_id})", self._of(one), one.identity)
+
+    def _tell(self, name: str, now: str, identity: str = "") -> None:
+        if now and self._told.get(name + identity) != now:
+            self._told[name + identity] = now
+            click.echo(f"{time.strftime('%H:%M:%S')} {name}: {now}")
 
     def _of(self, one: ReplicaReport) -> str:
         if one.last_seen:
             return f"has left{f': {one.error}' if one.error else ''}"
-        done = 100 * max(0, one.index) // max(1, self._found.state.index)
-        return "has got all of it; it is done when the wait returns" if one.index >= self._found.last else f"{done} %"
+        if one.index >= self._found.last:
+            return "has got all of it; it is done when the wait returns"
+        if not one.file:
+            return ""
+        begun = self._begun[one.identity] = min(one.index, self._begun.get(one.identity, one.index))
+        return f"{100 * (one.index - begun) // (self._found.last - begun)} %"

@@ -18,8 +18,9 @@ from hypothesis import strategies as st
 from unit.store.samples import CANCEL, NOOP, examples, write
 
 from kingbus_node.archive.bucket import Bucket
-from kingbus_node.archive.ending import RestoreError, Until
-from kingbus_node.archive.parcel import Keys
+from kingbus_node.archive.checking import Check
+from kingbus_node.archive.ending import Finder, RestoreError, Until
+from kingbus_node.archive.parcel import About, Keys
 from kingbus_node.archive.parcels import Parcels, Part
 from kingbus_node.archive.writing import Moments, Writer
 from kingbus_node.binlog.build import make_event, packetize
@@ -149,6 +150,10 @@ def archived(flavor: Flavor, plan: list[str]) -> Iterator[tuple[ArchiveSettings,
                     put(source.batch(3))
             case "long":
                 put(*source.long(cancelled=False))
+            case "slow":
+                first, last = source.long(cancelled=False)
+                noted.append((write(log, first), (source.now - 2 * MINUTE) // 1000))
+                put(last)
             case "cancelled":
                 put(*source.long(cancelled=True))
             case "file":
@@ -189,7 +194,7 @@ def expected(source: Source, count: int) -> str:
 @given(
     st.sampled_from(Flavor),
     st.lists(
-        st.sampled_from(["one", "one", "three", "long", "cancelled", "file", "quiet", "store", "store"]), max_size=14
+        st.sampled_from(["one", "slow", "three", "long", "cancelled", "file", "quiet", "store", "store"]), max_size=14
     ),
     st.data(),
 )
@@ -221,3 +226,55 @@ def test_what_the_oldest_objects_held_is_not_needed() -> None:
         oldest = min((folder / "bucket" / "a").iterdir())
         oldest.unlink()
         assert served(settings, folder, Until(gtid=source.told[2][0])) == expected(source, 3)
+
+
+def test_a_long_transaction_of_a_mariadb_counts_from_its_end() -> None:
+    with archived(Flavor.MARIADB, ["one", "slow"]) as (settings, _, folder):
+        assert served(settings, folder, Until(moment=BEGIN + MINUTE // 2)) == "0-1-1"
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+def test_a_moment_before_the_archive_is_refused(flavor: Flavor) -> None:
+    with archived(flavor, ["one"]) as (settings, _, folder), pytest.raises(RestoreError, match="begins later"):
+        served(settings, folder, Until(moment=BEGIN - 1))
+
+
+@pytest.mark.parametrize("left", [None, 10, -10], ids=["missing", "head", "entries"])
+@pytest.mark.parametrize("flavor", Flavor)
+def test_only_an_end_in_what_is_lost_is_refused(flavor: Flavor, left: int | None) -> None:
+    with archived(flavor, ["one", "store", *["file", "one", "store"] * 4]) as (settings, source, folder):
+        third = sorted((folder / "bucket" / "a").iterdir())[2]
+        if left is None:
+            third.unlink()
+        else:
+            third.write_bytes(third.read_bytes()[:left])
+        gtid, at = source.told[2]
+        for until in (Until(gtid=gtid), Until(moment=at), Until(moment=at - 1)):
+            with pytest.raises(RestoreError, match="tells what is missing"):
+                served(settings, folder, until)
+        assert served(settings, folder, Until(gtid=source.told[1][0])) == expected(source, 2)
+        for number in (1, 4, 5):
+            assert served(settings, folder, Until(moment=source.told[number - 1][1])) == expected(source, number)
+        before, problem, missing, behind = Check().run(parcels_of(settings))
+        assert f"up to {expected(source, 2)} (2026-" in before
+        assert problem.startswith("Problem")
+        assert gtid in missing
+        assert f"a backup with {expected(source, 3)} " in behind
+        assert f"up to {expected(source, 5)} " in behind
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+def test_whole_objects_are_read_near_the_end_alone(flavor: Flavor, monkeypatch: pytest.MonkeyPatch) -> None:
+    with archived(flavor, ["one", "store"] * 40) as (settings, source, _):
+        parcels = parcels_of(settings)
+        entries, read = parcels.entries, []
+
+        def noted(index: int) -> tuple[About, bytes] | None:
+            read.append(index)
+            return entries(index)
+
+        monkeypatch.setattr(parcels, "entries", noted)
+        gtid, at = source.told[8]
+        for until in (Until(gtid=gtid), Until(moment=at)):
+            assert Finder(parcels, flavor, 42).find(until) == (12, None)
+        assert set(read) <= {10, 11, 12, 13}

@@ -26,6 +26,8 @@ it left the GTIDs with tags out of its set.
 
 from __future__ import annotations
 
+from uuid import UUID
+
 import numpy as np
 
 from kingbus_node.binlog.constants import ChecksumAlgorithm, EventType, Flavor
@@ -57,6 +59,7 @@ from kingbus_node.store.state import FACT_CLUSTER_UUID, FACT_GIVEN_UP, FACT_UNTO
 from kingbus_node.wire.commands import DumpKind, DumpRequest
 
 _BLOCK = 65536
+FACT_WRITERS = "writers"  # in the log of a restore alone: `writers` of the whole archive, also behind its end
 
 
 def start_by_gtid_set(reader: LogReader, request: DumpRequest, artificial: Artificial) -> Start:
@@ -95,12 +98,19 @@ def check_given_up(reader: LogReader, held: GtidSet) -> None:
             raise given_up(wrong)
 
 
+def writers(state: LogState) -> set[str]:
+    """The server_uuid of the source, and of all that have written before."""
+    source, executed = state.facts.get(FACT_SOURCE), state.executed
+    found = {str(UUID(bytes=uuid)) for (uuid, _), _ in executed.sources()} if isinstance(executed, GtidSet) else set()
+    return found | {str(source.get("server_uuid"))} if isinstance(source, dict) else found
+
+
 def check_fits(request: DumpRequest, facts: SessionFacts, state: LogState) -> None:
-    """Before a restore, behind which nothing will come: the server must not be the old source's double, nor have more
+    """Before a restore, behind which nothing will come: the server must not be the double of any source, nor have more
     already than it is to have in the end.
     """
-    source = state.facts.get(FACT_SOURCE)
-    if facts.replica_uuid and isinstance(source, dict) and facts.replica_uuid == source.get("server_uuid"):
+    known = state.facts.get(FACT_WRITERS)
+    if facts.replica_uuid and isinstance(known, list) and facts.replica_uuid in known:
         raise has_written(facts.replica_uuid)
     if request.kind is DumpKind.GTID and isinstance(state.executed, GtidSet):
         held = decode_set(request.gtid_set)
