@@ -135,6 +135,10 @@ archives: venv servers ## uploads to a real S3 server that go wrong, and leaders
 switches: venv servers ## the source changes twenty times, under load, leaders killed meanwhile (ARGS="--rounds 50 --flavor mariadb")
 	PYTHONPATH=tests $(PY) -m servers.switches $(ARGS)
 
+.PHONY: restores
+restores: venv servers ## a server is restored to 50 random moments and GTIDs, and compared with the source of then (ARGS="--flavor mariadb")
+	PYTHONPATH=tests $(PY) -m servers.restores $(ARGS)
+
 # How long `make differential` and `make hostile` go on.
 MINUTES := 10
 .PHONY: differential

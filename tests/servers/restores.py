@@ -1,0 +1,163 @@
+"""A server is restored to random moments and GTIDs, and has the tables that the source had then: `make restores` does
+that for long, and tests for a moment.
+
+Clients write at the same time, with long statements and any SET TIMESTAMP. For a snapshot only their commits are held
+back, so transactions are open across each. The first third is written before there is a node, which gets it in big
+entries and late.
+"""
+
+from __future__ import annotations
+
+import argparse
+import random
+import threading
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from datetime import UTC, datetime
+from typing import NamedTuple
+
+from kingbus_node.demo.compare import TableSum, table_sums
+from kingbus_node.demo.instance import Server
+from kingbus_node.demo.node_process import NodeProcess
+from kingbus_node.demo.replication import Upstream, caught_up, executed, replicate, status
+from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.waiting import wait_until
+from servers.archives import LITTLE, restoring, wait_stored
+from servers.chain import SOURCE
+from servers.fixtures import Pool
+from servers.object_store import ObjectStore
+from servers.running import own_pool, teller
+from servers.switching import promote
+
+CLIENTS = 4
+
+
+class Snapshot(NamedTuple):
+    """end: the option that names it."""
+
+    end: str
+    gtids: str
+    tables: dict[str, TableSum]
+
+
+def last_gtid(source: Server, later: int = 0) -> str:
+    """Of a server that is the only one that has written; or the one that will come so much `later`."""
+    head, dash, number = executed(source).rpartition("-")
+    return f"{head}{dash}{int(number) + later}".replace(":1-", ":")
+
+
+def stored(source: Server, node: NodeProcess) -> None:
+    """Waits until the archive has all that the source has written."""
+    wait_until(lambda: node.executed() == executed(source), 90, "the node to have all", found=node.executed)
+    wait_stored(node)
+
+
+def wait_applied(server: Server, gtids: str) -> None:
+    """Until a replica has those, and has applied all else that it has fetched."""
+
+    def is_done() -> bool:
+        now = status(server)
+        assert now is not None
+        assert not now.broken, now.broken
+        return caught_up(server, gtids) and now.read_position == now.executed_position
+
+    wait_until(is_done, 90, gtids, interval=0.1, found=lambda: str(status(server)))
+
+
+class Restores:
+    """A source with its clients."""
+
+    def __init__(self, pool: Pool, store: ObjectStore, flavor: Flavor, seed: int) -> None:
+        self._pool = pool
+        self._dice = random.Random(seed)
+        self._settings = {"archive": store.settings(url=f"s3://binlogs/restores-{flavor}"), "storage": LITTLE}
+        self._commits = [threading.Lock() for _ in range(CLIENTS)]
+        self._done = threading.Event()
+        self._source = pool.server(SOURCE[flavor])
+        self._source.sql(
+            "CREATE DATABASE shop",
+            "CREATE TABLE shop.orders (id SERIAL, at DATETIME, filler LONGTEXT)",
+            "CREATE TABLE shop.stock (id INT PRIMARY KEY, n INT)",
+            "INSERT INTO shop.stock VALUES (0, 0), (1, 0), (2, 0)",
+        )
+
+    def run(self, rounds: int, tell: Callable[[str], object]) -> None:
+        """So many restores; AssertionError, or Timeout, after one that is wrong."""
+        with ThreadPoolExecutor(CLIENTS) as threads:
+            clients = [threads.submit(self._write, one, random.Random(self._dice.random())) for one in self._commits]
+            try:
+                snapshots = [self._snapshot(number, None) for number in range(rounds // 3)]
+                node = self._pool.node(self._source, self._settings)
+                snapshots += [self._snapshot(number, node) for number in range(rounds // 3, rounds)]
+                self._go_on()
+            finally:
+                self._done.set()
+                for client in clients:
+                    client.result()
+        stored(self._source, node)
+        node.kill()
+        server, log = self._pool.server(SOURCE[self._source.flavor]), self._pool.folder / "restore.log"
+        for number, (end, gtids, tables) in enumerate(snapshots, 1):
+            tell(f"{number}: {end}")
+            with restoring(node, log, end) as port:
+                assert f"It ends with {gtids}." in log.read_text(), f"{gtids}: {log.read_text()}"
+                replicate(server, Upstream(port))
+                wait_applied(server, gtids)
+                promote(server)
+            assert (executed(server), table_sums(server)) == (gtids, tables)
+
+    def _write(self, commit: threading.Lock, dice: random.Random) -> None:
+        with closing(self._source.connect()) as connection, connection.cursor() as cursor:
+            while not self._done.is_set():
+                seconds = 1.5 if dice.random() < 0.02 else dice.uniform(0, 0.02)
+                size = 3_000_000 if dice.random() < 0.003 else dice.randrange(3000)
+                cursor.execute(f"SET TIMESTAMP = {dice.choice(['DEFAULT', dice.randrange(1, 2_000_000_000)])}")
+                cursor.execute("BEGIN")
+                cursor.execute(f"INSERT INTO shop.orders VALUES (NULL, NOW(), REPEAT(SLEEP({seconds}), {size}))")
+                with commit:
+                    cursor.execute(f"UPDATE shop.stock SET n = n + 1 WHERE id = {dice.randrange(3)}")
+                    cursor.execute("COMMIT")
+
+    def _go_on(self) -> None:
+        """Waits for some commits."""
+        sold = "(SELECT SUM(n) FROM shop.stock)"
+        enough = f"SELECT {sold} > {self._source.value(sold)!s} + {self._dice.randrange(40)}"
+        wait_until(lambda: self._source.value(enough), 90, "clients to commit")
+
+    def _snapshot(self, number: int, node: NodeProcess | None) -> Snapshot:
+        source = self._source
+        if self._dice.random() < 0.2:
+            source.sql("FLUSH BINARY LOGS")
+        self._go_on()
+        with ExitStack() as held:
+            for commit in self._commits:
+                held.enter_context(commit)
+            end = f"--until-gtid={last_gtid(source)}" if number % 4 < 2 else f"--before-gtid={last_gtid(source, 1)}"
+            if number % 2 and (node is not None or source.flavor is Flavor.MYSQL):
+                if node is not None and source.flavor is Flavor.MARIADB:
+                    stored(source, node)  # its moments are the cluster's
+                end = f"--until={datetime.now(UTC).isoformat()}"
+            return Snapshot(end, executed(source), table_sums(source))
+
+
+def main() -> None:
+    """The command line."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--rounds", type=int, default=50)
+    parser.add_argument("--seed", type=int, default=random.randrange(1 << 20))
+    parser.add_argument("--flavor", type=Flavor, choices=list(Flavor), default=Flavor.MYSQL)
+    chosen = parser.parse_args()
+    say = teller()
+    say(f"seed {chosen.seed}, {chosen.flavor}, {chosen.rounds} restores")
+    with own_pool("restores") as pool:
+        store = ObjectStore(pool.folder / "store")
+        try:
+            Restores(pool, store.start(), chosen.flavor, chosen.seed).run(chosen.rounds, say)
+        finally:
+            store.stop()
+    say("all is equal")
+
+
+if __name__ == "__main__":
+    main()
