@@ -2,32 +2,20 @@
 
 from __future__ import annotations
 
-import random
 import shutil
 import time
-from datetime import datetime
-from pathlib import Path
 
 import pytest
-from servers.archives import LITTLE, kingbus, restoring, wait_stored
+from servers.archives import LITTLE, kingbus, wait_stored
 from servers.chain import SOURCE, Chain
 from servers.fixtures import Pool
 from servers.object_store import ObjectStore
 from servers.workload import Workload
 
 from kingbus_node.demo import replication
-from kingbus_node.demo.instance import Server, text
-from kingbus_node.demo.replication import FilePosition, Upstream, executed, replicate, status, wait_caught_up
+from kingbus_node.demo.replication import FilePosition, Upstream, replicate, wait_caught_up
 from kingbus_node.demo.servers import Flavor
 from kingbus_node.demo.waiting import wait_until
-
-
-def rows(server: Server) -> str:
-    """What the table of moments holds."""
-    try:
-        return text(server.value("SELECT GROUP_CONCAT(n ORDER BY n) FROM moments.seen"))
-    except Exception:  # noqa: BLE001 - it is not there yet
-        return ""
 
 
 @pytest.mark.parametrize("flavor", Flavor)
@@ -50,59 +38,6 @@ def test_what_has_left_the_disk_is_served_from_the_store(pool: Pool, store: Obje
     chain.converge(chain.replica())
     found = kingbus(chain.node, "archive", "verify")
     assert (found.returncode, "no problems" in found.stdout) == (0, True), found.stdout + found.stderr
-
-
-@pytest.mark.parametrize("flavor", Flavor)
-def test_a_restore_ends_at_its_moment(pool: Pool, store: ObjectStore, tmp_path: Path, flavor: Flavor) -> None:
-    source = pool.server(SOURCE[flavor])
-    settings = {"archive": store.settings(url=f"s3://binlogs/restored-{flavor}"), "storage": LITTLE}
-    node = pool.node(source, settings)
-    source.sql("CREATE DATABASE moments", "CREATE TABLE moments.seen (n INT PRIMARY KEY, filler TEXT)")
-    known: list[tuple[float, str, str]] = []
-    for number in range(40):
-        stamp = random.randrange(1, 2_000_000_000)  # what a client wishes says nothing of when it was
-        source.sql(
-            f"SET TIMESTAMP = {stamp}", f"INSERT INTO moments.seen VALUES ({number}, REPEAT('x', 9000))",
-        )  # fmt: skip
-        if number % 10 == 9:
-            source.sql("FLUSH BINARY LOGS")
-        if number % 8 == 5:
-            time.sleep(0.3)
-            last = executed(source).split(",")[0].replace(":1-", ":")
-            known.append((time.time(), rows(source), last))
-            time.sleep(0.3)
-    wait_stored(node)
-    node.kill()
-    (moment, then, _), (_, until, gtid), (_, behind, before) = random.sample(known, 3)
-    for arguments, expected in (
-        (("--until", datetime.fromtimestamp(moment).isoformat()), then),
-        (("--until-gtid", gtid), until),
-        (("--before-gtid", before), behind.rpartition(",")[0]),
-    ):
-        with restoring(node, tmp_path / "restore.log", *arguments) as port:
-            server = pool.server(SOURCE[flavor])
-            replicate(server, Upstream(port))
-            wait_until(lambda: rows(server) == expected, 60, expected, found=lambda: f"{rows(server)} {status(server)}")  # noqa: B023
-            server.stop()
-            server.start()
-            server.sql("START REPLICA" if flavor is Flavor.MYSQL else "START SLAVE")
-            time.sleep(1)  # for what must not come
-            assert rows(server) == expected
-
-
-def test_who_wrote_the_binlogs_is_not_restored_from_them(pool: Pool, store: ObjectStore, tmp_path: Path) -> None:
-    chain = Chain.start(pool, Flavor.MYSQL, settings={"archive": store.settings(url="s3://binlogs/twin")})
-    wait_stored(chain.node)
-    with restoring(chain.node, tmp_path / "restore.log") as port:
-        twin = pool.server(SOURCE[Flavor.MYSQL])
-        twin.sql(f"SET GLOBAL server_id = {chain.source.server_id}")
-        replicate(twin, Upstream(port))
-
-        def told() -> str:
-            now = status(twin)
-            return "" if now is None else now.io_error
-
-        wait_until(lambda: "set another server_id in its my.cnf" in told(), 60, "its refusal", found=told)
 
 
 def test_leaders_die_and_the_store_is_away_and_each_entry_is_stored_once(pool: Pool, store: ObjectStore) -> None:

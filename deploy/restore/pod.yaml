@@ -1,0 +1,34 @@
+# Serves the archive of the cluster `orders` up to a moment: docs/restore.md#on-kubernetes
+apiVersion: v1
+kind: Pod
+metadata:
+  name: orders-restore
+spec:
+  restartPolicy: Never
+  # With a role instead of credentials: a serviceAccountName that may read the bucket.
+  automountServiceAccountToken: false
+  securityContext: {runAsNonRoot: true, runAsUser: 10001, fsGroup: 10001, seccompProfile: {type: RuntimeDefault}}
+  containers:
+    - name: binlogs
+      image: kingbus:0.2.0
+      args:
+        - restore
+        - --until=2026-12-15T14:03:07Z
+        - --config=/etc/kingbus/config/kingbus.yaml
+        - --listen=$(POD_IP):3307  # with IPv6: [$(POD_IP)]:3307
+        - --sql=/tmp/restore.sql
+      env:
+        - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+      readinessProbe:
+        exec: {command: [test, -e, /tmp/restore.sql]}
+      securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
+      volumeMounts:
+        - {name: tmp, mountPath: /tmp}
+        - {name: config, mountPath: /etc/kingbus/config, readOnly: true}
+        - {name: archive, mountPath: /etc/kingbus/archive, readOnly: true}
+        - {name: archive-keys, mountPath: /etc/kingbus/archive-keys, readOnly: true}
+  volumes:
+    - {name: tmp, emptyDir: {}}
+    - {name: config, configMap: {name: orders-config}}
+    - {name: archive, secret: {secretName: orders-archive, optional: true}}
+    - {name: archive-keys, secret: {secretName: orders-archive-key, optional: true}}

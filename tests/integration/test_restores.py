@@ -1,0 +1,246 @@
+"""Real servers are restored from a real object store, by what docs/restore.md says; and refused where that went wrong
+without a word.
+"""
+
+from __future__ import annotations
+
+import copy
+import re
+import shlex
+import shutil
+from datetime import datetime
+from pathlib import Path
+
+import pytest
+import yaml
+from servers.archives import LITTLE, kingbus, restoring, wait_stored
+from servers.chain import SOURCE, Chain
+from servers.documents import ROOT, blocks
+from servers.fixtures import Pool
+from servers.object_store import ObjectStore
+from servers.restores import Restores, last_gtid, stored, wait_applied
+from servers.shell import Shell
+from servers.switching import successor, switched
+
+from kingbus_node.demo.compare import table_sums
+from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, Server, connect
+from kingbus_node.demo.ports import ReservedPort
+from kingbus_node.demo.replication import Upstream, executed, replicate, status
+from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.waiting import wait_until
+
+PAGE = "docs/restore.md"
+DUMP = {Flavor.MYSQL: "### From mysqldump", Flavor.MARIADB: "### From mariadb-dump"}
+
+
+class Accident:
+    """Backups, orders, a DROP TABLE and more work; binlogs are purged, and then source and node are lost."""
+
+    def __init__(self, pool: Pool, store: ObjectStore, flavor: Flavor) -> None:
+        self.flavor = flavor
+        self.folder = pool.folder / flavor
+        self.folder.mkdir()
+        self.source = source = pool.server(SOURCE[flavor])
+        source.sql("CREATE DATABASE shop", "CREATE TABLE shop.orders (id SERIAL)", "CREATE TABLE shop.log (id SERIAL)")
+        source.stop()
+        shutil.copytree(source.data, self.folder / "cold")
+        source.start()
+        archive = store.settings(url=f"s3://binlogs/accident-{flavor}")
+        (self.folder / "kingbus.yaml").write_text(yaml.safe_dump({"archive": archive}))
+        self.node = pool.node(source, {"archive": archive, "storage": LITTLE})
+        self._write("orders")
+        self.type(blocks(PAGE, DUMP[flavor])[0], source)
+        if flavor is Flavor.MYSQL:
+            self.type(blocks(PAGE, "### From the clone plugin")[0], source, "clone")
+        self._write("orders")
+        self._write("log")
+        self.moment, self.gtids, self.then = str(datetime.now()), executed(source), table_sums(source)
+        source.sql("DROP TABLE shop.orders")
+        self.drop = last_gtid(source)
+        self._write("log")
+        with connect(self.node.port, user=REPLICATION_USER, password=REPLICATION_PASSWORD) as connection:
+            connection.query(f"PURGE BINARY LOGS TO '{source.binary_logs()[-1]}'")
+        self._write("log")
+        self.last = table_sums(source)
+        self.node.kill()
+        source.kill()
+
+    def _write(self, table: str) -> None:
+        self.source.sql("FLUSH BINARY LOGS", *[f"INSERT INTO shop.{table} VALUES ()"] * 5)
+        stored(self.source, self.node)
+
+    def type(self, text: str, server: Server, backup: str = "") -> str:
+        """With this machine's addresses and folders in the place of the page's."""
+        port, shell = ReservedPort(), Shell(self.folder, server)
+        text = re.sub(r"-h (source|restored|127.0.0.1)", f"--no-defaults -h 127.0.0.1 -P {server.port} -u root", text)
+        text = text.replace("--sql", f"--listen 127.0.0.1:{port.number} --sql")
+        text = text.replace("/backup/mysql", str(self.folder / backup)).replace("/var/lib/mysql", str(server.data))
+        try:
+            return shell.type(re.sub(r"^mysql ", f"{self.flavor} ", text, flags=re.MULTILINE))
+        finally:
+            shell.end()
+
+    def server(self, folder: Path, options: Options | None = None) -> Server:
+        """A new one, which is not started yet."""
+        return Server(self.source.binaries, folder, server_id=77, options=options)
+
+    def replay(self, server: Server) -> None:
+        self.type(blocks(PAGE, "## Replay the binlogs")[0].replace("2026-12-15 14:03:07", self.moment), server)
+        assert (table_sums(server), executed(server), status(server)) == (self.then, self.gtids, None)
+
+
+@pytest.fixture(scope="module")
+def mysql(module_pool: Pool, store: ObjectStore) -> Accident:
+    return Accident(module_pool, store, Flavor.MYSQL)
+
+
+@pytest.fixture(scope="module")
+def mariadb(module_pool: Pool, store: ObjectStore) -> Accident:
+    return Accident(module_pool, store, Flavor.MARIADB)
+
+
+@pytest.fixture
+def accident(request: pytest.FixtureRequest, flavor: Flavor) -> Accident:
+    found: Accident = request.getfixturevalue(flavor.value)
+    return found
+
+
+@pytest.fixture
+def loaded(accident: Accident, pool: Pool) -> Server:
+    """A server with the dump."""
+    server = pool.add(accident.server(pool.folder))
+    accident.type(blocks(PAGE, DUMP[accident.flavor])[1], server)
+    return server
+
+
+def wait_told(log: Path, what: str) -> None:
+    wait_until(lambda: what in log.read_text(), 60, repr(what), found=log.read_text)
+
+
+def test_from_a_dump(accident: Accident, loaded: Server) -> None:
+    accident.replay(loaded)
+
+
+@pytest.mark.parametrize(("flavor", "backup"), [*((one, "cold") for one in Flavor), (Flavor.MYSQL, "clone")])
+def test_from_a_copy(accident: Accident, pool: Pool, backup: str) -> None:
+    server = accident.server(pool.folder)
+    files, position = blocks(PAGE, "### From a cold copy")
+    accident.type(files, server, backup)
+    pool.add(server)
+    if accident.flavor is Flavor.MARIADB:
+        accident.type(position, server)
+    accident.replay(server)
+
+
+def test_the_drop_table_is_left_out_and_what_was_purged_is_not(accident: Accident, loaded: Server) -> None:
+    (recipe,) = blocks(PAGE, "### With MySQL" if accident.flavor is Flavor.MYSQL else "### With MariaDB")
+    accident.type(re.sub(r"[-\w:]+4712", accident.drop, recipe), loaded)
+    assert table_sums(loaded) == accident.then | accident.last
+
+
+@pytest.mark.parametrize(
+    ("damage", "expected"),
+    [("", "COUNT(*)\n15\n"), ("SET sql_log_bin = 0; DROP TABLE shop.log;", "Last_SQL_Error")],
+    ids=["sound", "damaged"],
+)
+def test_the_drill_finds_out_whether_a_backup_fits(mysql: Accident, pool: Pool, damage: str, expected: str) -> None:
+    job = yaml.safe_load((ROOT / "deploy/restore/drill.yaml").read_text())["spec"]["jobTemplate"]
+    pod = job["spec"]["template"]["spec"]
+    (binlogs, database), (drill,) = pod["initContainers"], pod["containers"]
+    server = pool.add(mysql.server(pool.folder, dict(one[2:].split("=") for one in database["args"])))
+    (pool.folder / "backup.sql").write_text((mysql.folder / "backup.sql").read_text() + damage)
+    script = f"""kingbus {shlex.join(binlogs["args"])} --folder /drill/ &
+        QUERY='SELECT COUNT(*) FROM shop.log' {shlex.join(drill["command"])} || echo it has failed
+        kill $!; wait $!"""
+    script = re.sub(r"/(drill|backup)/", f"{pool.folder}/", script).replace("/etc/kingbus/config/", "")
+    told = mysql.type(script, server)
+    assert (expected in told, "it has failed" in told) == (True, bool(damage)), told
+
+
+def test_the_section_archive_is_all_that_a_machine_needs(mariadb: Accident, tmp_path: Path) -> None:
+    told = mariadb.type(blocks(PAGE, "## What can be restored")[0], mariadb.source)
+    assert re.fullmatch(r"Can be restored: a backup with no transaction .*\nRead .*: no problems.\n", told), told
+    node, log = copy.copy(mariadb.node), tmp_path / "restore.log"
+    node.folder = mariadb.folder
+    with restoring(node, log, "--until=0s") as port:
+        assert "The archive reaches until 2" in log.read_text()
+        user, password = re.findall(r"_(?:USER|PASSWORD)='(\w+)'", log.read_text())
+        connect(port, user=user, password=password).close()
+
+
+def test_the_server_id_of_the_source_is_refused_and_no_restart_gets_past_the_end(
+    accident: Accident, pool: Pool
+) -> None:
+    server, log = pool.add(accident.server(pool.folder)), pool.folder / "restore.log"
+    server.sql(f"SET GLOBAL server_id = {accident.source.server_id}")
+    with restoring(accident.node, log, "--before-gtid", accident.drop) as port:
+        replicate(server, Upstream(port))
+        wait_told(log, "set another server_id in its my.cnf")
+        for number in (78, 79):
+            server.stop()
+            server.server_id = number
+            server.start()
+            wait_told(log, f"(server_id {number}): has got all of it")
+            wait_applied(server, accident.gtids)
+            assert table_sums(server) == accident.then
+
+
+def test_the_auto_cnf_of_any_source_is_refused(pool: Pool, store: ObjectStore) -> None:
+    first = Chain.start(pool, Flavor.MYSQL, settings={"archive": store.settings(url="s3://binlogs/twins")})
+    early, log = last_gtid(first.source), pool.folder / "restore.log"
+    second = switched(first, successor(first))
+    second.workload.small(1)
+    second.wait_node()
+    wait_stored(second.node)
+    for end in ([], ["--until-gtid", early]):  # an earlier source and the present one; that and a later one
+        with restoring(second.node, log, *end) as port:
+            for twin in (first.source, second.source):
+                replicate(twin, Upstream(port))
+                wait_told(log, f"This server has server_uuid {twin.value('SELECT @@server_uuid')!s}")
+
+
+def test_a_hole_is_told_of_and_stops_only_who_needs_it(pool: Pool) -> None:
+    bucket, log = pool.folder / "bucket", pool.folder / "restore.log"
+    bucket.mkdir()
+    chain = Chain.start(pool, Flavor.MARIADB, settings={"archive": {"url": f"file://{bucket}", "interval": "100ms"}})
+    for _ in range(2):
+        chain.workload.small(1)
+        stored(chain.source, chain.node)
+    lost = max(bucket.glob("*/0*"))
+    chain.workload.flush_logs()
+    newer, older = chain.replica(), pool.server(SOURCE[Flavor.MARIADB])
+    chain.converge(newer)
+    newer.sql("STOP SLAVE")
+    chain.workload.small(1)
+    stored(chain.source, chain.node)
+    chain.node.kill()
+    lost.unlink()
+    found = kingbus(chain.node, "archive", "verify")
+    assert (found.returncode, found.stdout.count("Can be restored")) == (1, 2), found
+    with restoring(chain.node, log) as port:
+        replicate(older, Upstream(port))
+        wait_told(log, f"Backups from before {chain.source.binary_logs()[-1]} are refused")
+        wait_until(lambda: (now := status(older)) and "1236" in now.broken, 60, "its refusal", found=log.read_text)
+        replicate(newer, Upstream(port))
+        wait_applied(newer, executed(chain.source))
+        assert table_sums(newer) == table_sums(chain.source)
+
+
+def test_a_store_that_is_away_is_told_of_and_waited_for(pool: Pool, store: ObjectStore) -> None:
+    line, log = pool.proxy(store.port), pool.folder / "restore.log"
+    chain = Chain.start(pool, Flavor.MARIADB, settings={"archive": store.settings(line.port, url="s3://binlogs/away")})
+    for _ in range(8):  # further than is fetched ahead
+        chain.workload.small(1)
+        stored(chain.source, chain.node)
+    server = pool.server(SOURCE[Flavor.MARIADB])
+    with restoring(chain.node, log) as port:
+        line.target_port = 1  # nobody answers there
+        line.cut_now()
+        replicate(server, Upstream(port))
+        wait_told(log, "The server tries again")
+        line.target_port = store.port
+        wait_applied(server, executed(chain.source))
+
+
+def test_long_statements_and_set_timestamp_move_no_end(pool: Pool, store: ObjectStore, flavor: Flavor) -> None:
+    Restores(pool, store, flavor, seed=1).run(6, print)

@@ -1,0 +1,45 @@
+"""The manifests of deploy/restore are taken by an API server, and fit what the operator makes."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+import yaml
+from servers.documents import ROOT, blocks
+
+from kingbus_node.config import load_reading
+from kingbus_operator.api.types import Cluster
+from kingbus_operator.build.common import Certificates, Inputs
+from kingbus_operator.build.configmap import FILE, node_config
+from kingbus_operator.kube.resources import RESOURCES
+from kube.world import Namespace, changed, plain
+
+
+@pytest.mark.parametrize("name", ["pod", "drill"])
+def test_it_mounts_all_that_reading_the_archive_needs(
+    namespace: Namespace, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, name: str
+) -> None:
+    manifest = yaml.safe_load((ROOT / f"deploy/restore/{name}.yaml").read_text())
+    monkeypatch.setitem(RESOURCES, "CronJob", "batch/v1/cronjobs")
+    namespace.update({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}})
+    namespace.update(manifest)  # which refuses unknown fields, too
+
+    archive = yaml.safe_load(blocks("docs/kubernetes.md", "## Archive", "yaml")[0])["spec"]["archive"]
+    cluster = Cluster.parse(namespace.post(changed(plain(), "spec.archive", archive)))
+    inputs = Inputs(cluster, "kingbus", 3, Certificates({}, {}), "token")
+    held = {
+        inputs.names.config: (FILE, yaml.safe_dump(node_config(inputs)).replace("/etc/", f"{tmp_path}/etc/")),
+        archive["credentialsSecretRef"]["name"]: ("credentials", ""),
+        archive["encryption"]["keySecretRef"]["name"]: ("keys", ""),
+    }
+    pod = manifest["spec"] if name == "pod" else manifest["spec"]["jobTemplate"]["spec"]["template"]["spec"]
+    container = pod.get("initContainers", pod["containers"])[0]
+    mounts = {one["name"]: Path(f"{tmp_path}{one['mountPath']}") for one in container["volumeMounts"]}
+    for volume in pod["volumes"]:
+        if source := volume.get("configMap", {}).get("name") or volume.get("secret", {}).get("secretName"):
+            file, text = held[source]
+            mounts[volume["name"]].mkdir(parents=True)
+            (mounts[volume["name"]] / file).write_text(text)
+    options = dict(one.split("=") for one in container["args"][1:])
+    assert load_reading(Path(f"{tmp_path}{options['--config']}")).archive.url == archive["url"]
