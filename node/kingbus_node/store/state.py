@@ -264,7 +264,7 @@ class LogState:
             "flavor": self.flavor,
             "executed": None if self.executed is None else self.executed.to_json(),
             "purged": None if self.purged is None else self.purged.to_json(),
-            "facts": self.facts,
+            "facts": dict(self.facts),
             "file": file,
             "open": [self.open_index, self.open_pos, self.open_timestamp],
             "timestamp": self.timestamp,
