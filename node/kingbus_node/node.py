@@ -24,12 +24,25 @@ from pathlib import Path
 
 from kingbus_node import __version__, logs
 from kingbus_node.admin import contents, download, snapshot
+from kingbus_node.admin.bodies import Birth
 from kingbus_node.admin.http import AdminError, AdminServer
 from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.verdict import judge
-from kingbus_node.admin.views import Archived, Binlog, Counters, Found, Mended, Readiness, Replica, Status, Verdict
+from kingbus_node.admin.views import (
+    Archived,
+    Binlog,
+    Counters,
+    Found,
+    Founded,
+    Mended,
+    Readiness,
+    Replica,
+    Status,
+    Verdict,
+)
 from kingbus_node.archive.archive import Archive
 from kingbus_node.binlog.constants import Flavor
+from kingbus_node.bootstrap import Bootstrap
 from kingbus_node.cluster import asking
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.options import ClusterOptions
@@ -169,6 +182,7 @@ class Node:
         self._keeper: RetentionKeeper
         self._orders: Orders
         self._cluster: Cluster
+        self._bootstrap: Bootstrap
         self._fence: Fence
         self._leader: LeaderWork
         self._failover: Failover
@@ -206,6 +220,7 @@ class Node:
         self._undo.callback(self._log_reader.close)
         self._cluster = cluster = self._join()
         self._undo.callback(cluster.close)
+        self._bootstrap = Bootstrap(config, self._log, cluster)
         self._fence = Fence(cluster, self._log, config.raft.isolation, barred=lambda: cluster.barred)
         self._undo.callback(self._fence.stop)
         self._leader = LeaderWork(config, self._log, lambda: cluster.cluster_id)
@@ -543,6 +558,10 @@ class Node:
         for damage in damages:
             logger.error("%s is damaged at byte %s: %s", damage["file"], damage["offset"], damage["problem"])
             self._cluster.mender.look(int(Path(str(damage["file"])).stem), known=True)
+
+    def begin_from_archive(self, order: Birth) -> Founded:
+        """See `Bootstrap.begin`."""
+        return self._bootstrap.begin(order)
 
     def mend(self, segment: str) -> Mended:
         """Have another member mend a damaged segment of the log."""

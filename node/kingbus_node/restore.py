@@ -28,13 +28,12 @@ from kingbus_node.serve.dump.mysql_start import FACT_WRITERS, writers
 from kingbus_node.serve.settings import ServeOptions
 from kingbus_node.serve.supervisor import Supervisor
 from kingbus_node.store.catalogue import CatalogueReader, FileInfo
-from kingbus_node.store.durable import fsync_directory
 from kingbus_node.store.entry import Entry, Kind, Meta, encode, prepare
 from kingbus_node.store.errors import CorruptLogError, LaterError, PurgedError
 from kingbus_node.store.log import Log
 from kingbus_node.store.state import FACT_ANEW, LogState
 
-__all__ = ["Restore", "RestoreError", "Until", "fill", "parcels_of"]
+__all__ = ["Restore", "RestoreError", "Until", "parcels_of"]
 
 
 def parcels_of(settings: ArchiveSettings, name: str | None = None) -> Parcels:
@@ -47,13 +46,10 @@ def parcels_of(settings: ArchiveSettings, name: str | None = None) -> Parcels:
         parcels = Parcels(bucket, keys, [Part(folder, 1)])
         try:
             newest, first = parcels.newest(), parcels.first_behind(1)
+            if newest is not None and first is not None:
+                found[folder] = newest, _parts(parcels, newest) or [Part(folder, first)]
         except ParcelError as error:
             raise RestoreError(f"{error}. With --archive another one can be read") from error
-        if newest is not None and first is not None:
-            facts = newest.snapshot.get("facts")
-            fact = facts.get(FACT_ARCHIVE) if isinstance(facts, dict) else None
-            parts = Part.all_of(fact.get("parts")) if isinstance(fact, dict) else []
-            found[folder] = newest, parts if parts and parts[-1].name == folder else [Part(folder, first)]
     earlier = {part.name for _, parts in found.values() for part in parts[:-1]}
     names = [one for one in found if one not in earlier]
     if name is None and len(names) != 1:
@@ -67,27 +63,21 @@ def parcels_of(settings: ArchiveSettings, name: str | None = None) -> Parcels:
     return Parcels(bucket, keys, found[chosen][1])
 
 
-def fill(parcels: Parcels, data: Path) -> About:
-    """Puts the end of the archive onto a new disk, whose folder `data` is: a node has a log then, with the same files,
-    positions and GTIDs, and finds what is before in the archive. RestoreError, StoreError, OSError.
-    """
-    log = data / "log"
-    if log.exists() and any(log.iterdir()):
-        raise RestoreError(f"{log} holds something: expected an empty disk")
-    newest = parcels.newest()
-    if newest is None:
-        raise RestoreError("the archive is empty")
-    log.mkdir(parents=True, exist_ok=True)
-    file = LogState.from_json(newest.snapshot).file
-    index = newest.first if file is None else file.start_index  # who goes on in a file needs all of it
-    while index <= newest.last:
-        found = parcels.entries(index)
-        if found is None:
-            raise RestoreError(f"the archive lacks entry {index}")
-        unpack(log, *found)
-        index = found[0].last + 1
-    fsync_directory(log)
-    return newest
+def _parts(parcels: Parcels, newest: About) -> list[Part]:
+    """The parts up to that of `parcels`, as its log names them: before its newest parcel, or else in there."""
+
+    def named(state: LogState | None) -> list[Part]:
+        fact = None if state is None else state.facts.get(FACT_ARCHIVE)
+        parts = Part.all_of(fact.get("parts")) if isinstance(fact, dict) else []
+        return parts if parts and parts[-1].name == parcels.parts[-1].name else []
+
+    if parts := named(LogState.from_json(newest.snapshot)):
+        return parts
+    try:
+        last = parcels.entries(newest.first)
+    except ParcelError:  # who reads there is told
+        return []
+    return [] if last is None else named(folded(*last)[0])
 
 
 def _when(about: About) -> str:

@@ -30,6 +30,10 @@ class Birth(_Body):
     from_this_log: bool = Field(
         default=False, description="give up what only other nodes hold: their majority is gone for good"
     )
+    from_archive: bool = Field(default=False, description="with the log that the archive has: all disks are lost")
+    archive: str | None = Field(
+        default=None, pattern=r"^[A-Za-z0-9-]{1,64}$", description="which one, where `archive.url` has several"
+    )
 
     @field_validator("voters")
     @classmethod

@@ -469,8 +469,12 @@ class AdminServer:
         order = await bodies.read_body(request, bodies.Birth)
         if order.from_this_log and order.model_fields_set - {"from_this_log"}:
             return problem(HTTPStatus.UNPROCESSABLE_ENTITY, "expected nothing else beside from_this_log")
+        if order.archive is not None and not order.from_archive:
+            return problem(HTTPStatus.UNPROCESSABLE_ENTITY, "expected from_archive beside archive")
 
         def found() -> Founded:
+            if order.from_archive:
+                return self._node.begin_from_archive(order)
             orders = self._orders
             born = (
                 orders.begin_from_log()

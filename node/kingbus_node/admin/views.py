@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Literal, Protocol
 
+from kingbus_node.admin.bodies import Birth
 from kingbus_node.leader.away import Losing
 from kingbus_node.leader.protection import Protection
 from kingbus_node.leader.source_view import Source
@@ -204,10 +205,16 @@ class Status:
 
 @dataclass(frozen=True, slots=True)
 class Founded:
-    """A cluster that has begun: its id, and the number of the disk that it began on."""
+    """A cluster that has begun: its id, and the number of the disk that it began on.
+
+    ``fetching``: not yet, the archive is still being read; the same order again waits for more. ``warnings``: up to
+    which moment the archive reaches, and what is left to people.
+    """
 
     cluster_id: str
     disk: str
+    fetching: bool = False
+    warnings: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -376,6 +383,10 @@ class Node(Protocol):
 
     def found(self, damages: Sequence[Mapping[str, Json]]) -> None:
         """What reading the log again has found: `store.verify.Damage` as JSON."""
+        ...
+
+    def begin_from_archive(self, order: Birth) -> Founded:
+        """A new cluster begins on this node's empty disk, with the log that the archive has. ``Declined``."""
         ...
 
     def mend(self, segment: str) -> Mended:

@@ -67,29 +67,6 @@ def _of_a_bucket(command: Callable[..., None]) -> Callable[..., None]:
     )(command)
 
 
-@archive.command("fetch")
-@_of_a_bucket
-def fetch(path: Path, name: str | None) -> None:
-    """Put the end of the archive onto this node's empty disk, when all nodes are lost.
-
-    Then start the node, and `kingbus init --from-this-log`: a new cluster goes on with the same files, positions and
-    GTIDs. What the archive lacks comes from the source. Replicas need no change.
-    """
-    with needs_node_extra():
-        from kingbus_node.config import ConfigError, load
-        from kingbus_node.restore import fill, parcels_of
-        from kingbus_node.store.errors import StoreError
-    try:
-        config = load(path)
-        found = fill(parcels_of(config.archive, name), config.node.data_dir)
-    except (ConfigError, StoreError, OSError) as error:
-        raise click.ClickException(str(error)) from error
-    click.echo(
-        f"{config.node.data_dir} holds the log up to entry {found.last}. Start the node, then: "
-        "kingbus init --from-this-log"
-    )
-
-
 @archive.command("verify")
 @_of_a_bucket
 @click.pass_context

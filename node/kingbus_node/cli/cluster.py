@@ -26,25 +26,47 @@ def member_row(member: object) -> list[str]:
 @click.command()
 @click.option("--voters", type=click.IntRange(1, 99), help="So many nodes shall vote before the source is read.")
 @click.option("--from-this-log", is_flag=True, help="Go on with this node's log alone: the majority is gone for good.")
+@click.option("--from-archive", is_flag=True, help="Begin with the log that the archive has: all disks are lost.")
+@click.option("--archive", metavar="NAME", help="Which one, where several clusters have stored theirs there.")
 @output_option
 @asks_a_node
-def init(client: AdminClient, form: Format, voters: int | None, from_this_log: bool) -> None:
+def init(
+    client: AdminClient,
+    form: Format,
+    voters: int | None,
+    archive: str | None,
+    *,
+    from_this_log: bool,
+    from_archive: bool,
+) -> None:
     """Begin a new cluster on the node that is asked. It is alone at first: `kingbus members add` adds the others.
 
     With --from-this-log a node whose cluster has lost more than half of its disks for good goes on with what it holds.
     What only the lost ones held is given up, and nodes of the old cluster that come back are not let in again.
+
+    With --from-archive a node with an empty disk goes on where the archive ends, with the same files, positions and
+    GTIDs. That may take minutes. What the archive lacks comes from the source, and replicas need no change.
     """
-    if from_this_log and voters is not None:
-        raise click.UsageError("--from-this-log goes on with a cluster: --voters is for a new one")
-    body = {"from_this_log": True} if from_this_log else {"voters": voters or 1}
+    if from_this_log and (voters is not None or from_archive):
+        other = "--from-archive" if from_archive else "--voters"
+        raise click.UsageError(f"--from-this-log goes on with a cluster: {other} is for a new one")
+    if archive is not None and not from_archive:
+        raise click.UsageError("--archive is for --from-archive")
+    body: dict[str, object] = {"from_this_log": True} if from_this_log else {"voters": voters or 1}
+    if from_archive:
+        body |= {"from_archive": True, "archive": archive}
     client.refuse_if_others_lead()
     client.ask_only_the_first()
-    show(client.send("POST", "/v1/init", body, ORDER_SECONDS), form, _founded)
+    while field(answer := client.send("POST", "/v1/init", body, ORDER_SECONDS), "fetching"):
+        click.echo("The node is still reading the archive, and goes on without this command, too.", err=True)
+    show(answer, form, _founded)
 
 
 def _founded(answer: object) -> Report:
     made = Report()
     made.pairs({"Cluster": text(field(answer, "cluster_id")), "Disk": text(field(answer, "disk"))})
+    for warning in items(field(answer, "warnings")):
+        made.pairs({"Warning": text(warning)})
     return made
 
 

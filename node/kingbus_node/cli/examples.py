@@ -7,7 +7,6 @@ from typing import Final
 import click
 
 EXAMPLES: Final = """
-kingbus archive fetch --config /etc/kingbus/kingbus.yaml
 kingbus archive status
 kingbus archive verify --config /etc/kingbus/kingbus.yaml
 kingbus binlogs events binlog.000042 --from 4711 --limit 20 --rows

@@ -17,6 +17,7 @@ import uuid
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
+from functools import partial
 
 from kingbus_node.cluster.copying import (
     STREAM,
@@ -56,7 +57,7 @@ from kingbus_node.raft.settings import Settings
 from kingbus_node.store.errors import CorruptLogError
 from kingbus_node.store.log import Log
 from kingbus_node.store.state import FACT_CLUSTER_UUID
-from kingbus_node.store.transfer import CopyError
+from kingbus_node.store.transfer import CopyError, Staged
 
 logger = logging.getLogger(__name__)
 
@@ -165,10 +166,7 @@ class Cluster:
         :param voters: how many there are to be before the cluster begins its work
         """
         known = self._raft.disk.identity
-        if disk is not None and disk != known.incarnation:
-            raise ChangeRefusedError(
-                f"this node has disk {known.incarnation}, not {disk}: that one was replaced, and with it what it held"
-            )
+        self._check_disk(disk)
         if known.belongs and (cluster_id == known.cluster or (cluster_id is None and self.awaited_voters > voters)):
             self._await_fewer(voters, deadline)
             return Born(known.cluster, known.incarnation)
@@ -176,6 +174,28 @@ class Cluster:
         self._await_peers(deadline)
         with self._loop.lock:
             self._raft.begin_cluster(cluster_id or str(uuid.uuid4()), self._name, voters, time.monotonic())
+        return self._founded(deadline)
+
+    def _check_disk(self, disk: int | None) -> None:
+        if disk not in (None, self.disk):
+            raise ChangeRefusedError(
+                f"this node has disk {self.disk}, not {disk}: that one was replaced, and with it what it held"
+            )
+
+    def check_new(self, cluster_id: str | None, disk: int | None) -> None:
+        """ChangeRefusedError if that cluster could not begin here now. See `begin_cluster`."""
+        self._check_disk(disk)
+        check_birth(cluster_id, self._options.own_cluster)
+        with self._loop.lock:
+            self._raft.check_new()
+
+    def begin_with(self, staged: Staged, cluster_id: str, deadline: float) -> Born:
+        """As `begin_cluster`, with a log that names this node as the only member at its end. The caller has asked
+        `check_new`, at least `CLAIM_SECONDS` ago. StoreError, too.
+        """
+        adopt = partial(self._journal.adopt_as, staged)
+        with self._loop.lock:
+            self._raft.begin_with(cluster_id, staged.state.term, adopt, time.monotonic())
         return self._founded(deadline)
 
     def _await_peers(self, deadline: float) -> None:

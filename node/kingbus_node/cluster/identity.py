@@ -15,13 +15,13 @@ from pathlib import Path
 from kingbus_node.raft.configuration import Configuration
 from kingbus_node.raft.errors import ProtocolError
 from kingbus_node.raft.storage import Identity
+from kingbus_node.store.adoption import IDENTITY_NAME
 from kingbus_node.store.durable import write_file
 from kingbus_node.store.errors import CorruptLogError, FormatVersionError
 from kingbus_node.util.crc import crc32
 
 logger = logging.getLogger(__name__)
 
-IDENTITY_NAME = "identity"
 _MAGIC = b"KINGBUSI"
 _VERSION = 2
 _FIXED = struct.Struct("<8sIIQB")

@@ -18,6 +18,7 @@ purge ended, and the core may be about to send that (``PurgedError``). Everythin
 from __future__ import annotations
 
 import json
+import shutil
 from collections.abc import Callable, Sequence
 
 import numpy as np
@@ -31,7 +32,8 @@ from kingbus_node.raft.errors import DamagedError, ProtocolError
 from kingbus_node.raft.messages import Entry, Kind, Part
 from kingbus_node.raft.storage import Identity, Snapshot
 from kingbus_node.store import entry as stored_entry
-from kingbus_node.store.durable import FileHandle, FileSlice, HardState
+from kingbus_node.store.adoption import INCOMING
+from kingbus_node.store.durable import FileHandle, FileSlice, HardState, fsync_directory
 from kingbus_node.store.entry import Encoded, Meta, parse, prepare
 from kingbus_node.store.errors import CorruptLogError, InvalidEntryError, LogFullError, PurgedError
 from kingbus_node.store.log import Log
@@ -327,6 +329,17 @@ class Journal:
         self._commit_floor = state.index
         self._find_run()
         return state.members_index, Configuration.decode(state.members) if state.members else None
+
+    def adopt_as(self, staged: Staged, identity: Identity) -> tuple[int, Configuration | None]:
+        """As `adopt`, from any folder of this disk, and with another identity: a crash leaves both or neither."""
+        incoming = self._log.directory / INCOMING
+        save_identity(staged.directory, identity)
+        shutil.rmtree(incoming, ignore_errors=True)
+        staged.directory.rename(incoming)
+        fsync_directory(self._log.directory)
+        members = self.adopt(staged)
+        self._identity = identity
+        return members
 
     # Raft's own entries
 

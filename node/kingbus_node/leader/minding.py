@@ -27,7 +27,7 @@ from kingbus_node.source.errors import Refused, SourceError
 from kingbus_node.source.managed import Door, Look
 from kingbus_node.source.reader import SourceState
 from kingbus_node.source.resume import known_identity
-from kingbus_node.source.settings import accepted_missing
+from kingbus_node.source.settings import accepted_missing, is_stopped
 from kingbus_node.store.entry import Json
 from kingbus_node.util.declined import Declined
 
@@ -69,6 +69,9 @@ class Minding:
             return
         self._servers.note_beginning(reign, source, look)
         opened = self._servers.state.facts.get(FACT_OPENED)
+        if opened is False and is_stopped(self._servers.state.facts):
+            text = f"applications are not sent to {source} while it is not read. If it is the source still"
+            raise Declined(HTTPStatus.CONFLICT, f"{text}: kingbus source start")
         is_known = isinstance(opened, dict) and opened.get("server") == str(source)
         if lost := self._lost_by(source, look):
             if look.door is not Door.CLOSED:

@@ -36,7 +36,7 @@ from __future__ import annotations
 import enum
 import logging
 import random
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from kingbus_node.raft.configuration import Configuration, Member
@@ -64,7 +64,7 @@ from kingbus_node.raft.messages import (
 )
 from kingbus_node.raft.own_disk import MAX_DISKS, NOTHING_SAID, Greeting, OwnDisk, Remembered, Standing
 from kingbus_node.raft.settings import Settings
-from kingbus_node.raft.storage import Proposal, Snapshot, Storage
+from kingbus_node.raft.storage import Identity, Proposal, Snapshot, Storage
 from kingbus_node.store.durable import HardState
 from kingbus_node.store.errors import LogFullError
 
@@ -474,6 +474,28 @@ class Raft:
         :raises ChangeRefusedError: this disk is not new, or a cluster waits for it
         """
         self._advance(now)
+        self.check_new()
+        self.disk.begin_cluster(cluster, name, awaited)
+        self._configurations = [(0, self.disk.founders)]
+        self.hurry()
+
+    def begin_with(
+        self, cluster: str, term: int, adopt: Callable[[Identity], tuple[int, Configuration | None]], now: float
+    ) -> None:
+        """As `begin_cluster`, with a log whose last entry, of `term`, names this disk as the only voter.
+
+        :param adopt: puts that log and an identity into the storage, both or neither; gives what `adopted` is told
+        """
+        self._advance(now)
+        self.check_new()
+        self._follow(term, None)
+        members = adopt(replace(self.disk.identity, belongs=True, cluster=cluster))
+        self.disk.identity = self.storage.identity()
+        self.adopted(*members, now)
+        self.hurry()
+
+    def check_new(self) -> None:
+        """ChangeRefusedError unless a cluster may be born on this disk."""
         if not self.disk.is_new:
             if self.leader is not None:
                 raise ChangeRefusedError("this node belongs to a cluster already, and that works: nothing is to begin")
@@ -482,9 +504,6 @@ class Raft:
                 "with the log that is here"
             )
         self._check_unclaimed()
-        self.disk.begin_cluster(cluster, name, awaited)
-        self._configurations = [(0, self.disk.founders)]
-        self.hurry()
 
     def _check_unclaimed(self) -> None:
         """Members connect to all members: one that counts this node among them has connected by now.

@@ -4,7 +4,8 @@ other.
 The copied log is whole and durable in the folder ``incoming``. The file ``adopt``, written durably, decides: from then
 on the log is the copied one. What belongs to the old log is removed, and what belongs to the new one is moved to its
 place; opening a log finishes what a crash interrupted. What was moved already is not in ``incoming`` any more, which is
-how one of the same name is told from an old one. Term, vote and identity stay.
+how one of the same name is told from an old one. Term and vote stay; so does the identity, unless the new log
+comes with one.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from kingbus_node.store.segment import index_path, list_segments, log_path
 
 INCOMING = "incoming"
 ADOPT_NAME = "adopt"
+IDENTITY_NAME = "identity"
 
 
 def begin_adoption(directory: Path, firsts: Sequence[int]) -> None:
@@ -45,7 +47,7 @@ def finish_adoption(directory: Path) -> bool:
         if old not in firsts:
             log_path(directory, old).unlink()
             index_path(directory, old).unlink(missing_ok=True)
-    names = [MARK_NAME, CATALOGUE_NAME]
+    names = [MARK_NAME, CATALOGUE_NAME, IDENTITY_NAME]
     for first in sorted(firsts):
         names += [index_path(directory, first).name, log_path(directory, first).name]
     for name in names:

@@ -403,6 +403,11 @@ class Log:
             self._last_index = pending.last_index
             self._newest.remember(pending.noted)
 
+    def seal(self) -> None:
+        """Ends the newest segment before it is full; it has to hold an entry. OSError."""
+        with self._append_lock:
+            self._roll()
+
     def _roll(self) -> None:
         """Ends the newest segment, synced as a whole, and begins the next."""
         self._active.seal(self._durable_index)

@@ -208,6 +208,18 @@ class Intake:
             log.close()
 
 
+def stage(log: Log) -> Staged:
+    """Commits all of a log that was put together here to be adopted, durably, in segments that others can copy.
+    StoreError, OSError.
+    """
+    log.seal()
+    _commit(log, log.last_index)
+    for path in log.directory.iterdir():
+        with path.open("rb") as file:
+            fdatasync(file.fileno())
+    return Staged(log.directory, list_segments(log.directory), log.state.copy())
+
+
 def _commit(log: Log, index: int) -> None:
     """With all that follows from it: the log is adopted with its catalogue."""
     log.commit(index)

@@ -6,10 +6,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from kingbus_node.admin.bodies import Birth
 from kingbus_node.admin.views import (
     Binlog,
     Counters,
     Found,
+    Founded,
     Gtid,
     Member,
     Mended,
@@ -73,6 +75,7 @@ class FakeNode:
     broken: bool = False
     log_directory: Path = Path("/nowhere")
     mendable: set[str] = field(default_factory=set)
+    births: list[Birth] = field(default_factory=list)
     mended: list[str] = field(default_factory=list)
     damages: list[str] = field(default_factory=list)
     killing_fails: bool = False
@@ -112,6 +115,12 @@ class FakeNode:
 
     def found(self, damages: Sequence[Mapping[str, Json]]) -> None:
         self.damages += [str(damage["file"]) for damage in damages]
+
+    def begin_from_archive(self, order: Birth) -> Founded:
+        self.births.append(order)
+        if len(self.births) == 1:
+            return Founded("", "7", fetching=True)
+        return Founded(order.cluster_id or "a-new-one", "7", warnings=["the archive reaches up to noon"])
 
     def mend(self, segment: str) -> Mended:
         if segment not in self.mendable:

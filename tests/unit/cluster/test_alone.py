@@ -15,7 +15,6 @@ from unit.store.samples import Source, append, executed
 
 from kingbus_node.cluster import cluster as clusters
 from kingbus_node.cluster.cluster import Cluster
-from kingbus_node.cluster.identity import IDENTITY_NAME
 from kingbus_node.cluster.options import ClusterOptions
 from kingbus_node.config import Address
 from kingbus_node.demo.alone import lead_alone
@@ -27,6 +26,7 @@ from kingbus_node.raft.errors import (
     RaftError,
 )
 from kingbus_node.store import durable
+from kingbus_node.store.adoption import IDENTITY_NAME
 from kingbus_node.store.entry import Entry, Kind, Meta
 from kingbus_node.store.errors import InvalidEntryError
 from kingbus_node.store.log import Log

@@ -1,0 +1,211 @@
+"""A new cluster with the log that an archive has: the same files, positions and GTIDs, when all disks are lost.
+
+1. The newest source file is fetched into a folder beside the log; what is before it is read from the bucket, as ever.
+   Half a transaction at the end is left out. All this while the disk is a new one, and a crash leaves it so.
+2. Behind it come, in a term of their own, the facts that may have changed since (`_facts`), and this node as the only
+   member. Then that log takes the place of the empty one, together with the cluster's id: one durable write decides.
+3. An archive that grows has a cluster. That is remembered: the same one at rest could not be told from one that is
+   lost.
+"""
+
+from __future__ import annotations
+
+import logging
+import secrets
+import shutil
+import threading
+import time
+import uuid
+from concurrent.futures import Future, wait
+from contextlib import closing
+from http import HTTPStatus
+from typing import Final
+
+from kingbus_node.admin.bodies import Birth
+from kingbus_node.admin.views import Founded
+from kingbus_node.archive.parcel import About, ParcelError, headers_in
+from kingbus_node.archive.parcels import Parcels
+from kingbus_node.archive.shelf import unpack
+from kingbus_node.cluster.cluster import CLAIM_SECONDS, Cluster
+from kingbus_node.config import Config
+from kingbus_node.leader.archiving import FACT_ARCHIVE
+from kingbus_node.leader.promotion import FACT_OPENED, FACT_PROMOTION, FACT_PROTECTED
+from kingbus_node.leader.switching import PATIENCE, explained
+from kingbus_node.raft.configuration import Configuration, Member
+from kingbus_node.restore import parcels_of
+from kingbus_node.source import settings
+from kingbus_node.store.entry import Entry, Flag, Json, Kind, Meta, parse, prepare
+from kingbus_node.store.errors import StoreError
+from kingbus_node.store.log import Log
+from kingbus_node.store.state import FACT_CLUSTER_UUID, LogState
+from kingbus_node.store.transfer import stage
+from kingbus_node.util.declined import Declined
+
+logger = logging.getLogger(__name__)
+
+FOLDER: Final = "from-archive"
+"""In that of the log: the one that is to take its place."""
+_ANSWER: Final = 30.0
+"""Seconds after which who has given the order is told that it goes on."""
+_WATCHED: Final = 120.0
+"""Seconds for which an archive is watched at most, however long its interval is."""
+_ALONE: Final = (
+    "without raft.listen this node has begun a cluster by itself: set raft.listen (127.0.0.1:7401 will do for a node "
+    "that stays alone), and start it with an empty disk"
+)
+
+
+class Bootstrap:
+    """See the module. For any thread."""
+
+    def __init__(self, config: Config, log: Log, cluster: Cluster) -> None:
+        self._config = config
+        self._cluster = cluster
+        self._folder = log.directory / FOLDER
+        self._lock = threading.Lock()
+        self._work: tuple[Birth, Future[Founded]] | None = None
+        self._alive: set[str] = set()
+        shutil.rmtree(self._folder, ignore_errors=True)
+
+    def begin(self, order: Birth) -> Founded:
+        """What has come of an order, which is given again as long as that says ``fetching``. ``Declined``."""
+        if self._config.raft.listen is None:
+            raise Declined(HTTPStatus.CONFLICT, _ALONE)
+        with self._lock:
+            if self._work is None or (self._work[0] != order and self._work[1].done()):
+                self._work = order, Future()
+                threading.Thread(target=self._run, args=self._work, name="bootstrap", daemon=True).start()
+            begun, outcome = work = self._work
+        if begun != order:
+            raise Declined(HTTPStatus.CONFLICT, "an archive is being fetched by another order: a restart ends that")
+        if not wait([outcome], _ANSWER).done:
+            return Founded("", str(self._cluster.disk), fetching=True)
+        with self._lock:
+            if outcome.exception() is not None and self._work is work:
+                self._work = None
+        return outcome.result()
+
+    def _run(self, order: Birth, outcome: Future[Founded]) -> None:
+        try:
+            with explained():
+                outcome.set_result(self._found(order))
+        except Exception as error:  # noqa: BLE001 - it is raised where the order came
+            logger.warning("no cluster begins with the archive: %s", error)
+            shutil.rmtree(self._folder, ignore_errors=True)
+            known = isinstance(error, StoreError | OSError)
+            outcome.set_exception(Declined(HTTPStatus.CONFLICT, str(error)) if known else error)
+
+    def _found(self, order: Birth) -> Founded:
+        config, cluster = self._config, self._cluster
+        if order.cluster_id == cluster.cluster_id:
+            return Founded(cluster.cluster_id, str(cluster.disk))
+        cluster.check_new(order.cluster_id, None if order.disk is None else int(order.disk))
+        cluster_id = order.cluster_id or str(uuid.uuid4())
+        parcels = parcels_of(config.archive, order.archive)
+        newest = self._at_rest(parcels, None)
+        watched = time.monotonic() + CLAIM_SECONDS + min(config.archive.interval, _WATCHED)
+        only = Member(cluster.address, incarnation=cluster.disk, name=cluster.name)
+        first, entries = _parcel(parcels, _start(*_parcel(parcels, newest.first)))
+        logger.info("fetching the entries %d to %d of archive %s", first.first, newest.last, parcels.parts[-1].name)
+        self._folder.mkdir()
+        unpack(self._folder, first, entries)
+        with closing(Log.open(self._folder, segment_bytes=config.storage.segment_bytes)) as log:
+            end = _fill(log, parcels, newest.last)
+            own = (
+                Entry(Kind.STATE, meta=Meta(json=_facts(config, end, cluster_id, parcels))),
+                Entry(Kind.CONFIGURATION, meta=Meta(members=Configuration((only,), order.voters).encode())),
+            )
+            log.append(prepare(entry).at(index, end.term + 1) for index, entry in enumerate(own, end.index + 1))
+            staged = stage(log)
+        warnings = _warnings(config, staged.state, _moment(parcels, end))
+        time.sleep(max(0.0, watched - time.monotonic()))
+        self._at_rest(parcels, newest)
+        born = cluster.begin_with(staged, cluster_id, time.monotonic() + PATIENCE)
+        for warning in warnings:
+            logger.warning("%s", warning)
+        return Founded(born.cluster_id, str(born.disk), warnings=warnings)
+
+    def _at_rest(self, parcels: Parcels, before: About | None) -> About:
+        """The newest parcel, if it is the same as `before`. See rule 3."""
+        name, newest = parcels.parts[-1].name, parcels.newest()
+        if newest is None:
+            raise ParcelError(f"archive {name} is empty")
+        if name in self._alive or before not in (None, newest):
+            self._alive.add(name)
+            raise Declined(
+                HTTPStatus.CONFLICT,
+                f"archive {name} was seen to grow: its cluster is not lost, and no second one begins beside it. If all "
+                "of its nodes have ended for good since, restart this node",
+            )
+        return newest
+
+
+def _parcel(parcels: Parcels, index: int) -> tuple[About, bytes]:
+    found = parcels.entries(index)
+    if found is None:
+        raise ParcelError(f"the archive lacks entry {index}, of its newest binlog: see `kingbus archive verify`")
+    return found
+
+
+def _start(newest: About, entries: bytes) -> int:
+    """An entry of the parcel in which the last source file begins: who goes on in a file needs all of it."""
+    file = LogState.from_json(newest.snapshot).file
+    begins = any(one.kind == Kind.DATA and one.flags & Flag.FILE_START for one in headers_in(entries))
+    return newest.first if begins or file is None else file.start_index
+
+
+def _fill(log: Log, parcels: Parcels, last: int) -> LogState:
+    """Appends the whole transactions up to entry `last`; the state after them."""
+    while log.last_index < last:
+        about, entries = _parcel(parcels, log.last_index + 1)
+        view, at, wanted = memoryview(entries), 0, []
+        for header in headers_in(entries):
+            if log.last_index < header.index <= about.last:
+                wanted.append(parse(view[at : at + header.size]))
+            at += header.size
+        log.append(wanted)
+    if (opened := log.tail_state.open_index) is not None:
+        log.truncate_from(opened)
+    return log.tail_state
+
+
+def _facts(config: Config, end: LogState, cluster: str, parcels: Parcels) -> dict[str, Json]:
+    """What the new cluster must not take over.
+
+    The old one has acknowledged what this log lacks, so no server is protected. And it may have taken another source
+    in its last seconds: to read the former one would acknowledge what waits there, and have it opened. Where that is
+    to be feared, people have to say which one it is.
+    """
+    parts: list[Json] = [[*part] for part in parcels.parts if part.first <= end.index]
+    facts: dict[str, Json] = {
+        FACT_ARCHIVE: {"cluster": cluster, "parts": [*parts, [secrets.token_hex(8), end.index + 1]]},
+        FACT_CLUSTER_UUID: str(uuid.uuid4()),
+        FACT_PROTECTED: None,
+        FACT_PROMOTION: None,
+    }
+    promotes = config.source.failover.mode != "off" or FACT_OPENED in end.facts
+    if promotes or settings.first_endpoint(config, end.facts) not in config.source.endpoints:
+        facts |= {settings.FACT_SETTINGS: settings.stopped(config, end.facts, True), FACT_OPENED: False}
+    return facts
+
+
+def _moment(parcels: Parcels, end: LogState) -> float:
+    """When the old cluster had all of this, in Unix seconds; by the last event where nobody has noted it."""
+    about = parcels.about(end.index)
+    noted = [] if about is None else [at for index, at in about.times if index <= end.index]
+    return max(noted, default=0) / 1000 or end.timestamp
+
+
+def _warnings(config: Config, state: LogState, moment: float) -> list[str]:
+    when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(moment))
+    reaches = (
+        f"the archive reaches up to {when}, {max(0.0, time.time() - moment):.0f} s ago. What was committed since comes "
+        "from the source; if that is lost too, it may be gone, though it was acknowledged"
+    )
+    told = [reaches]
+    if settings.is_stopped(state.facts):
+        told.append(
+            f"no source is read yet: it was {settings.first_endpoint(config, state.facts)} then. If it still is: "
+            "`kingbus source start`. If another server has taken its place since: `kingbus source switch` to that"
+        )
+    return told

@@ -1,0 +1,151 @@
+"""All disks are lost: a new cluster goes on with what the archive has, and replicas with it."""
+
+from __future__ import annotations
+
+import shlex
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+
+from click.testing import CliRunner
+from servers.archives import LITTLE, kingbus, wait_stored
+from servers.chain import SOURCE, Chain
+from servers.documents import blocks
+from servers.fixtures import Pool
+from servers.object_store import ObjectStore
+from servers.workload import Workload
+
+from kingbus_node.cli.app import main
+from kingbus_node.demo.instance import Server
+from kingbus_node.demo.managed import BEGIN_CLOSED, accounts, failover_settings
+from kingbus_node.demo.node_process import NodeProcess
+from kingbus_node.demo.replication import FilePosition, Upstream, executed, replicate, status
+from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.waiting import wait_until
+
+BEGIN, SOURCES = blocks("docs/archive.md", "## When all nodes are lost")
+
+
+def typed(line: str, nodes: Sequence[NodeProcess]) -> str:
+    """What a command says, given to the first node."""
+    for node in nodes:
+        line = line.replace(f"{node.name}:7401", node.raft_address)
+    done = CliRunner().invoke(
+        main, [*shlex.split(line, comments=True)[1:], "--admin", f"http://127.0.0.1:{nodes[0].admin_port}"]
+    )
+    assert done.exit_code == 0, done.output
+    return " ".join(done.output.split())
+
+
+def lose(nodes: Sequence[NodeProcess]) -> None:
+    """They end, and are there again with empty disks."""
+    for node in nodes:
+        node.kill()
+    for node in nodes:
+        node.data.rename(tempfile.mkdtemp(dir=node.folder))
+        node.alone = False
+        node.launch()
+    for node in nodes:
+        node.start(ready=False)
+
+
+def is_put_off(replica: Server, node: NodeProcess) -> bool:
+    """Whether it was told that what it asks for may still come, and has come again."""
+    now = status(replica)
+    assert now is not None
+    assert not now.broken, now
+    return node.log.read_text().count("cannot tell yet whether it will have") > 1
+
+
+def test_replicas_that_are_ahead_of_the_archive_go_on(pool: Pool, store: ObjectStore, flavor: Flavor) -> None:
+    source = pool.server(SOURCE[flavor])
+    workload = Workload(source).create()
+    to_store, to_source = pool.proxy(store.port), pool.proxy(source.port)
+    archive = store.settings(to_store.port, url=f"s3://binlogs/lost-{flavor}")
+    endpoints = {"endpoints": [f"127.0.0.1:{to_source.port}"]}
+    cluster = pool.cluster(source, 3, {"archive": archive, "storage": LITTLE, "source": endpoints})
+    first, second, third = (Chain(pool, workload, node) for node in cluster.nodes)
+    replicas = [first.replica(), second.replica(FilePosition())]
+    for _ in range(3):
+        workload.flush_logs()
+        workload.small()
+        first.wait_node()
+        wait_stored(first.node)
+    stored = executed(source)
+    to_store.target_port = 1  # nobody answers there
+    to_store.cut_now()
+    workload.small()
+    workload.flush_logs()
+    workload.small()
+    first.converge(*replicas)
+
+    lose(cluster.nodes)
+    to_store.target_port, to_source.target_port = store.port, 1
+    init, *others = BEGIN.splitlines()
+    assert "the archive reaches up to" in typed(init, cluster.nodes)
+    assert "the source is read when 3 nodes vote, 1 do" in str(first.node.status(local=True))
+    for line in others:
+        typed(line, cluster.nodes)
+
+    wait_until(
+        lambda: all(map(is_put_off, replicas, cluster.nodes)),
+        90,
+        "the replicas to be put off, while the source is away",
+    )
+    assert first.node.executed() == stored
+    to_source.target_port = source.port
+    workload.small()
+    third.converge(*replicas, third.replica())
+    _, files = third.node.ask("GET", "/v1/binlogs")
+    assert isinstance(files, list)
+    assert [one["name"] for one in files] == source.binary_logs()
+    wait_stored(first.node)
+    found = kingbus(first.node, "archive", "verify")
+    assert (found.returncode, "no problems" in found.stdout) == (0, True), found.stdout + found.stderr
+
+
+def test_a_source_that_was_replaced_in_the_last_seconds_is_not_opened(
+    pool: Pool, store: ObjectStore, tmp_path: Path
+) -> None:
+    old, new = servers = [pool.server(SOURCE[Flavor.MYSQL], BEGIN_CLOSED[Flavor.MYSQL]) for _ in range(2)]
+    old.sql(*accounts(old.flavor))
+    to_store = pool.proxy(store.port)
+    failover = failover_settings(tmp_path, servers, [old.port, new.port], "manual")
+    node = pool.node(old, {"archive": store.settings(to_store.port, url="s3://binlogs/managed"), "source": failover})
+    replicate(new, Upstream(node.port))
+    start, switch = SOURCES.replace("db2:3306", f"127.0.0.1:{new.port}").splitlines()
+
+    def primaries() -> list[Server]:
+        return [one for one in servers if node.answers(f"/v1/source/primary/127.0.0.1:{one.port}") == 200]
+
+    def wait_told(words: str) -> None:
+        wait_until(lambda: words in str(node.status()["protected"]), 60, words, found=lambda: str(node.status()))
+
+    def begin_anew() -> None:
+        assert "no source is read yet" in typed("kingbus init --from-archive", [node])
+        wait_told("kingbus source start")
+        assert primaries() == []
+
+    wait_told("'protected'")
+    wait_stored(node)
+    assert "set raft.listen" in str(node.ask("POST", "/v1/init", {"from_archive": True}))
+    lose([node])
+    begin_anew()
+    typed(start, [node])
+    wait_told("'protected'")
+    assert primaries() == [old]
+
+    wait_stored(node)
+    to_store.target_port = 1
+    to_store.cut_now()
+    old.kill()
+    wait_told("it was protected when it was last seen")
+    typed("kingbus source promote", [node])
+    new.sql("CREATE DATABASE acknowledged")
+    lose([node])
+    old.start()
+    to_store.target_port = store.port
+    begin_anew()
+    typed(switch, [node])
+    wait_until(lambda: (primaries(), node.executed()) == ([new], executed(new)), 60, "the new one to be the source")
+    assert old.value("SELECT @@read_only") == 1

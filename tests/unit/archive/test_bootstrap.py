@@ -1,0 +1,174 @@
+"""A cluster that begins with an archive: wherever that ends, and wherever the node does."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import threading
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+import pytest
+from unit.archive.test_archive import parcels_in, stored
+from unit.store.samples import executed, started, write
+
+from kingbus_node import bootstrap
+from kingbus_node.admin.bodies import Birth
+from kingbus_node.archive import writing
+from kingbus_node.archive.parcel import Keys
+from kingbus_node.archive.parcels import Part
+from kingbus_node.bootstrap import Bootstrap
+from kingbus_node.cluster.cluster import Cluster
+from kingbus_node.cluster.options import ClusterOptions
+from kingbus_node.config import Address, Config, parse
+from kingbus_node.demo.waiting import wait_until
+from kingbus_node.raft.configuration import Configuration, Member
+from kingbus_node.restore import parcels_of
+from kingbus_node.source.settings import is_stopped
+from kingbus_node.store.entry import Entry, Json, Kind, Meta
+from kingbus_node.store.log import Log
+from kingbus_node.store.transfer import Staged, offers, stage
+from kingbus_node.util.declined import Declined
+
+ORDER = Birth(from_archive=True, cluster_id="new", voters=3)
+
+
+class Lost:
+    """The log of a cluster of three, with 20 transactions in two files, and its archive."""
+
+    def __init__(self, folder: Path) -> None:
+        self.bucket = folder / "bucket"
+        document = {
+            "raft": {"listen": "127.0.0.1:7401"},
+            "source": {"endpoints": ["db1:3306"], "user": "repl", "password_file": "pw"},
+            "archive": {"url": f"file://{self.bucket}", "interval": "100ms"},
+        }
+        self.config: Config = parse(document, folder, {})
+        self.log, self.source = started(folder / "old", transactions=10)
+        members = Configuration(tuple(Member(f"node-{number}:7401", incarnation=number) for number in (1, 2, 3)))
+        self.store(Entry(Kind.CONFIGURATION, meta=Meta(members=members.encode())))
+        self.note({"archive": {"cluster": "old", "parts": [["a", 1]]}})
+        self.store(self.source.file(), *(self.source.transaction() for _ in range(10)))
+
+    def store(self, *entries: Entry) -> None:
+        write(self.log, *entries, term=7)
+        stored(self.log.directory, parcels_in(self.bucket, keys=Keys()))
+
+    def note(self, facts: dict[str, Json]) -> None:
+        self.store(Entry(Kind.STATE, meta=Meta(json=facts)))
+
+    @contextmanager
+    def node(self, name: str = "new") -> Iterator[tuple[Bootstrap, Log, Cluster]]:
+        options = ClusterOptions(Address("127.0.0.1", 0), "node-1:7401", min_free_bytes=0)
+        with closing(Log.open(self.bucket.with_name(name))) as log, closing(Cluster(log, "node-1", options)) as cluster:
+            yield Bootstrap(self.config, log, cluster), log, cluster
+
+
+@pytest.fixture
+def lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Lost]:
+    monkeypatch.setattr(writing, "MOST", 1000)
+    monkeypatch.setattr(bootstrap, "CLAIM_SECONDS", 0)
+    made = Lost(tmp_path)
+    yield made
+    made.log.close()
+
+
+def test_it_has_the_whole_transactions_and_none_of_the_members(lost: Lost) -> None:
+    end, source = lost.log.state, lost.source
+    lost.store(source.fragment(first=True), *(source.fragment() for _ in range(6)), source.fragment(last=True))
+    max((lost.bucket / "a").iterdir()).unlink()
+    with lost.node() as (node, log, cluster):
+        founded = node.begin(ORDER)
+        assert node.begin(ORDER) == founded
+        assert "reaches up to 2023-11-14 22:13:40 UTC" in founded.warnings[0]
+        assert (str(log.state.executed), log.state.file, log.state.open_index) == (executed(20), end.file, None)
+        assert (cluster.cluster_id, len(cluster.members()), cluster.awaited_voters) == ("new", 1, 3)
+        assert offers(log)[-1].last_index > end.index, "others can copy it"
+        assert not is_stopped(log.state.facts)
+        with pytest.raises(Declined, match="belongs to a cluster already"):
+            node.begin(Birth(from_archive=True))
+
+
+def test_the_new_cluster_may_be_lost_after_its_first_parcel(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(writing, "MOST", 1 << 20)
+    with lost.node() as (node, log, _):
+        node.begin(ORDER)
+        fact = log.state.facts["archive"]
+        assert isinstance(fact, dict)
+        parts = Part.all_of(fact["parts"])
+        stored(log.directory, parcels_in(lost.bucket, *parts, keys=Keys()))
+    assert parcels_of(lost.config.archive).parts == parts
+    first = parcels_of(lost.config.archive).about(parts[-1].first)
+    assert first is not None
+    assert first.snapshot == lost.log.state.to_json(), "it goes on where the old one ends"
+    with lost.node("third") as (node, log, _):
+        node.begin(Birth(from_archive=True))
+        assert str(log.state.executed) == executed(20)
+
+
+@pytest.mark.parametrize("known", [{"opened": {"server": "db1:3306"}}, {"source_settings": {"endpoints": ["db0:1"]}}])
+def test_what_was_known_of_the_source_is_not_believed(lost: Lost, known: dict[str, Json]) -> None:
+    lost.note({"protected": ["db1:3306"], "promotion": {"number": 1}, "cluster_uuid": "old", **known})
+    with lost.node() as (node, log, _):
+        assert "kingbus source start" in node.begin(ORDER).warnings[1]
+        facts = log.state.facts
+    assert (is_stopped(facts), facts["opened"], facts.keys() & {"protected", "promotion"}) == (True, False, set())
+    assert facts["cluster_uuid"] != "old"
+
+
+def test_none_begins_beside_one_that_was_seen_to_store(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:
+    fetched, grown = threading.Event(), threading.Event()
+
+    def slowly(log: Log) -> Staged:
+        fetched.set()
+        assert grown.wait(60)
+        return stage(log)
+
+    monkeypatch.setattr(bootstrap, "stage", slowly)
+    with lost.node() as (node, log, cluster):
+        with monkeypatch.context() as patch:
+            patch.setattr(bootstrap, "_ANSWER", 0)
+            assert node.begin(ORDER).fetching
+        assert fetched.wait(60)
+        lost.store(lost.source.transaction())
+        grown.set()
+        for _ in range(2):  # at rest, too
+            with pytest.raises(Declined, match="was seen to grow"):
+                node.begin(ORDER)
+        assert (cluster.cluster_id, log.last_index) == ("", 0)
+
+
+def test_none_begins_with_a_hole_in_its_binlog(lost: Lost) -> None:
+    parcel = sorted((lost.bucket / "a").iterdir())[-2]
+    away = parcel.rename(lost.bucket.with_name("away"))
+    with lost.node() as (node, _, _):
+        with pytest.raises(Declined, match="the archive lacks entry"):
+            node.begin(ORDER)
+        away.rename(parcel)
+        assert node.begin(ORDER).cluster_id == "new"
+
+
+def test_a_kill_leaves_an_empty_disk_or_the_whole_cluster(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:
+    left: list[str] = []
+    rename = os.replace
+
+    def note(old: Path, new: Path) -> None:
+        rename(old, new)
+        if threading.current_thread().name == "bootstrap":
+            left.append(f"killed-{len(left)}")
+            shutil.copytree(log.directory, log.directory.with_name(left[-1]))
+
+    with lost.node() as (node, log, _), monkeypatch.context() as patch:
+        patch.setattr(os, "rename", note)
+        patch.setattr(os, "replace", note)
+        node.begin(ORDER)
+    found = set()
+    for name in left:
+        with lost.node(name) as (node, log, cluster):
+            found.add((cluster.cluster_id, cluster.votes, log.last_index > 0))
+            assert node.begin(ORDER).cluster_id == "new"
+            assert (str(log.state.executed), cluster.awaited_voters) == (executed(20), 3)
+    assert found == {("", False, False), ("new", True, True)}
+    with lost.node(left[-1]) as (_, _, cluster):
+        wait_until(lambda: cluster.is_leader, 60, "it to lead without another order")
