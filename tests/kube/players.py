@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 
 from unit.operator.rafts import Disk, Raft, Rafts, RefusedError
 
-from kingbus_operator.api.types import Json
+from kingbus_operator.api.types import FromArchive, Json
 from kingbus_operator.kube.client import Api, ApiError
 from kingbus_operator.kube.nodes import NodeError, Target
 from kingbus_operator.planning.observed import NodeView, SourceView, dig, number
@@ -75,9 +75,12 @@ class FakeNodes:
         view = self.rafts.view(pod, self.running[pod], source)
         return replace(view, replicas=2 if view.role == "leader" else 0)
 
-    async def init(self, target: Target, cluster: str, disk: str, voters: int) -> None:
-        with self._ordered(f"begin {_pod_of(target)}, {voters} voters"):
+    async def init(
+        self, target: Target, cluster: str, disk: str, voters: int, archive: FromArchive | None = None
+    ) -> list[str]:
+        with self._ordered(f"begin {_pod_of(target)}, {voters} voters{', from the archive' if archive else ''}"):
             self.rafts.begin(_pod_of(target), cluster, disk, voters)
+        return []
 
     async def add_member(self, target: Target, name: str, address: str) -> None:
         assert address.startswith(f"{name}.")

@@ -49,6 +49,7 @@ CREATION: list[tuple[str, object, str]] = [
     ("spec.archive", {"url": "s3://binlogs/a", "interval": "0s"}, "something from 1s to 24h"),
     ("spec.archive", {"url": "s3://binlogs/a", "interval": "2d"}, "something from 1s to 24h"),
     ("spec.archive", {"url": "https://minio:9000/binlogs"}, "spec.archive.url"),
+    ("spec.bootstrap", {"archive": {}}, "bootstrap.archive needs spec.archive"),
     ("spec.podLabels", {"kingbus.io/role": "leader"}, "use names of your own"),
     ("spec.podLabels", {"app.kubernetes.io/name": "other"}, "use names of your own"),
     ("metadata.name", "a" * 41, "metadata.name must be at most 40"),

@@ -681,6 +681,22 @@ spec:
                   message: 'archive.interval has to be something from 1s to 24h: 10s, say'
                   fieldPath: .interval
                 nullable: true
+              bootstrap:
+                description: How the cluster begins; by default with nothing but the source. It means nothing once it has.
+                type: object
+                properties:
+                  archive:
+                    description: 'With the binlogs that archive.url holds, under the same names, positions and GTIDs: for
+                      when all volumes of the cluster that stored them are lost.'
+                    type: object
+                    properties:
+                      name:
+                        description: 'Which one, where archive.url holds those of several clusters: the condition Degraded
+                          lists them.'
+                        type: string
+                        pattern: ^[A-Za-z0-9-]{1,64}$
+                    nullable: true
+                nullable: true
               services:
                 description: The Services for replicas.
                 type: object
@@ -1432,6 +1448,9 @@ spec:
               message: 'source.serverId and access.serverId must differ: the first names the cluster to the source, the second
                 to the replicas'
               fieldPath: .access
+            - rule: '!has(self.bootstrap) || !has(self.bootstrap.archive) || has(self.archive)'
+              message: 'bootstrap.archive needs spec.archive, as the lost cluster had it: that says where its binlogs are'
+              fieldPath: .bootstrap
             - rule: '!has(self.podLabels) || self.podLabels.all(k, !k.startsWith(''kingbus.io/'') && !k.startsWith(''app.kubernetes.io/'')
                 && !k.contains(''statefulset.kubernetes.io/''))'
               message: 'podLabels may not set labels of kingbus.io, app.kubernetes.io or statefulset.kubernetes.io, which

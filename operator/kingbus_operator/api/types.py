@@ -570,6 +570,26 @@ class Archive(Model):
     encryption: Encryption | None = Field(default=None, description="Seals what is stored; by default nothing does.")
 
 
+class FromArchive(Model):
+    """An archive to begin with."""
+
+    name: str | None = Field(
+        default=None,
+        pattern=r"^[A-Za-z0-9-]{1,64}$",
+        description="Which one, where archive.url holds those of several clusters: the condition Degraded lists them.",
+    )
+
+
+class Bootstrap(Model):
+    """How the cluster begins."""
+
+    archive: FromArchive | None = Field(
+        default=None,
+        description="With the binlogs that archive.url holds, under the same names, positions and GTIDs: for when all "
+        "volumes of the cluster that stored them are lost.",
+    )
+
+
 class ServiceType(StrEnum):
     """How a Service is published."""
 
@@ -690,6 +710,11 @@ class Spec(Model):
             "access",
         ),
         Rule(
+            "!has(self.bootstrap) || !has(self.bootstrap.archive) || has(self.archive)",
+            "bootstrap.archive needs spec.archive, as the lost cluster had it: that says where its binlogs are",
+            "bootstrap",
+        ),
+        Rule(
             "!has(self.podLabels) || self.podLabels.all(k, !k.startsWith('kingbus.io/') && "
             "!k.startsWith('app.kubernetes.io/') && !k.contains('statefulset.kubernetes.io/'))",
             "podLabels may not set labels of kingbus.io, app.kubernetes.io or statefulset.kubernetes.io, which select "
@@ -728,6 +753,10 @@ class Spec(Model):
     archive: Archive | None = Field(
         default=None,
         description="Binlogs leave the volumes only after they are stored in this bucket, and are read from there.",
+    )
+    bootstrap: Bootstrap | None = Field(
+        default=None,
+        description="How the cluster begins; by default with nothing but the source. It means nothing once it has.",
     )
     services: Services = Field(default=Services(), description="The Services for replicas.")
     monitoring: Monitoring = Field(default=Monitoring(), description="Objects of the Prometheus operator.")

@@ -16,7 +16,7 @@ from typing import Protocol, Self
 
 import aiohttp
 
-from kingbus_operator.api.types import Json
+from kingbus_operator.api.types import FromArchive, Json
 from kingbus_operator.build.common import ADMIN_PORT
 from kingbus_operator.kube.client import read
 from kingbus_operator.planning.observed import ArchiveView, MemberView, NodeView, SourceView, dig, number
@@ -32,6 +32,7 @@ _PARTS = 60_000
 """Values in it, for as many: in memory ``[]`` is thirty times as long as here."""
 _LONGEST = 8192
 """Characters of any text that is passed on."""
+_WARNINGS = 3
 _LAST_SECOND = 253402300799
 """Of the year 9999."""
 
@@ -62,8 +63,12 @@ class Nodes(Protocol):
     async def look(self, target: Target) -> NodeView:
         """What it says of itself."""
 
-    async def init(self, target: Target, cluster: str, disk: str, voters: int) -> None:
-        """Returns when the cluster has begun there. Refused on another disk, and on one that is not empty."""
+    async def init(
+        self, target: Target, cluster: str, disk: str, voters: int, archive: FromArchive | None = None
+    ) -> list[str]:
+        """Returns when the cluster has begun there, with what people should know of that. Refused on another disk, and
+        on one that is not empty.
+        """
 
     async def add_member(self, target: Target, name: str, address: str) -> None:
         """Returns when the member is in the log."""
@@ -111,8 +116,17 @@ class HttpNodes:
         except (TypeError, ValueError, AttributeError) as error:
             raise NodeError(f"{target.host} says what no node says of itself: {error}") from error
 
-    async def init(self, target: Target, cluster: str, disk: str, voters: int) -> None:
-        await self._call(target, "POST", "/v1/init", {"cluster_id": cluster, "disk": disk, "voters": voters})
+    async def init(
+        self, target: Target, cluster: str, disk: str, voters: int, archive: FromArchive | None = None
+    ) -> list[str]:
+        order: Json = {"cluster_id": cluster, "disk": disk, "voters": voters}
+        if archive is not None:
+            order |= {"from_archive": True, "archive": archive.name}
+        answer = await self._call(target, "POST", "/v1/init", order)
+        if dig(answer, "fetching"):
+            raise NodeError(f"{target.host} is still reading the archive")
+        warnings = dig(answer, "warnings")
+        return [*filter(None, map(_text, warnings[:_WARNINGS]))] if isinstance(warnings, list) else []
 
     async def add_member(self, target: Target, name: str, address: str) -> None:
         await self._call(target, "POST", "/v1/members", {"name": name, "address": address})

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from kingbus_operator.api.types import Json
+from kingbus_operator.api.types import FromArchive, Json
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,6 +99,7 @@ class BeginCluster:
     cluster: str
     disk: str
     voters: int
+    archive: FromArchive | None = None
 
 
 @dataclass(frozen=True, slots=True)

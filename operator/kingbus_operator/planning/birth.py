@@ -36,8 +36,11 @@ def birth(desired: Desired, observed: Observed) -> Iterator[Step]:
         yield Step(f"cluster {claim.cluster} is to begin on volume {claim.name}")
     elif pod is not None and pod.node is not None and all_are_empty(observed):
         # Else somebody has typed `kingbus init` in another pod meanwhile, or bound a kept volume: there would be two.
-        order = BeginCluster(pod.name, claim.cluster, claim.chosen, desired.cluster.spec.replicas)
-        yield Step(f"cluster {claim.cluster} begins on pod {pod.name}", order)
+        spec = desired.cluster.spec
+        archive = None if spec.bootstrap is None else spec.bootstrap.archive
+        order = BeginCluster(pod.name, claim.cluster, claim.chosen, spec.replicas, archive)
+        how = "" if archive is None else ", which reads the archive"
+        yield Step(f"cluster {claim.cluster} begins on pod {pod.name}{how}", order)
 
 
 def marks(observed: Observed) -> Iterator[Action]:
@@ -135,4 +138,6 @@ def problems_of_disks(desired: Desired, observed: Observed, view: Quorum | None)
             f"no volume holds cluster {own or 'that was here'} any more, and no other begins by itself: for a new one "
             f"delete this {KIND} and its PersistentVolumeClaims, and make it again"
         )
+        if desired.cluster.spec.archive is not None:
+            text += ". With `bootstrap: {archive: {}}` in its spec that goes on with the binlogs of the archive"
         yield Problem("ClusterLost", text)

@@ -90,9 +90,10 @@ class Actor:
                 reference: Json = owner(self._cluster) if owned else {"$patch": "delete", "uid": self._cluster.uid}
                 place: Json = {"metadata": {"resourceVersion": version, "ownerReferences": [reference]}}
                 await self._api.strategic_patch("PersistentVolumeClaim", namespace, claim, place)
-            case BeginCluster(pod, mark, disk, voters):
-                await self._nodes.init(self._target(pod), mark, disk, voters)
-                return Note("Normal", "ClusterBegun", f"{pod} bears cluster {mark}; voters that are wanted: {voters}")
+            case BeginCluster(pod, mark, disk, voters, archive):
+                warnings = await self._nodes.init(self._target(pod), mark, disk, voters, archive)
+                begun = f"{pod} bears cluster {mark}; voters that are wanted: {voters}"
+                return Note("Normal", "ClusterBegun", "; ".join([begun, *warnings]))
             case AddMember(pod, address):
                 await self._nodes.add_member(self._target(), pod, address)
                 return Note("Normal", "MemberAdded", f"{pod} receives the log, and votes when it has caught up")

@@ -10,7 +10,7 @@ import pytest
 from unit.operator.rafts import Disk, Raft
 from unit.operator.world import NAME, Claim, World, desired, name, running
 
-from kingbus_operator.api.types import Json
+from kingbus_operator.api.types import FromArchive, Json
 from kingbus_operator.build.common import POD_NAME_LABEL
 from kingbus_operator.kube.nodes import node_view
 from kingbus_operator.planning.actions import Apply, BeginCluster, MarkVolume, RemoveMember, ReplaceVolume, RestartPod
@@ -148,6 +148,16 @@ def test_an_operator_that_is_killed_while_a_cluster_begins_is_continued_by_the_n
         world.rafts.go_on()
     world.settle()
     is_whole(world)
+
+
+@pytest.mark.parametrize("which", [{}, {"name": "0123456789abcdef"}])
+def test_a_cluster_begins_with_the_archive_if_the_spec_says_so(which: dict[str, str]) -> None:
+    world = World(desired(replicas=3, archive={"url": "s3://binlogs/orders"}, bootstrap={"archive": which}))
+    world.settle()
+    is_whole(world)
+    (order,) = world.taken(BeginCluster)
+    assert isinstance(order, BeginCluster)
+    assert (order.voters, order.archive) == (3, FromArchive(**which))
 
 
 def test_the_order_is_written_down_before_it_is_given() -> None:

@@ -20,6 +20,7 @@ from kingbus_node.admin.http import AdminServer
 from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.views import Member
 from kingbus_node.config import Address, AdminSettings, AdminTls
+from kingbus_operator.api.types import FromArchive
 from kingbus_operator.build.certificates import host_names, renewed
 from kingbus_operator.build.common import Names
 from kingbus_operator.kube import nodes as module
@@ -144,6 +145,20 @@ def test_a_node_tells_which_disk_it_has_and_to_whom_it_belongs(target: Target, n
 
     run(story)
     assert not node_view({"role": "follower", "members": []}, {}).empty, "release 0.1.0 does not say"
+
+
+def test_no_cluster_has_begun_while_the_archive_is_read(target: Target, node: FakeNode) -> None:
+    async def story(nodes: HttpNodes) -> None:
+        order = target, "a-cluster", "7", 3, FromArchive(name="old")
+        with pytest.raises(NodeError, match="still reading the archive") as caught:
+            await nodes.init(*order)
+        assert not caught.value.refused
+        assert await nodes.init(*order) == ["the archive reaches up to noon"]
+
+    run(story)
+    assert {(one.cluster_id, one.disk, one.voters, one.archive) for one in node.births} == {
+        ("a-cluster", "7", 3, "old")
+    }
 
 
 def test_orders_reach_the_node(target: Target, orders: FakeOrders) -> None:
