@@ -23,6 +23,8 @@ from kingbus_node.demo.waiting import wait_until
 
 _MORE = 3
 """Appends by each client after which all is well again."""
+_REST = 1.0
+"""Seconds between two appends while servers are put right: on a busy machine a new one would never catch up."""
 _ROUNDS = len(FAULTS)
 """With the same servers. One that is made anew replays all that ever happened there, which takes longer and longer."""
 
@@ -32,22 +34,24 @@ def play(stage: Stage, ledger: Ledger, name: str, dice: random.Random) -> float:
     source = stage.wait_source()
     begun = time.monotonic()
     FAULTS[name](stage, source, dice)
-    now = ledger.progress
-    wait_until(
-        lambda: ledger.progress >= now + _MORE,
-        120,
-        "all clients to write again",
-        found=lambda: str(stage.view()),
-    )
+    _wait_writing(stage, ledger)
     took = time.monotonic() - begun
     present = stage.wait_source()
     missing = ledger.missing(present)
     assert not missing, f"{name}: {'; '.join(missing)}"
+    pause, ledger.pause = ledger.pause, _REST
     for server in stage.servers:
         if server is not present:
             stage.rejoin(server)
-    stage.wait_protected()
+    stage.wait_protected(400)
+    ledger.pause = pause
+    _wait_writing(stage, ledger)
     return took
+
+
+def _wait_writing(stage: Stage, ledger: Ledger) -> None:
+    now = ledger.progress
+    wait_until(lambda: ledger.progress >= now + _MORE, 120, "all clients to write", found=lambda: str(stage.view()))
 
 
 def main() -> int:

@@ -40,7 +40,7 @@ class Ledger:
         pause: float = 0.005,
     ) -> None:
         """`pause`: seconds between two appends of a client."""
-        self._pause = pause
+        self.pause = pause
         self._user = user
         self._host = host
         self._ports = [way] * clients + list(direct)
@@ -115,7 +115,7 @@ class Ledger:
                         entry, doubtful = entry + 1, False
                         if entry % 5 == 0:
                             self._read(cursor)
-                        self._end.wait(self._pause)
+                        self._end.wait(self.pause)
             except (pymysql.MySQLError, OSError):  # the server is closed, gone, or read-only: it comes again
                 doubtful = True
                 self._end.wait(_AGAIN)
