@@ -109,7 +109,7 @@ class Restore:
         try:
             self._log = self._ending(until, newest)
         except BaseException:
-            self._shelf.close()
+            self._shelf.close(wait=True)
             raise
         self.state: LogState = self._log.state
         """What is served, as a whole."""
@@ -139,7 +139,7 @@ class Restore:
         if self._supervisor is not None:
             self._supervisor.stop()
         self._log.close()
-        self._shelf.close()
+        self._shelf.close(wait=True)
         shutil.rmtree(self._folder, ignore_errors=True)
 
     def _last_events(self) -> int:

@@ -58,4 +58,4 @@ def restoring(node: NodeProcess, log: Path, *arguments: str) -> Iterator[int]:
         yield port.number
     finally:
         process.terminate()
-        assert process.wait(30) == 0
+        assert process.wait(30) == 0, f"{process.returncode}: {log.read_text()}"

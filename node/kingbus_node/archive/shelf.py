@@ -56,9 +56,9 @@ class Shelf:
         shutil.rmtree(directory, ignore_errors=True)
         directory.mkdir()
 
-    def close(self) -> None:
-        """Fetches nothing more."""
-        self._pool.shutdown(wait=False, cancel_futures=True)
+    def close(self, *, wait: bool = False) -> None:
+        """Fetches nothing more. `wait`: for what is on its way into the folder."""
+        self._pool.shutdown(wait=wait, cancel_futures=True)
 
     def fetch(self, index: int, seconds: float = 60.0) -> None:
         """Waits until the parcel with entry `index` lies in the folder. LaterError."""
