@@ -119,8 +119,9 @@ def test_a_hole_raises_the_boundary_and_is_in_no_stream(pool: Pool, store: Objec
     wait_until(
         lambda: names(chain.node) == files[3:], 120, "a purge", interval=0.2, found=lambda: str(names(chain.node))
     )
-    stopped = wait_until(lambda: (now := status(replica)) and now.broken and now, 60, "the replica to be refused")
-    assert not isinstance(stopped, str)
+    wait_until(lambda: (now := status(replica)) and now.broken, 60, "the replica to be refused")
+    stopped = status(replica)
+    assert stopped is not None
     assert "1236" in stopped.io_error
     assert stopped.source_file in files[:3]
     assert bool(archived(chain.node)["hole"]) == (where == "amid")

@@ -172,8 +172,8 @@ class Archivist:
                 if self._parts != parts:
                     writer, parts = None, self._parts
             try:
+                parcels = self._opened().parcels
                 if writer is None:
-                    parcels = self._opened().parcels
                     if not probed:
                         parcels.bucket.probe()
                         probed = True
