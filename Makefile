@@ -10,6 +10,8 @@ WORKERS := 3
 WHO := others
 # How many seeds `make soak` plays.
 SEEDS := 100000
+# Many images set this. Each of the thousands of processes that tests start would compile all of Kingbus anew.
+unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help
 help: ## this text
