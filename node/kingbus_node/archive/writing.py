@@ -63,7 +63,8 @@ class Moments:
 
     def __init__(self, watermark: Watermark) -> None:
         self._watermark = watermark
-        self._noted: deque[tuple[int, int]] = deque([(watermark.visible_index, 0)])
+        self._seen = watermark.visible_index  # of this it is not known when it came
+        self._noted: deque[tuple[int, int]] = deque([(self._seen, 0)])
         self._lock = threading.Lock()
         threading.Thread(target=self._run, name="moments", daemon=True).start()
 
@@ -87,17 +88,21 @@ class Moments:
         with self._lock:
             return self._noted[0][1] / 1000 if self._noted and self._noted[0][1] else None
 
+    def look(self) -> int:
+        """The last entry that is visible; its moment is noted."""
+        with self._lock:
+            visible = self._watermark.visible_index
+            if visible > self._seen:
+                self._seen = visible
+                self._noted.append((visible, time.time_ns() // 1_000_000 + 1))  # never too early
+                if len(self._noted) > _NOTED:
+                    self._noted = deque(islice(self._noted, 0, None, 2))
+            return visible
+
     def _run(self) -> None:
-        seen = self._watermark.visible_index  # of this it is not known when it came
         while True:
             time.sleep(_LOOK)
-            now = self._watermark.visible_index
-            if now > seen:
-                with self._lock:
-                    self._noted.append((now, time.time_ns() // 1_000_000))
-                    if len(self._noted) > _NOTED:
-                        self._noted = deque(islice(self._noted, 1, None, 2))
-                seen = now
+            self.look()
 
 
 @dataclass(slots=True)
@@ -140,7 +145,7 @@ class Writer:
             return False
         self._state = state
         self._moments.forget(state.index)
-        visible = self._watermark.visible_index
+        visible = self._moments.look()
         if visible <= state.index or not self._is_due(state, visible):
             return False
         self._state = None  # for it changes now; whatever fails, it is found out again

@@ -160,6 +160,8 @@ def _serve(found: Restore, serve: ServeSettings, address: Address, place: Path, 
             version=serve.advertised_version,
             tls_certificate=serve.tls.cert if tls else None,
             tls_key=serve.tls.key if tls else None,
+            tls_ca=serve.tls.ca if users == serve.users_file else None,  # their passwords alone let nobody in
+            tls_require=serve.tls.require,
             log_level="warning",
         )
     )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
@@ -247,3 +248,18 @@ def test_the_size_is_that_of_what_is_left_of_all_parts(tmp_path: Path) -> None:
         assert newest is not None
         assert parcels.sizes(newest) == Sizes(len(files), sum(file.stat().st_size for file in files))
         files.pop(0).unlink()
+
+
+def test_what_has_just_come_has_its_moment_and_waits_for_the_interval(tmp_path: Path) -> None:
+    log, source = started(tmp_path / "log", transactions=3)
+    watermark, parcels = Watermark.open(log.directory), parcels_in(tmp_path / "bucket")
+    patient, eager = (Writer(log.directory, watermark, parcels, Moments(watermark), seconds) for seconds in (3600, 0))
+    assert patient.step()
+    write(log, source.transaction())
+    assert not patient.step()
+    before = time.time()
+    write(log, source.transaction())
+    assert eager.step()
+    assert eager.newest is not None
+    assert eager.newest.times[-1] >= (log.last_index, before * 1000)
+    log.close()
