@@ -23,16 +23,15 @@ from typing import Final
 
 from kingbus_node.admin.bodies import Birth
 from kingbus_node.admin.views import Founded
+from kingbus_node.archive.choosing import parcels_of
 from kingbus_node.archive.parcel import About, ParcelError, headers_in
-from kingbus_node.archive.parcels import Parcels
+from kingbus_node.archive.parcels import FACT_ARCHIVE, Parcels
 from kingbus_node.archive.shelf import unpack
 from kingbus_node.cluster.cluster import CLAIM_SECONDS, Cluster
 from kingbus_node.config import Config
-from kingbus_node.leader.archiving import FACT_ARCHIVE
 from kingbus_node.leader.promotion import FACT_OPENED, FACT_PROMOTION, FACT_PROTECTED
 from kingbus_node.leader.switching import PATIENCE, explained
 from kingbus_node.raft.configuration import Configuration, Member
-from kingbus_node.restore import parcels_of
 from kingbus_node.source import settings
 from kingbus_node.store.entry import Entry, Flag, Json, Kind, Meta, parse, prepare
 from kingbus_node.store.errors import StoreError
@@ -101,7 +100,7 @@ class Bootstrap:
             return Founded(cluster.cluster_id, str(cluster.disk))
         cluster.check_new(order.cluster_id, None if order.disk is None else int(order.disk))
         cluster_id = order.cluster_id or str(uuid.uuid4())
-        parcels = parcels_of(config.archive, order.archive)
+        parcels = parcels_of(config.archive, order.archive, latest=True)
         newest = self._at_rest(parcels, None)
         watched = time.monotonic() + CLAIM_SECONDS + min(config.archive.interval, _WATCHED)
         only = Member(cluster.address, incarnation=cluster.disk, name=cluster.name)
@@ -200,7 +199,8 @@ def _warnings(config: Config, state: LogState, moment: float) -> list[str]:
     when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(moment))
     reaches = (
         f"the archive reaches up to {when}, {max(0.0, time.time() - moment):.0f} s ago. What was committed since comes "
-        "from the source; if that is lost too, it may be gone, though it was acknowledged"
+        f"from {settings.first_endpoint(config, state.facts)}; if that is lost too, it may be gone, though it was "
+        "acknowledged"
     )
     told = [reaches]
     if settings.is_stopped(state.facts):

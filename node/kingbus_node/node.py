@@ -41,6 +41,7 @@ from kingbus_node.admin.views import (
     Verdict,
 )
 from kingbus_node.archive.archive import Archive
+from kingbus_node.archive.parcels import FACT_ARCHIVE
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.bootstrap import Bootstrap
 from kingbus_node.cluster import asking
@@ -52,7 +53,7 @@ from kingbus_node.fence import Fence
 from kingbus_node.kube.leader_service import LeaderService
 from kingbus_node.kube.own_cluster import own_cluster
 from kingbus_node.kube.source_service import SourceService
-from kingbus_node.leader.archiving import FACT_ARCHIVE, Archiving
+from kingbus_node.leader.archiving import Archiving
 from kingbus_node.leader.away import away
 from kingbus_node.leader.failover import Failover
 from kingbus_node.leader.floors import ReplicaFloors
@@ -381,7 +382,8 @@ class Node:
         """
         if self._archive is not None:
             return self._archive.state.stored
-        return 0 if self._log_reader.lacks_some and FACT_ARCHIVE in self._log.state.facts else NO_ARCHIVE
+        state = self._log.state
+        return 0 if FACT_ARCHIVE in state.facts and state.first_index < self._log.first_index else NO_ARCHIVE
 
     def wait(self, ending: Ending, crashes: Sequence[str] = ()) -> None:
         """Wait until the process is told to end. ``FatalError`` when the node cannot go on, or a thread has crashed."""
@@ -453,7 +455,15 @@ class Node:
             protected=self._failover.protection() if self._cluster.is_leader else None,
             archive=self._archive_now() if self._cluster.is_leader else None,
             losing=self._keeper.losing,
+            unreadable=self._unreadable(),
         )
+
+    def _unreadable(self) -> str:
+        if self._archive is not None:
+            return self._archive.state.unreadable
+        if self._archived() == NO_ARCHIVE:
+            return ""
+        return "archive.url is not set, and retention waits. Set it, or purge the binlogs that are there alone"
 
     def _archive_now(self) -> Archived | None:
         if self._archive is None or self._archiving is None:

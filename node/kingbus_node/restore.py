@@ -13,16 +13,11 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
-import numpy as np
-
-from kingbus_node.archive.bucket import Bucket
-from kingbus_node.archive.checking import folded
+from kingbus_node.archive.checking import folded, history_of
 from kingbus_node.archive.ending import End, Finder, RestoreError, Until
-from kingbus_node.archive.parcel import About, Keys, ParcelError, headers_in
-from kingbus_node.archive.parcels import Parcels, Part, unlisted
+from kingbus_node.archive.parcel import About, ParcelError, headers_in
+from kingbus_node.archive.parcels import Parcels, unlisted
 from kingbus_node.archive.shelf import Shelf, unpack
-from kingbus_node.config import ArchiveSettings
-from kingbus_node.leader.archiving import FACT_ARCHIVE
 from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.serve.dump.mysql_start import FACT_WRITERS, writers
 from kingbus_node.serve.settings import ServeOptions
@@ -33,56 +28,7 @@ from kingbus_node.store.errors import CorruptLogError, LaterError, PurgedError
 from kingbus_node.store.log import Log
 from kingbus_node.store.state import FACT_ANEW, LogState
 
-__all__ = ["Restore", "RestoreError", "Until", "parcels_of"]
-
-
-def parcels_of(settings: ArchiveSettings, name: str | None = None) -> Parcels:
-    """The archive at ``archive.url``, if there is one, or the one that is called so. RestoreError, BucketError."""
-    if settings.url is None:
-        raise RestoreError("archive.url is not set in this configuration")
-    bucket, keys = Bucket(settings), Keys.read(settings.encryption.key_file)
-    found: dict[str, tuple[About, list[Part]]] = {}
-    for folder in bucket.folders() if name is None else [name]:
-        parcels = Parcels(bucket, keys, [Part(folder, 1)])
-        try:
-            newest, first = parcels.newest(), parcels.first_behind(1)
-            if newest is not None and first is not None:
-                found[folder] = newest, _parts(parcels, newest) or [Part(folder, first)]
-        except ParcelError as error:
-            raise RestoreError(f"{error}. With --archive another one can be read") from error
-    earlier = {part.name for _, parts in found.values() for part in parts[:-1]}
-    names = [one for one in found if one not in earlier]
-    if name is None and len(names) != 1:
-        told = ", ".join(f"{one} up to {_when(found[one][0])}" for one in names) or "none"
-        raise RestoreError(
-            f"expected one archive in {bucket.url}, found {told}" + (": choose with --archive" * bool(names))
-        )
-    chosen = names[0] if name is None else name
-    if chosen not in found:
-        raise RestoreError(f"there is no archive {chosen} in {bucket.url}: it has {', '.join(found) or 'none'}")
-    return Parcels(bucket, keys, found[chosen][1])
-
-
-def _parts(parcels: Parcels, newest: About) -> list[Part]:
-    """The parts up to that of `parcels`, as its log names them: before its newest parcel, or else in there."""
-
-    def named(state: LogState | None) -> list[Part]:
-        fact = None if state is None else state.facts.get(FACT_ARCHIVE)
-        parts = Part.all_of(fact.get("parts")) if isinstance(fact, dict) else []
-        return parts if parts and parts[-1].name == parcels.parts[-1].name else []
-
-    if parts := named(LogState.from_json(newest.snapshot)):
-        return parts
-    try:
-        last = parcels.entries(newest.first)
-    except ParcelError:  # who reads there is told
-        return []
-    return [] if last is None else named(folded(*last)[0])
-
-
-def _when(about: About) -> str:
-    moment = about.times[-1][1] / 1000 if about.times else 0
-    return str(np.datetime64(int(moment), "s")) + "Z"
+__all__ = ["Restore", "RestoreError", "Until"]
 
 
 class Restore:
@@ -178,7 +124,7 @@ class Restore:
                 raise
         if state.flavor is None:
             raise RestoreError("the archive holds no binlog yet")
-        self.end = Finder(self._parcels, state.flavor, newest.last).find(until)
+        self.end = Finder(self._parcels, state.flavor, newest.last, history_of(state)).find(until)
         index, rest = self.end or (state.visible_index + 1, None)
         found = self._parcels.entries(index if rest is not None else index - 1)
         if found is None:

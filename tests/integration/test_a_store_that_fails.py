@@ -22,6 +22,7 @@ from servers.object_store import ObjectStore
 from servers.raw import dump, file_command
 
 from kingbus_node.archive.bucket import Bucket, BucketError
+from kingbus_node.archive.choosing import parcels_of
 from kingbus_node.archive.parcel import name_of
 from kingbus_node.config import ArchiveSettings
 from kingbus_node.demo.instance import Options
@@ -29,7 +30,6 @@ from kingbus_node.demo.node_process import NodeProcess
 from kingbus_node.demo.replication import FilePosition, replicate, status
 from kingbus_node.demo.servers import Flavor
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.restore import parcels_of
 
 CHECKSUMS = ["SET @source_binlog_checksum = 'CRC32'"]
 
@@ -99,7 +99,7 @@ def test_only_who_needs_the_store_waits_for_it(pool: Pool, store: ObjectStore, g
     wait_verdict(chain.node, "binlogs are not stored in the archive")
     late = pool.server(chain.source.binaries.release.name)
     replicate(late, chain.upstream)
-    wait_until(lambda: "can't be read now" in chain.node.log.read_text(), 60, "the late one to be sent away")
+    wait_verdict(chain.node, "read all of the archive")
     gate.heal()
     chain.converge(replica, late)
     wait_stored(chain.node)
@@ -151,7 +151,15 @@ def test_a_copy_of_a_cluster_writes_over_nothing_and_says_so(pool: Pool, store: 
         assert [one for one in gate.requests[asked:] if one.method == "PUT" and "/probe/" not in one.path] == []
         copy.stop()
         own["url"] = "s3://binlogs/copy"
-        wait_stored(copy.start())
+        old, new = (parcels_of(ArchiveSettings.model_validate(archive)), Bucket(ArchiveSettings.model_validate(own)))
+        for about in old.all(1):
+            name = name_of(old.parts[-1].name, about.first)
+            new.create(name, old.bucket.read(name, about.length))
+        copy.start()
+        for _ in range(3):
+            chain.workload.small(1)
+            wait_stored(copy)
+        assert archived(copy)["trouble"] == ""
     assert kingbus(chain.node, "archive", "verify").returncode == 0
 
 
@@ -175,3 +183,19 @@ def test_200_readers_of_an_old_file_have_each_object_fetched_once(pool: Pool, st
     big = [count for name, count in whole.items() if lengths[name] > 16 << 10]  # of others a look at the head gets all
     assert len(big) >= 4
     assert set(big) == {1}
+
+
+def test_what_the_disk_has_stays_when_the_bucket_loses_it(pool: Pool, store: ObjectStore) -> None:
+    archive = store.settings(url="s3://binlogs/expired", interval="100ms")
+    chain = with_history(pool, Flavor.MARIADB, archive)
+    kept = names(chain.node)[-1]
+    for write in (chain.workload.flush_logs, chain.workload.flush_logs, chain.workload.plain):
+        write()
+        chain.wait_node()
+        wait_stored(chain.node)
+    first, parcels = names(chain.node)[0], parcels_of(ArchiveSettings.model_validate(archive))
+    for about in list(parcels.all(1))[:-1]:
+        parcels.bucket.delete(name_of(parcels.parts[-1].name, about.first))
+    wait_verdict(chain.node, "is gone from the archive (FLUSH BINARY LOGS")
+    wait_until(lambda: first not in names(chain.node), 120, "a purge", interval=0.2)
+    assert kept in names(chain.node)

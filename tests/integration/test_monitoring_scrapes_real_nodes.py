@@ -120,7 +120,7 @@ def test_every_panel_shows_data(watched: Watched) -> None:
 def test_every_alert_has_what_it_looks_at(watched: Watched) -> None:
     """But for those about `source.failover` and the archive, which are off here."""
     for name, expression in alerts():
-        if name.startswith(("KingbusSourceUnprotected", "KingbusArchive")):
+        if name in ("KingbusSourceUnprotected", "KingbusArchiveBehind"):
             continue
         query = values(expression)
         wait_until(lambda query=query: watched.prometheus.query(query), 90, f"{name}: something for {query}")  # type: ignore[misc]

@@ -23,7 +23,8 @@ from bench.figures import settle
 from bench.promotion import commits
 from unit.store.samples import Source, write
 
-from kingbus_node.archive import bucket, writing
+from kingbus_node.archive import writing
+from kingbus_node.archive.choosing import parcels_of
 from kingbus_node.config import ArchiveSettings
 from kingbus_node.demo.compare import differences
 from kingbus_node.demo.instance import Server, text
@@ -33,7 +34,6 @@ from kingbus_node.demo.node_process import NodeProcess, Settings
 from kingbus_node.demo.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.servers import Flavor
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.restore import parcels_of
 from kingbus_node.store.log import Log
 from kingbus_node.store.watermark import Watermark
 from servers import semi_sync
@@ -223,7 +223,7 @@ def files(pool: Pool, _store: ObjectStore, say: Say) -> None:
             write(log, *(made.file() for _ in range(1000)), term=log.state.term)
         parcels = parcels_of(ArchiveSettings.model_validate(archive))
         writer = writing.Writer(log.directory, watermark, parcels, writing.Moments(watermark), 0)
-        with mock.patch.object(writing, "MOST", 1), mock.patch.object(bucket, "_make_durable", return_value=None):
+        with mock.patch.object(writing, "MOST", 1), mock.patch.object(os, "fsync", id):
             while writer.step():
                 pass
         log.make_room(log.last_index)

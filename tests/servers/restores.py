@@ -89,6 +89,7 @@ class Restores:
             try:
                 snapshots = [self._snapshot(number, None) for number in range(rounds // 3)]
                 node = self._pool.node(self._source, self._settings)
+                wait_stored(node)  # from now on moments are noted
                 snapshots += [self._snapshot(number, node) for number in range(rounds // 3, rounds)]
                 self._go_on()
             finally:

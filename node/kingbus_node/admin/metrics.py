@@ -128,8 +128,8 @@ def snapshot(status: Status, counters: Counters, version: str) -> Iterator[Metri
     archive = status.archive
     text = "Seconds that binlogs have waited to be stored, beyond archive.interval; on a leader with an archive."
     yield gauge("archive_lag_seconds", text, None if archive is None else archive.lag_seconds)
-    text = "1 while nothing can be stored in the archive, and for a day after binlogs were given up; only there, too."
-    yield gauge("archive_failing", text, None if archive is None else bool(archive.trouble or archive.hole))
+    text = "1 while this node can't store in the archive or read there, and for a day after binlogs were given up."
+    yield gauge("archive_failing", text, bool(status.unreadable or (archive and (archive.trouble or archive.hole))))
     text = "Bytes in the archive; only on the leader, and with an archive."
     yield gauge("archive_bytes", text, None if archive is None else archive.bytes)
 

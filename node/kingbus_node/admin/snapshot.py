@@ -63,6 +63,7 @@ def status(
     protected: Protection | None = None,
     archive: Archived | None = None,
     losing: Sequence[Losing] = (),
+    unreadable: str = "",
 ) -> Status:
     """All of ``GET /v1/status``, as one node sees it. `quorum`: it is in touch with one. `damaged`, `scrubbed`: see
     `Storage`.
@@ -106,6 +107,7 @@ def status(
         protected=protected,
         archive=archive,
         losing=list(losing),
+        unreadable=unreadable,
     )
 
 

@@ -168,7 +168,8 @@ class Status:
     ``overruled``: what this node's configuration says of the source and the log says otherwise, which counts.
     ``certificate_ends``: when the first certificate ends that this node shows to others, in Unix seconds. ``verdict``:
     of all nodes together. ``protected``: whether the source could be lost without a loss, and ``archive``: the leader
-    knows of both, and of ``losing``: readers that are away, and have less than a day to come back.
+    knows of both, and of ``losing``: readers that are away, and have less than a day to come back. ``unreadable``:
+    why this node can't read binlogs of the archive.
     """
 
     node: str
@@ -201,6 +202,7 @@ class Status:
     protected: Protection | None = None
     archive: Archived | None = None
     losing: Sequence[Losing] = ()
+    unreadable: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -37,14 +37,17 @@ class ArchiveState:
     stored: the last entry that is there with all before it; None: not known yet. recoverable: the moment up to which
     all that the cluster had committed is there, Unix seconds. trouble: why nothing more is stored. parcels, bytes:
     objects there. missing: an entry that somebody wanted to read, and no object holds. damaged: the segment of this
-    disk that can't be stored, by its first entry. foreign: another history is stored there.
+    disk that can't be stored, by its first entry. foreign: the part in which another history is stored. skipped: see
+    `Writer.skipped`. unreadable: why this node can't read there.
     """
 
     stored: int | None = None
     recoverable: float | None = None
     trouble: str = ""
     damaged: int | None = None
-    foreign: bool = False
+    foreign: str = ""
+    skipped: int | None = None
+    unreadable: str = ""
     parcels: int = 0
     bytes: int = 0
     missing: int | None = None

@@ -7,7 +7,6 @@ were made from one another, write over what the other has stored; so that is tri
 from __future__ import annotations
 
 import configparser
-import contextlib
 import heapq
 import os
 import re
@@ -27,6 +26,7 @@ from obstore.exceptions import (
 from obstore.store import LocalStore, S3Store
 
 from kingbus_node.config import ArchiveSettings
+from kingbus_node.store.durable import fsync_directory
 from kingbus_node.store.errors import StoreError
 
 if TYPE_CHECKING:
@@ -40,6 +40,7 @@ _TIMEOUT: Final = "60s"
 """For one request: 16 MiB go in that time at 300 kB/s."""
 _PROBE: Final = "probe"
 _NO_KEY: Final = "NoSuchKey"
+_EMPTY: Final = "InvalidRange"
 _XML: Final = re.compile(r"<Code>(?P<code>[^<]*)</Code>(?:.*?<Message>(?P<message>[^<]*)</Message>)?", re.DOTALL)
 _NOISE: Final = re.compile(r"\?\S+| in \d[\d.]*[a-zµ]+|, after \d+ retries, max_retries: .*?(?= - )")
 """What is in an address behind its path, and what is another one each time."""
@@ -65,17 +66,16 @@ class Bucket:
 
     def create(self, name: str, data: bytes) -> bool:
         """Stores a new object. False: there is one of that name already, perhaps by this very request, whose answer was
-        lost. BucketError.
+        lost. BucketError; OSError in a folder.
         """
+        if self._folder is not None:
+            return _create_file(self._folder / name, data)
         try:
             obstore.put(self._store, name, data, mode="create", use_multipart=False)
         except (AlreadyExistsError, PreconditionError):
             return False
         except BaseError as error:
             raise self._error("store", error) from error
-        finally:
-            if self._folder is not None:
-                _make_durable(self._folder / name, self._folder)
         return True
 
     def read(self, name: str, end: int) -> bytes:
@@ -83,12 +83,17 @@ class Bucket:
         BucketError.
         """
         try:
+            if self._folder is not None:
+                with (self._folder / name).open("rb") as file:
+                    return file.read(end)
             return bytes(obstore.get_range(self._store, name, start=0, end=end))
         except FileNotFoundError as error:
             if self._folder is None and _NO_KEY not in str(error):  # somebody else's 404, on the way to the store
                 raise BucketError(f"{self.url} is not found: {_plain(str(error))}") from error
             raise NoObjectError(f"there is no {name} in {self.url}") from error
         except BaseError as error:
+            if _EMPTY in str(error):
+                return b""
             raise self._error("read", error) from error
 
     def numbers(self, folder: str, after: int) -> list[int]:
@@ -152,15 +157,23 @@ def _plain(text: str) -> str:
     return _NOISE.sub("", text.partition("\n")[0])[:300]
 
 
-def _make_durable(path: Path, top: Path) -> None:
-    """A file, and the folders up to `top` that have got a new name. Nothing where there is none."""
-    with contextlib.suppress(FileNotFoundError):
-        for one in (path, path.parent, top):
-            fd = os.open(one, os.O_RDONLY)
-            try:
-                os.fsync(fd)
-            finally:
-                os.close(fd)
+def _create_file(path: Path, data: bytes) -> bool:
+    """It gets its name when all of it is durable: whoever finds that gives up the original."""
+    path.parent.mkdir(exist_ok=True)
+    work = path.with_name(f".{os.urandom(8).hex()}")
+    try:
+        with work.open("xb") as file:
+            file.write(data)
+            file.flush()
+            os.fsync(file.fileno())
+        path.hardlink_to(work)
+    except FileExistsError:
+        return False
+    finally:
+        work.unlink(missing_ok=True)
+        fsync_directory(path.parent)
+        fsync_directory(path.parent.parent)
+    return True
 
 
 def _store_of(settings: ArchiveSettings) -> S3Store | LocalStore:

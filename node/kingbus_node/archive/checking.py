@@ -17,7 +17,7 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.store.entry import HEADER_SIZE, Flag, Kind, Meta, parse_header
 from kingbus_node.store.errors import InvalidEntryError
-from kingbus_node.store.state import LogState
+from kingbus_node.store.state import FACT_ACCEPTED_PURGED, FACT_ANEW, LogState
 from kingbus_node.util.crc import crc32
 
 
@@ -50,6 +50,17 @@ def when(milliseconds: int) -> str:
     if not milliseconds:
         return "an unknown time"
     return datetime.fromtimestamp(milliseconds / 1000).astimezone().isoformat(" ", "milliseconds")
+
+
+def history_of(state: LogState) -> int:
+    """The source file with which the log last began anew, by order; 0 if it never has."""
+    anew = state.facts.get(FACT_ANEW)
+    return anew if isinstance(anew, int) else 0
+
+
+def is_break(meta: Meta) -> bool:
+    """Whether an entry says that the log begins anew, or goes on behind transactions that it never had."""
+    return isinstance(meta.json, dict) and bool(meta.json.get(FACT_ANEW) or meta.json.get(FACT_ACCEPTED_PURGED))
 
 
 class _Point(NamedTuple):
@@ -86,12 +97,19 @@ class Check:
             about, entries = found
             if before is None and until is not None:
                 yield _missing(until, _Point(LogState.from_json(about.snapshot).executed, _noted(about, about.first)))
-            since = since or _first_file(about, entries)
+            for index, breaks in _marks(about, entries):
+                if breaks:
+                    yield from _restorable(since, _before(about, entries, index))
+                    yield "Break: by order, the cluster went on with a source that did not fit what it had"
+                since = None if breaks else since or _before(about, entries, index)
             before, until = state, _Point(state.executed, _noted(about, about.last))
             self.read, self.last = self.read + about.size, about.last
         yield from _restorable(since, until)
         if before is None and until is not None:
             yield f"Missing: all that follows {until}"
+        elif since is None:
+            self.problems += 1
+            yield "Problem: the beginning of the newest binlog is not there. FLUSH BINARY LOGS, and take a new backup"
 
 
 def _following(before: LogState | None, about: About, entries: bytes) -> tuple[LogState | None, str]:
@@ -104,13 +122,22 @@ def _noted(about: About, index: int) -> int:
     return next((at for last, at in about.times if last >= index and at), 0)
 
 
-def _first_file(about: About, entries: bytes) -> _Point | None:
-    """Where the first source file begins in a parcel: servers read from the beginning of one."""
+def _marks(about: About, entries: bytes) -> Iterator[tuple[int, bool]]:
+    """The entries with which source files begin, from where servers read; and, with True, the breaks."""
+    at = HEADER_SIZE
     for header in headers_in(entries):
-        if header.kind == Kind.DATA and header.flags & Flag.FILE_START and header.index <= about.last:
-            state, _ = folded(about.up_to(header.index - 1), entries)
-            return None if state is None else _Point(state.executed, _noted(about, header.index))
-    return None
+        if header.index > about.last:
+            return
+        if header.kind == Kind.DATA and header.flags & Flag.FILE_START:
+            yield header.index, False
+        elif header.kind == Kind.STATE and is_break(Meta.decode(entries[at : at + header.meta_len])):
+            yield header.index, True
+        at += header.size
+
+
+def _before(about: About, entries: bytes, index: int) -> _Point:
+    state, _ = folded(about.up_to(index - 1), entries)
+    return _Point(None if state is None else state.executed, _noted(about, index))
 
 
 def _restorable(since: _Point | None, until: _Point | None) -> Iterator[str]:

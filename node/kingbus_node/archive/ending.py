@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from kingbus_node.archive.checking import walk, when
+from kingbus_node.archive.checking import history_of, is_break, walk, when
 from kingbus_node.archive.parcel import About, ParcelError
 from kingbus_node.archive.parcels import Parcels
 from kingbus_node.binlog.constants import GTID_EVENTS, ChecksumAlgorithm, EventType, Flavor
@@ -30,7 +30,8 @@ from kingbus_node.store.state import LogState
 from kingbus_node.util.crc import crc32
 
 _WRONG: Final = 60_000_000
-"""Microseconds by which the source's clock may be ahead of the cluster's. If it is more, that one is believed."""
+"""Microseconds by which the source's clock may be ahead of the cluster's. If it is more, neither is believed."""
+_NEVER: Final = 1 << 62
 _UNREADABLE: Final = 8
 """Parcels in a row that are passed over. More are rather sealed by a key that is not here."""
 
@@ -59,7 +60,8 @@ class End(NamedTuple):
 
 class _Begun(NamedTuple):
     """A transaction that begins with event `row` of an entry, and ends in entry `last`. following: the row of the next
-    one in the same entry, else 0. moment: when it was committed, Unix microseconds.
+    one in the same entry, else 0. moment: when it was committed, Unix microseconds; doubt: why that is not sure.
+    Without a GTID it is a break in the history.
     """
 
     entry: Entry
@@ -69,13 +71,16 @@ class _Begun(NamedTuple):
     checksum: bool
     gtid: str
     moment: int
+    doubt: str
 
 
 class Finder:
     """For one thread. BucketError, ParcelError and RestoreError from everything."""
 
-    def __init__(self, parcels: Parcels, flavor: Flavor, last: int) -> None:
-        """`last`: the archive's last entry."""
+    def __init__(self, parcels: Parcels, flavor: Flavor, last: int, history: int = 0) -> None:
+        """`last`: the archive's last entry. `history`: see `history_of`, there."""
+        self._history = history
+        self._unnoted = (0, 0, 0)  # entries of which nobody has noted when they came, and the next moment that was
         self._parcels = parcels
         self._flavor = flavor
         self._last = last
@@ -97,6 +102,11 @@ class Finder:
                 last, hole = one, ""
             elif hole:
                 break
+            elif one.doubt:
+                raise RestoreError(
+                    f"whether {one.gtid or 'what follows'} was committed by then is not known: {one.doubt}. Look for "
+                    "the transaction with `kingbus binlogs find`, and say --before-gtid"
+                )
             elif near is None and last is None:
                 raise RestoreError(f"the archive begins later, with {one.gtid} of {when(one.moment // 1000)}")
             else:
@@ -119,7 +129,11 @@ class Finder:
                 (one.moment <= moment for one in self._transactions(about.first) if not isinstance(one, str)), False
             )
 
-        found = self._last_where(lambda about: any(0 < at * 1000 <= surely for _, at in about.times), 1, self._last)
+        found = self._last_where(
+            lambda about: 0 < max((at for _, at in about.times), default=0) * 1000 <= surely, 1, self._last
+        )
+        if found is not None and not begins_before(found):  # its clock may have been wrong
+            found = None
         low, step = (1, self._last) if found is None else (found.last + 1, found.last + 1 - found.first)
         while (about := self._from(low + step)) is not None and begins_before(about):
             found, low, step = about, about.last + 1, 2 * step
@@ -135,20 +149,40 @@ class Finder:
             executed = LogState.from_json(about.snapshot).executed
             return executed is None or not holds(executed)
 
-        about = self._last_where(lacks, 1, self._last)  # it ends in this parcel, if there is one of that name
-        if about is None:
+        places = {about.first: about for about in self._places(lacks) if about is not None}
+        if not places:
             raise RestoreError(f"{wanted} was executed before the archive begins")
-        why = "`kingbus binlogs find` tells those around it"
-        for one in self._transactions(_begins(about)):
-            if isinstance(one, str):
-                why = f"{one}. `kingbus archive verify` tells what is missing"
-            elif one.last > about.last:
-                break
-            elif one.gtid == wanted and before:
-                return self._cut(one, one.row)
-            elif one.gtid == wanted:
-                return self._cut(one, one.following) if one.following else End(one.last + 1, None)
-        raise RestoreError(f"there is no transaction {wanted} in the archive: {why}")
+        why, found = "`kingbus binlogs find` tells those around it", []
+        for about in places.values():
+            for one in self._transactions(_begins(about)):
+                if isinstance(one, str):
+                    why = f"{one}. `kingbus archive verify` tells what is missing"
+                elif one.last > about.last:
+                    break
+                elif one.gtid == wanted:
+                    found.append(one)
+        if not found:
+            raise RestoreError(f"there is no transaction {wanted} in the archive: {why}")
+        if len(found) > 1:
+            times = " and at ".join(when(0 if one.doubt else one.moment // 1000) for one in found)
+            raise RestoreError(f"{wanted} was used more than once, at {times}: say --until")
+        (one,) = found
+        if before:
+            return self._cut(one, one.row)
+        return self._cut(one, one.following) if one.following else End(one.last + 1, None)
+
+    def _places(self, lacks: Callable[[About], bool]) -> Iterator[About | None]:
+        """Of each history the parcel in which it begins, and the last one before which a transaction is lacking."""
+        history, high = self._history, self._last
+
+        def is_older(about: About) -> bool:
+            return history_of(LogState.from_json(about.snapshot)) < history
+
+        while history and (begins := self._last_where(is_older, 1, high)) is not None:
+            yield begins
+            yield self._last_where(lacks, begins.last + 1, high)
+            history, high = history_of(LogState.from_json(begins.snapshot)), begins.last
+        yield self._last_where(lacks, 1, high)
 
     def _last_where(self, fits: Callable[[About], bool], low: int, high: int) -> About | None:
         """The last parcel with any of the entries `low` to `high` that fits; all before one that does are to fit."""
@@ -189,7 +223,9 @@ class Finder:
             for _ in range(about.first, about.last + 1):
                 entry, header = decode(data, at)
                 at += header.size
-                if entry.kind is Kind.DATA and entry.index >= index:
+                if is_break(entry.meta) and entry.index >= index:
+                    yield _Begun(entry, 0, 0, entry.index, False, "", *self._moment_of(about, entry, 0))
+                elif entry.kind is Kind.DATA and entry.index >= index:
                     opened = entry if entry.flags & Flag.FIRST else opened
                     if entry.flags & Flag.LAST and opened is not None:
                         yield from self._begun_in(opened, about, entry)
@@ -204,24 +240,25 @@ class Finder:
             checksum = crc32(event[:-4]) == int.from_bytes(event[-4:], "little")  # its file's head may be far, or gone
             said = 0 if event[4] == EventType.MARIADB_GTID else Gtid.parse(event, checksum).immediate_commit_timestamp
             gtid, moment = gtid_in(event, checksum) or "", self._moment_of(about, last, said)
-            yield _Begun(entry, row, following, last.index, checksum, gtid, moment)
+            yield _Begun(entry, row, following, last.index, checksum, gtid, *moment)
 
-    def _moment_of(self, about: About, entry: Entry, said: int) -> int:
-        """`said`: what a MySQL says of it. A MariaDB says when the statement began, or what its client wished: so it is
-        when the cluster had it, and where nobody noted that, something between the moments that were noted.
+    def _moment_of(self, about: About, entry: Entry, said: int) -> tuple[int, str]:
+        """And the doubt. `said`: what a MySQL says of it. A MariaDB says when the statement began, or what its client
+        wished: so it is when the cluster had it, and where nobody noted that, no later than the next that was noted.
         """
         came = next((at * 1000 for index, at in about.times if index >= entry.index), 0)
         if said:
-            return came if came and said - came > _WRONG else said
+            return said, "the clocks of source and cluster were more than a minute apart" * (0 < came < said - _WRONG)
         if came:
-            return came
-        before = max((at * 1000 for index, at in about.times if index < entry.index), default=0)
-        following: About | None = about
-        while following is not None and not came:
-            came = next((at * 1000 for index, at in following.times if at and index >= entry.index), 0)
-            following = self._from(following.last + 1)
-        written = max(entry.timestamp * 1_000_000, before)
-        return min(written, came) if came else written
+            return came, ""
+        if not self._unnoted[0] <= entry.index <= self._unnoted[1]:
+            following: About | None = about
+            end = None
+            while following is not None and end is None:
+                end = next(((index, at * 1000) for index, at in following.times if at and index >= entry.index), None)
+                following = self._from(following.last + 1)
+            self._unnoted = (entry.index, *(end or (self._last, _NEVER)))
+        return self._unnoted[2], "it came before there was an archive, or just around the restart of a node"
 
     def _cut(self, begun: _Begun, row: int) -> End:
         """Before that event of the entry in which a transaction begins."""

@@ -58,7 +58,7 @@ class ParcelError(StoreError):
 class About:
     """What a parcel says of itself.
 
-    first, last: entries. size: bytes of them, not compressed. digest: what tells them from others, see `Digest`.
+    first, last: entries. size: bytes of them, not compressed.
     times: when the cluster had committed up to which entry, Unix milliseconds, rising; not for all of them, where
     nobody was there to note it. snapshot: the state before the first entry, of term `previous_term`. files: the source
     files that were followed by another one in here. cancelled: the transaction that is open at the end never came to
@@ -69,7 +69,6 @@ class About:
     first: int
     last: int
     size: int
-    digest: str
     previous_term: int
     times: Sequence[tuple[int, int]]
     snapshot: dict[str, Json]
@@ -85,22 +84,6 @@ class About:
         """
         times = [(index, at) for index, at in self.times if index <= last]
         return replace(self, last=last, times=times, cancelled=True)
-
-
-class Digest:
-    """Tells runs of entries apart by where each stands in the log, and what is in it: not by how it lay on a disk."""
-
-    def __init__(self) -> None:
-        self._sum = hashlib.sha256()
-
-    def add(self, index: int, term: int, body_crc: int) -> None:
-        """The next entry."""
-        self._sum.update(struct.pack("<QQI", index, term, body_crc))
-
-    @property
-    def text(self) -> str:
-        """Of all that was added."""
-        return self._sum.hexdigest()
 
 
 class Keys:
@@ -201,7 +184,7 @@ class Layout:
 def layout_of(data: bytes, name: str) -> Layout:
     """By the first `HEAD_SIZE` bytes. ParcelError."""
     if len(data) < HEAD_SIZE or not data.startswith(_MAGIC):
-        raise ParcelError(f"{name} is no parcel of binlogs: does somebody else write there?")
+        raise ParcelError(f"{name} is no parcel of binlogs: it is damaged, or somebody else writes there")
     _, version, _, key, about, entries, crc = _HEAD.unpack_from(data)
     if crc32(data[: HEAD_SIZE - 4]) != crc:
         raise ParcelError(f"{name} is damaged: its head does not match its checksum")

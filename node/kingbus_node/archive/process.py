@@ -16,18 +16,19 @@ import socket
 import sys
 import threading
 import time
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, astuple, dataclass
 from itertools import islice
 from pathlib import Path
 from typing import Final, Literal
 
 from kingbus_node import logs
 from kingbus_node.archive.bucket import Bucket, BucketError
-from kingbus_node.archive.parcel import Keys
-from kingbus_node.archive.parcels import Parcels, Part, Sizes
+from kingbus_node.archive.parcel import Keys, ParcelError
+from kingbus_node.archive.parcels import Parcels, Part
 from kingbus_node.archive.shelf import Shelf
-from kingbus_node.archive.writing import ForeignError, Moments, Writer
+from kingbus_node.archive.writing import ForeignError, GapError, Moments, Writer
 from kingbus_node.config import ArchiveSettings
+from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import CorruptLogError, LaterError, StoreError
 from kingbus_node.store.watermark import Watermark
 from kingbus_node.util.backoff import Backoff
@@ -68,6 +69,22 @@ class Task:
         return cls(**{**told, "log": Path(told["log"]), "settings": settings})
 
 
+@dataclass(slots=True)
+class _Turn:
+    """What is known of storing while this node leads, with the same parts: none of it holds the next time. See
+    `ArchiveState`. stored_at: when the cluster had what is stored.
+    """
+
+    stored: int | None = None
+    stored_at: float | None = None
+    trouble: str = ""
+    damaged: int | None = None
+    foreign: str = ""
+    skipped: int | None = None
+    parcels: int = 0
+    bytes: int = 0
+
+
 class Archivist:
     """The process: `run` is its main loop."""
 
@@ -81,12 +98,8 @@ class Archivist:
         self._parts: list[Part] = []
         self._writes = False
         self._shelf: Shelf | None = None
-        self._trouble = ""
-        self._damaged: int | None = None
-        self._foreign = False
-        self._stored: int | None = None
-        self._stored_at: float | None = None  # when the cluster had that entry
-        self._sizes = Sizes(0, 0)
+        self._turn = _Turn()
+        self._wrong_keys = ""
 
     def run(self) -> int:
         """Until the core goes away."""
@@ -108,11 +121,12 @@ class Archivist:
                 parts = Part.all_of(message.get("parts"))
                 with self._changed:
                     if parts != self._parts:
-                        self._parts, self._stored = parts, None
+                        self._parts = parts
                         if self._shelf is not None:
                             self._shelf.close()
                         self._shelf = None
                     self._writes = message.get("writes") is True
+                    self._turn = _Turn()
                     self._changed.notify_all()
             case "ask":
                 threading.Thread(target=self._answer, args=(message,), name="answer", daemon=True).start()
@@ -151,8 +165,7 @@ class Archivist:
                     if answer["oldest"] == index == shelf.missing:
                         shelf.missing = None
                 case "files":
-                    found = self._opened().parcels.files_before(index, number_of(message, "oldest"))
-                    answer["files"] = [[*asdict(file).values()] for file in islice(found, _FILES)]
+                    answer["files"] = self._files(index, number_of(message, "oldest"))
         except (StoreError, OSError) as error:
             answer = {"later": str(error)}
         except Exception as error:
@@ -160,51 +173,59 @@ class Archivist:
             answer = {"later": repr(error)}
         self._tell({"op": "answer", "n": number_of(message, "n"), **answer})
 
+    def _files(self, index: int, oldest: int) -> list[Json]:
+        """As far back as parcels can be read."""
+        found: list[Json] = []
+        with contextlib.suppress(ParcelError):
+            for file in islice(self._opened().parcels.files_before(index, oldest), _FILES):
+                found.append([*asdict(file).values()])  # noqa: PERF401 - what was found before the error stays
+        return found
+
     # Writing
 
     def _write_always(self) -> None:
-        backoff, probed = Backoff(0.5, 30.0), False
-        writer: Writer | None = None
-        parts: list[Part] = []
         while True:
             with self._changed:
                 self._changed.wait_for(lambda: self._writes and self._parts)
-                if self._parts != parts:
-                    writer, parts = None, self._parts
+                turn, part = self._turn, self._parts[-1].name
+            self._write(turn, part)
+
+    def _write(self, turn: _Turn, part: str) -> None:
+        """For as long as that turn lasts."""
+        backoff = Backoff(0.5, 30.0)
+        writer: Writer | None = None
+        while turn is self._turn:
             try:
                 parcels = self._opened().parcels
                 if writer is None:
-                    if not probed:
-                        parcels.bucket.probe()
-                        probed = True
+                    parcels.bucket.probe()
                     interval = self._task.settings.interval
                     writer = Writer(self._task.log, self._watermark, parcels, self._moments, interval)
-                busy = writer.step()
-                self._stored = writer.stored
+                pause = 0.0 if writer.step() else _LOOK
+                turn.stored, turn.skipped = writer.stored, writer.skipped
                 if writer.stored is not None:
-                    self._trouble, self._damaged = "", None
+                    turn.trouble, turn.damaged = "", None
                     backoff.reset()
                 if (newest := writer.newest) is not None:
-                    self._stored_at = max((at / 1000 for _, at in newest.times if at), default=None)
-                    with contextlib.suppress(StoreError):  # it is only told
-                        self._sizes = parcels.sizes(newest)
-                if not busy:
-                    time.sleep(_LOOK)
+                    turn.stored_at = max((at / 1000 for _, at in newest.times if at), default=None)
+                    try:
+                        turn.parcels, turn.bytes = astuple(parcels.sizes(newest))
+                    except StoreError as error:
+                        logger.debug("the size of the archive is not known: %s", error)
+                        pause = pause and self._task.settings.interval
             except (StoreError, OSError) as error:
-                self._damaged = error.segment if isinstance(error, CorruptLogError) else None
-                self._foreign = isinstance(error, ForeignError)
-                self._fail(str(error))
-                time.sleep(backoff.next())
+                turn.damaged = error.segment if isinstance(error, CorruptLogError) else None
+                turn.foreign = part if isinstance(error, ForeignError) else ""
+                if isinstance(error, GapError):
+                    turn.stored = None
+                if str(error) != turn.trouble:
+                    logger.warning("binlogs are not stored in the archive: %s", error)
+                turn.trouble, pause = str(error), backoff.next()
             except Exception as error:
                 logger.exception("storing binlogs failed in a way that should not be possible")
-                self._fail(repr(error))
-                writer = None
-                time.sleep(backoff.next())
-
-    def _fail(self, text: str) -> None:
-        if text != self._trouble:
-            logger.warning("binlogs are not stored in the archive: %s", text)
-        self._trouble = text
+                turn.trouble, pause, writer = repr(error), backoff.next(), None
+            with self._changed:
+                self._changed.wait_for(lambda: turn is not self._turn, pause)
 
     # The core
 
@@ -221,25 +242,21 @@ class Archivist:
         """A changed file counts from now on; one that is gone, or wrong, changes nothing."""
         shelf = self._shelf
         if shelf is not None:
-            with contextlib.suppress(StoreError, OSError):
-                shelf.parcels.keys = Keys.read(self._task.settings.encryption.key_file)
+            try:
+                shelf.parcels.keys, self._wrong_keys = Keys.read(self._task.settings.encryption.key_file), ""
+            except (StoreError, OSError) as error:
+                self._wrong_keys = f"{error}, so the former keys are used"
 
     def _state(self) -> Message:
-        shelf, stored, visible = self._shelf, self._stored, self._watermark.visible_index
-        recoverable: float | None = None
-        if stored is not None:
-            since = self._moments.oldest or self._stored_at
-            recoverable = time.time() if stored >= visible else since
-        return {
+        shelf, told = self._shelf, asdict(self._turn)
+        stored, since = told["stored"], self._moments.oldest or told["stored_at"]
+        if stored is not None and stored >= self._watermark.visible_index:
+            since = time.time()
+        return told | {
             "op": "state",
-            "stored": stored,
-            "recoverable": recoverable,
-            "trouble": self._trouble,
-            "damaged": self._damaged,
-            "foreign": self._foreign,
-            "parcels": self._sizes.parcels,
-            "bytes": self._sizes.bytes,
+            "recoverable": None if stored is None else since,
             "missing": None if shelf is None else shelf.missing,
+            "unreadable": "" if shelf is None else self._wrong_keys or shelf.trouble(),
         }
 
     def _tell(self, message: Message) -> None:

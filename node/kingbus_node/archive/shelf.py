@@ -32,6 +32,8 @@ _AHEAD: Final = 16
 """Parcels that are fetched behind the one that a reader has come to, if they take up to a quarter of the room."""
 _FILES: Final = 1000
 """Parcels in the folder, however small they are: readers list it."""
+_TOLD: Final = 600.0
+"""Seconds for which a failure is told, unless what was wanted is read after all."""
 _PART: Final = ".part"
 
 
@@ -47,6 +49,7 @@ class Shelf:
         self.missing: int | None = None
         """The last entry that somebody has asked for, and that no parcel holds."""
         self._trouble = ""
+        self._failed = (0, -_TOLD)  # the entry, and when
         self._finding = threading.Lock()
         self._limit = limit
         self._least = least
@@ -74,8 +77,14 @@ class Shelf:
             why = str(error) or "it takes too long"
             if why != self._trouble:
                 logger.warning("binlogs of the archive can't be read now: %s", why)
-            self._trouble = why
+            self._trouble, self._failed = why, (index, time.monotonic())
             raise LaterError(f"the archive does not give entry {index} now: {why}") from error
+        if about.first <= self._failed[0] <= about.last:
+            self._trouble = ""
+
+    def trouble(self) -> str:
+        """Why a reader has lately not got what it wanted; empty if all have."""
+        return self._trouble if time.monotonic() - self._failed[1] < _TOLD else ""
 
     def forget(self, index: int) -> None:
         """What lies in the folder with entry `index` is damaged: it is fetched again when somebody wants it."""

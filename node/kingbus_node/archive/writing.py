@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from kingbus_node.archive.bucket import NoObjectError
-from kingbus_node.archive.parcel import HEAD_SIZE, About, Digest, headers_in, name_of, pack
+from kingbus_node.archive.parcel import HEAD_SIZE, About, ParcelError, headers_in, name_of, pack
 from kingbus_node.archive.parcels import Parcels
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.durable import read_at
@@ -34,6 +34,8 @@ logger = logging.getLogger(__name__)
 
 MOST: Final = 16 << 20
 """Bytes of entries in a parcel, but for one that is longer by itself."""
+CHECK: Final = 60
+"""Times ``archive.interval`` between two looks for objects that somebody has removed."""
 _PATIENCE: Final = 30.0
 _LOOK: Final = 0.05
 _NOTED: Final = 1 << 17
@@ -110,7 +112,6 @@ class _Bundle:
     """Entries on their way into a parcel."""
 
     data: bytearray
-    digest: Digest
     files: list[FileInfo]
 
 
@@ -127,6 +128,9 @@ class Writer:
         self._state: LogState | None = None  # after the last entry that is stored; None: not known yet
         self.newest: About | None = None
         """The parcel that holds it."""
+        self.skipped: int | None = None
+        """The first of the entries that were purged before they were stored, when that last happened."""
+        self._checked = time.monotonic()
         self._waits_since: float | None = None  # for this log to get as far as the archive
 
     @property
@@ -140,29 +144,30 @@ class Writer:
         """
         if self._watermark.changes != self._changes:  # another log has taken the place of this one
             self._state, self._changes = None, self._watermark.changes
+        if self._state is not None and self._state.index + 1 < self._watermark.first_index:  # it was given up
+            self._state = None
         state = self._state or self._found_end()
         if state is None:
             return False
         self._state = state
         self._moments.forget(state.index)
         visible = self._moments.look()
-        if visible <= state.index or not self._is_due(state, visible):
+        is_due = visible > state.index and self._is_due(state, visible)
+        if is_due or time.monotonic() - self._checked > CHECK * self._interval:
+            self._check_place()
+        if not is_due:
             return False
         self._state = None  # for it changes now; whatever fails, it is found out again
-        self._check_place()
         about, entries = self._gather(state, visible)
         name = name_of(self._parcels.parts[-1].name, about.first)
         if self.newest is not None:
             about = replace(about, number=self.newest.number + 1, offset=self.newest.offset + self.newest.length)
+            if about.first > self.newest.last + 1:
+                self.skipped = self.newest.last + 1
         data = pack(about, entries, self._parcels.keys, name)
         if not self._parcels.bucket.create(name, data):
-            try:
-                there = self._parcels.read(name)
-            except NoObjectError:
-                return False  # two were about to store it, and neither has
-            if there.digest != about.digest:
-                self._state = self._beside(there)
-                return True
+            self._state = self._found_end()
+            return (self.stored or 0) >= about.first  # else two were about to store it, and neither has
         self._state, self.newest = state, replace(about, length=len(data))
         return True
 
@@ -173,10 +178,12 @@ class Writer:
         try:
             if self.newest is not None:
                 self._parcels.bucket.read(name_of(self._parcels.parts[-1].name, self.newest.first), HEAD_SIZE)
+            self._checked = time.monotonic()
         except NoObjectError as error:
+            self._state = None
             raise GapError(
                 f"what was stored last is gone: {error}. Is it the right place? If so, let another node lead, or "
-                "restart this one: then it is stored anew"
+                "restart this one: then what the disk has is stored anew"
             ) from error
 
     def _is_due(self, state: LogState, visible: int) -> bool:
@@ -189,10 +196,11 @@ class Writer:
 
     def _found_end(self) -> LogState | None:
         """The state after the last entry that is stored."""
-        newest, part = self._parcels.newest(), self._parcels.parts[-1]
-        if newest is not None:
-            return self._beside(newest)
-        return self._state_before(part.first)
+        try:
+            newest = self._parcels.newest()
+            return self._state_before(self._parcels.parts[-1].first) if newest is None else self._beside(newest)
+        except ParcelError as error:
+            raise ParcelError(f"{error}. If it is damaged, move it out of the bucket: it is stored anew") from error
 
     def _beside(self, there: About) -> LogState | None:
         """The state after the entries of a parcel that somebody has stored; None while this log has not got so far."""
@@ -216,22 +224,20 @@ class Writer:
         """Whether a parcel holds what this log holds, as far as that is here."""
         first = max(there.first, self._segments.oldest)
         ours = [self._said(one.header) for one, _ in self._segments.entries(first, there.last)]
-        if first == there.first:
-            digest = Digest()
-            for one in ours:
-                digest.add(*one)
-            return digest.text == there.digest
-        found = self._parcels.entries(there.first)
-        return found is not None and [self._said(one) for one in headers_in(found[1])][first - there.first :] == ours
+        found = self._parcels.entries(there.first)  # all of it: the disks give up what it holds
+        if found is None:
+            raise NoObjectError(f"what held entry {there.first} has just been deleted")
+        return [self._said(one) for one in headers_in(found[1])][first - there.first :] == ours
 
     @staticmethod
     def _said(header: Header) -> tuple[int, int, int]:
         return header.index, header.term, header.body_crc
 
     def _state_before(self, index: int) -> LogState:
-        """Where to go on: with that entry, or with the first one that was not purged."""
-        index = max(index, self._segments.state_at(self._watermark.visible_index).first_index)
+        """Where to go on: with that entry, or if that has left the disk, with the first one that was not purged."""
         self._segments.refresh()
+        if index < self._segments.oldest:
+            index = max(index, self._segments.state_at(self._watermark.visible_index).first_index)
         if index < self._segments.oldest:
             raise GapError(
                 f"{self._parcels.bucket.url} lacks what this log held from entry {index} on, and it is not here any "
@@ -243,7 +249,7 @@ class Writer:
     def _gather(self, state: LogState, last: int) -> tuple[About, bytearray]:
         """The next entries, with what a parcel says of them. `state` moves on behind them."""
         first, term, snapshot = state.index + 1, state.term, state.to_json()
-        bundle = _Bundle(bytearray(), Digest(), [])
+        bundle = _Bundle(bytearray(), [])
         while state.index < last and self._take(state, last, bundle):
             pass
         cancelled = False
@@ -251,8 +257,8 @@ class Writer:
             _, record = self._segments.record(state.index)
             cancelled = bool(record[0]["flags"] & Flag.CANCELLED)
         times = self._moments.within(first, state.index)
-        size, digest = len(bundle.data), bundle.digest.text
-        return About(first, state.index, size, digest, term, times, snapshot, bundle.files, cancelled), bundle.data
+        size = len(bundle.data)
+        return About(first, state.index, size, term, times, snapshot, bundle.files, cancelled), bundle.data
 
     def _take(self, state: LogState, last: int, bundle: _Bundle) -> bool:
         """Some more entries, of one segment, up to entry `last`. False: the parcel is full."""
@@ -285,6 +291,5 @@ class Writer:
             if header.kind == Kind.DATA and header.flags & Flag.FILE_START and state.file is not None:
                 bundle.files.append(FileInfo(*state.file))
             state.fold(header, Meta.decode(body[: header.meta_len]))
-            bundle.digest.add(header.index, header.term, header.body_crc)
             at = end
         return at

@@ -87,8 +87,9 @@ def restore(
     with needs_node_extra():
         from kingbus_node import logs
         from kingbus_node.archive.checking import when
+        from kingbus_node.archive.choosing import parcels_of
         from kingbus_node.config import Address, ConfigError, load_reading
-        from kingbus_node.restore import Restore, Until, parcels_of
+        from kingbus_node.restore import Restore, Until
         from kingbus_node.serve.tls import TlsError
         from kingbus_node.serve.users import UsersError
         from kingbus_node.store.durable import write_file

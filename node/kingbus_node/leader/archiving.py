@@ -8,6 +8,7 @@ over a hole. The objects before it stay, for restores.
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import secrets
 import threading
@@ -17,23 +18,19 @@ from itertools import islice
 from typing import Final
 
 from kingbus_node.archive.archive import Archive
-from kingbus_node.archive.parcels import Part, unlisted
-from kingbus_node.archive.writing import foreign
+from kingbus_node.archive.parcels import FACT_ARCHIVE, Part, unlisted
+from kingbus_node.archive.writing import CHECK, foreign
 from kingbus_node.cluster import asking
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.leader.facts import Facts
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.store.catalogue import CatalogueReader
 from kingbus_node.store.entry import Flag, Json, Kind
-from kingbus_node.store.errors import StoreError
+from kingbus_node.store.errors import LaterError, StoreError
 from kingbus_node.store.log import Log
 
 logger = logging.getLogger(__name__)
 
-FACT_ARCHIVE: Final = "archive"
-"""``{"cluster", "parts", "foreign"}``: which cluster writes to the newest of these `Part`s, and at which URL another
-history was found there: nothing is stored there ever after.
-"""
 FACT_HOLE: Final = "archive_hole"
 """``[Unix seconds, text]``: when binlogs were last given up that should be in the archive, and which."""
 _TOLD_FOR: Final = 86400.0
@@ -42,8 +39,6 @@ _FILES: Final = 10_000
 """That are taken into the catalogue at once."""
 _INTERVAL: Final = 1.0
 _PATIENCE: Final = 10.0
-_LOST: Final = 60
-"""Times ``archive.interval`` between two looks for objects that somebody has removed."""
 
 
 class Archiving:
@@ -60,9 +55,10 @@ class Archiving:
     ) -> None:
         """`purge`: makes the file of that name the oldest, whoever reads. `interval`: ``archive.interval``."""
         self._purge = purge
-        self._patience = _LOST * interval
+        self._patience = CHECK * interval
         self._look_for_lost = time.monotonic() + self._patience
         self._lost: set[int] = set()  # entries that were not there at the last look
+        self._skipped: int | None = None  # of which people were told
         self._missed: int | None = None  # what a reader of any node has not found
         self._log = log
         self._cluster = cluster
@@ -124,14 +120,18 @@ class Archiving:
         leads = self._cluster.is_leader
         if leads and self._missing(self._log.state.facts):
             self._facts.change(self._cluster.reign(), self._missing, time.monotonic() + _PATIENCE)
-        fact = self._log.state.facts.get(FACT_ARCHIVE)
+        facts, told, url = self._log.state.facts, self._archive.state, self._archive.url
+        fact = facts.get(FACT_ARCHIVE)
         if isinstance(fact, dict):
-            if leads and self._archive.state.foreign and fact.get("foreign") != self._archive.url:
-                found: dict[str, Json] = {FACT_ARCHIVE: {**fact, "foreign": self._archive.url}}
+            parts = Part.all_of(fact.get("parts"))
+            writes = leads and fact.get("cluster") == self._cluster.cluster_id and "foreign" not in fact
+            if writes and told.foreign == parts[-1].name:
+                found: dict[str, Json] = {FACT_ARCHIVE: {**fact, "foreign": url}}
                 self._facts.change(self._cluster.reign(), lambda _: found, time.monotonic() + _PATIENCE)
-            writes = leads and fact.get("cluster") == self._cluster.cluster_id
-            writes = writes and fact.get("foreign") != self._archive.url
-            self._archive.follow(Part.all_of(fact.get("parts")), writes=writes)
+            self._archive.follow(parts, writes=writes)
+        if leads and told.skipped not in (None, self._skipped):
+            self.note_hole(self.hole or "binlogs were purged before they were stored")
+            self._skipped = told.skipped
         if (damaged := self._archive.state.damaged) is not None:
             self._cluster.mender.look(damaged)
 
@@ -145,12 +145,21 @@ class Archiving:
             logger.info("binlogs %s to %s are in the archive alone", files[0].name, files[-1].name)
         elif time.monotonic() >= self._look_for_lost:
             self._look_for_lost = time.monotonic() + self._patience
-            missed = self._missed_here()
+            missed = None
+            with contextlib.suppress(LaterError):  # what is damaged is told by who reads it
+                missed = self._missed_here()
             if self._cluster.is_leader:
                 self._hear(missed)
                 self._give_up_lost()
+                self._check_current()
             elif missed is not None:
                 asking.ask_leader(self._cluster, _MISSING, missed, _PATIENCE)
+
+    def _check_current(self) -> None:
+        """A quiet source may write to one file for longer than the bucket keeps its beginning."""
+        file = self._log.state.file
+        if file is not None and not self.hole and (self._archive.oldest(file.start_index) or 0) > file.start_index:
+            self.note_hole(f"the beginning of {file.name} is gone from the archive (FLUSH BINARY LOGS begins another)")
 
     def _missed_here(self) -> int | None:
         """An entry that this node needs, and does not find: to learn of older files, or for a reader."""
@@ -188,9 +197,10 @@ class Archiving:
         if found is None:
             return
         known = CatalogueReader(self._log.directory)
-        file = known.starting_from(found, oldest, min(state.file_id, known.last_id))
-        if file is None or (file.id == known.first_id and file.start_index > found):  # older ones may be whole
-            return
+        here = self._log.first_index  # what the disks have stays, whatever the bucket has lost
+        file = known.starting_from(min(found, here), oldest, min(state.file_id, known.last_id))
+        if file is None or (file.id == known.first_id and found < min(file.start_index, here)):
+            return  # older ones may be whole, and not known yet
         if found == behind[begins]:
             logger.info("binlogs before %s have expired in the archive: they are purged", file.name)
         else:

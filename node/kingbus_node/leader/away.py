@@ -14,6 +14,8 @@ from typing import Final
 from kingbus_node.leader.retention import RetentionPolicy, SegmentUse
 from kingbus_node.serve.connections import ReplicaReport
 
+MARGIN: Final = 64 << 20
+"""Bytes that a reader may have been sent, and has lost with its buffers."""
 _SOON: Final = 86400.0
 _MOVING: Final = 120.0
 """Seconds in which a reader may only have moved to another node, of which this one has not heard yet."""
@@ -49,13 +51,20 @@ def away(left: Iterable[ReplicaReport], connected: Iterable[ReplicaReport], firs
     return [
         Away(one.identity, one.user, max(one.index, first), max(0.0, now - one.last_seen))
         for one in latest.values()
-        if not one.error and one.index + 1 >= first
+        if one.index + 1 >= first
     ]
 
 
-def floors(readers: Iterable[Away], policy: RetentionPolicy) -> list[int]:
-    """The oldest entry that each of those needs who are waited for."""
-    return [one.index for one in readers if one.seconds < policy.keep_for_replicas_for]
+def floors(readers: Iterable[Away], segments: Sequence[SegmentUse], policy: RetentionPolicy) -> list[int]:
+    """The oldest entry that those may need who are waited for, if there are any."""
+    sent = [one.index for one in readers if one.seconds < policy.keep_for_replicas_for]
+    if not sent:
+        return []
+    floor, left = min(sent), MARGIN
+    for segment in reversed([one for one in segments if one.first_index <= floor][:-1]):
+        if left > 0:
+            floor, left = segment.first_index, left - segment.bytes
+    return [floor]
 
 
 def losing(readers: Iterable[Away], segments: Sequence[SegmentUse], policy: RetentionPolicy) -> list[Losing]:

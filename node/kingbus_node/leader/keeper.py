@@ -40,6 +40,7 @@ from kingbus_node.leader.retention import (
 )
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.serve.sql.view import PurgeOutcome
+from kingbus_node.store.catalogue import CatalogueReader
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.log import Log
 from kingbus_node.store.space import DiskSpace
@@ -190,7 +191,7 @@ class RetentionKeeper:
     def _sparing(self, segments: Sequence[SegmentUse], free_bytes: int, connected: Sequence[int]) -> Decision:
         """Without an archive: what may go beside replicas that need those entries, and the readers that are away."""
         needed = self._needed(segments, free_bytes)
-        absent = [max(floor, needed) for floor in away.floors(self._away(), self._policy)]
+        absent = [max(floor, needed) for floor in away.floors(self._away(), segments, self._policy)]
         return decide(segments, self._policy, free_bytes, [*connected, *absent])
 
     def _needed(self, segments: Sequence[SegmentUse], free_bytes: int) -> int:
@@ -260,8 +261,13 @@ class RetentionKeeper:
         if isinstance(order, NothingGoes):
             return PurgeOutcome(order.oldest.name, 0, order.held, readers=order.readers)
         archived = self._archived()
-        if archived not in (None, NO_ARCHIVE) and order.oldest.start_index > archived + 1:
-            raise PurgeUnfinishedError("what is to be purged is not in the archive yet: try again in a moment")
+        whole = CatalogueReader(self._log.directory).starting_from(
+            self._log.first_index, self._log.state.oldest_file, order.oldest.id - 1
+        )  # a file of which the beginning has left the disk may always go: the archive may be lost, or not wanted
+        if archived != NO_ARCHIVE and whole and order.oldest.start_index > (archived or 0) + 1:
+            raise PurgeUnfinishedError(
+                f"{whole.name} or a later file is not in the archive yet: see `kingbus archive status`"
+            )
         if not dry_run:
             self._carry_out(reign, order, "as it was asked for")
         return PurgeOutcome(order.oldest.name, order.files, order.held, order.readers)

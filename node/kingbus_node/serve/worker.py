@@ -32,6 +32,7 @@ from typing import Final
 from kingbus_node import logs
 from kingbus_node.serve.channel import Channel
 from kingbus_node.serve.connections import process_from_json, replica_from_json
+from kingbus_node.serve.dump.refusals import not_fetched
 from kingbus_node.serve.dump.registry import (
     Dump,
     Registry,
@@ -315,7 +316,8 @@ class Worker:
             run_dump(request, facts, channel, self._reader, self._dump_settings, self._registry, self)
         except MySQLError as refusal:
             code = refusal.code
-            why = "" if refusal.message == shutting_down().message else refusal.message  # which is about the node
+            passes = (shutting_down().message, not_fetched().message)  # which are about the node
+            why = "" if refusal.message in passes else refusal.message
             raise
         finally:
             ended: Message = {"op": "undump", "id": facts.connection_id, "code": code, "error": why}

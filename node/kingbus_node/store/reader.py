@@ -235,7 +235,9 @@ class LogReader:
                 return located.header.index
         return None
 
-    def _last_segment_where(self, accepts: Callable[[ExecutedSet], bool], first: int, last: int) -> Segment | None:
+    def _last_segment_where(
+        self, accepts: Callable[[ExecutedSet], bool], first: int, last: int, tries: int = 2
+    ) -> Segment | None:
         """Of the segments with the entries `first` to `last` the last one for which ``accepts(executed before it)``,
         which must hold for those before it as well; None if it does for none. Whom this disk can serve does not wait
         for what is elsewhere.
@@ -245,7 +247,14 @@ class LogReader:
             return found_here or self._last_segment_where(accepts, first, here - 1)
         found: Segment | None = None
         while first <= last:
-            segment = self._segments.find((first + last) // 2)
+            middle = (first + last) // 2
+            try:
+                segment = self._segments.find(middle)
+            except LaterError:  # what is damaged there stops only who needs it
+                found = self._last_segment_where(accepts, middle + 1, last, tries - 1) if tries else None
+                if found is None:
+                    raise
+                return found
             executed = segment.state_before().executed
             if executed is None or accepts(executed):
                 found, first = segment, self._segments.behind(segment) or last + 1

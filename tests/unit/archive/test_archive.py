@@ -263,3 +263,32 @@ def test_what_has_just_come_has_its_moment_and_waits_for_the_interval(tmp_path: 
     assert eager.newest is not None
     assert eager.newest.times[-1] >= (log.last_index, before * 1000)
     log.close()
+
+
+def test_who_was_left_behind_goes_on_at_the_end_at_once(tmp_path: Path) -> None:
+    log, source = started(tmp_path / "log", transactions=3)
+    former, other = (writer_of(log.directory, parcels_in(tmp_path / "bucket")) for _ in range(2))
+    assert former.step()
+    for _ in range(5):
+        write(log, source.transaction())
+        assert other.step()
+    former.step()
+    assert former.stored == log.last_index
+    log.close()
+
+
+@pytest.mark.parametrize("left", [0, -10])
+def test_a_torn_object_does_not_count_as_stored(tmp_path: Path, left: int) -> None:
+    log, _ = started(tmp_path / "log", transactions=3)
+    stored(log.directory, parcels_in(tmp_path / "bucket"))
+    (path,) = (tmp_path / "bucket" / "a").iterdir()
+    path.write_bytes(path.read_bytes()[:left])
+    writer = writer_of(log.directory, parcels_in(tmp_path / "bucket"))
+    with pytest.raises(ParcelError, match=f"{path.name}.*move it out"):
+        writer.step()
+    path.unlink()
+    assert writer.step()
+    path.unlink()
+    with pytest.raises(GapError, match="stored last is gone"):  # with nothing to store, too
+        writer.step()
+    log.close()

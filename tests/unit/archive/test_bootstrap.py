@@ -16,6 +16,7 @@ from unit.store.samples import executed, started, write
 from kingbus_node import bootstrap
 from kingbus_node.admin.bodies import Birth
 from kingbus_node.archive import writing
+from kingbus_node.archive.choosing import parcels_of
 from kingbus_node.archive.parcel import Keys
 from kingbus_node.archive.parcels import Part
 from kingbus_node.bootstrap import Bootstrap
@@ -24,7 +25,6 @@ from kingbus_node.cluster.options import ClusterOptions
 from kingbus_node.config import Address, Config, parse
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.configuration import Configuration, Member
-from kingbus_node.restore import parcels_of
 from kingbus_node.source.settings import is_stopped
 from kingbus_node.store.entry import Entry, Json, Kind, Meta
 from kingbus_node.store.log import Log
@@ -172,3 +172,19 @@ def test_a_kill_leaves_an_empty_disk_or_the_whole_cluster(lost: Lost, monkeypatc
     assert found == {("", False, False), ("new", True, True)}
     with lost.node(left[-1]) as (_, _, cluster):
         wait_until(lambda: cluster.is_leader, 60, "it to lead without another order")
+
+
+def test_an_archive_is_taken_over_only_by_one_that_has_all_of_it(lost: Lost) -> None:
+    with lost.node() as (node, log, _):
+        node.begin(ORDER)
+        fact = log.state.facts["archive"]
+        assert isinstance(fact, dict)
+        stored(log.directory, parcels_in(lost.bucket, *Part.all_of(fact["parts"]), keys=Keys()))
+    with lost.node("third") as (node, log, _):
+        with pytest.raises(Declined, match="that no other has taken over"):
+            node.begin(Birth(from_archive=True, archive="a"))
+        lost.store(lost.source.transaction())  # it was only quiet
+        with pytest.raises(Declined, match="choose with --archive"):
+            node.begin(Birth(from_archive=True))
+        node.begin(Birth(from_archive=True, archive="a"))
+        assert str(log.state.executed) == executed(21)

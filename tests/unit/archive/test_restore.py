@@ -19,6 +19,7 @@ from unit.store.samples import CANCEL, NOOP, examples, write
 
 from kingbus_node.archive.bucket import Bucket
 from kingbus_node.archive.checking import Check
+from kingbus_node.archive.choosing import parcels_of
 from kingbus_node.archive.ending import Finder, RestoreError, Until
 from kingbus_node.archive.parcel import About, Keys
 from kingbus_node.archive.parcels import Parcels, Part
@@ -28,7 +29,7 @@ from kingbus_node.binlog.constants import EventType, Flavor
 from kingbus_node.binlog.scan import Events
 from kingbus_node.binlog.transactions import TransactionTracker
 from kingbus_node.config import ArchiveSettings
-from kingbus_node.restore import Restore, parcels_of
+from kingbus_node.restore import Restore
 from kingbus_node.store.entry import WHOLE, Entry, Flag, Kind, Meta, SourceFile
 from kingbus_node.store.log import Log
 from kingbus_node.store.watermark import Watermark
@@ -43,6 +44,7 @@ class Source:
     """Makes entries of real events, and remembers its transactions: GTID and time, in the order of the log."""
 
     flavor: Flavor
+    begin: int = BEGIN
     file_id: int = 0
     position: int = 4
     told: list[tuple[str, int]] = field(default_factory=list)
@@ -53,7 +55,7 @@ class Source:
 
     @property
     def now(self) -> int:
-        return BEGIN + len(self.told) * MINUTE
+        return self.begin + len(self.told) * MINUTE
 
     def event(self, kind: EventType, body: bytes) -> bytes:
         size = 19 + len(body) + 4
@@ -158,6 +160,14 @@ def archived(flavor: Flavor, plan: list[str]) -> Iterator[tuple[ArchiveSettings,
                 put(*source.long(cancelled=True))
             case "file":
                 write(log, source.file())
+            case "unnoted" | "slow clock":
+                index, at = noted.pop()
+                noted.append((index, 0 if what == "unnoted" else at - 86_400_000))
+            case "anew":  # from the first transaction on
+                anew = Meta(json={"anew": source.file_id + 1, "purged": expected(source, 1)})
+                noted.append((write(log, Entry(Kind.STATE, meta=anew), source.file()), source.now // 1000))
+                source.begin += len(source.told) * MINUTE
+                del source.told[1:]
             case "quiet":
                 write(log, NOOP)
             case "store":
@@ -239,7 +249,7 @@ def test_a_moment_before_the_archive_is_refused(flavor: Flavor) -> None:
         served(settings, folder, Until(moment=BEGIN - 1))
 
 
-@pytest.mark.parametrize("left", [None, 10, -10], ids=["missing", "head", "entries"])
+@pytest.mark.parametrize("left", [None, 0, 10, -10], ids=["missing", "empty", "head", "entries"])
 @pytest.mark.parametrize("flavor", Flavor)
 def test_only_an_end_in_what_is_lost_is_refused(flavor: Flavor, left: int | None) -> None:
     with archived(flavor, ["one", "store", *["file", "one", "store"] * 4]) as (settings, source, folder):
@@ -278,3 +288,32 @@ def test_whole_objects_are_read_near_the_end_alone(flavor: Flavor, monkeypatch: 
         for until in (Until(gtid=gtid), Until(moment=at)):
             assert Finder(parcels, flavor, 42).find(until) == (12, None)
         assert set(read) <= {10, 11, 12, 13}
+
+
+@pytest.mark.parametrize(("flavor", "doubt"), [(Flavor.MARIADB, "unnoted"), (Flavor.MYSQL, "slow clock")])
+def test_no_end_is_guessed(flavor: Flavor, doubt: str) -> None:
+    with archived(flavor, [*["one", "store"] * 3, "one", doubt, *["store", "one"] * 3]) as (settings, source, folder):
+        with pytest.raises(RestoreError, match=f"whether {source.told[3][0]} was committed by then is not known"):
+            served(settings, folder, Until(moment=source.told[3][1] - 1))
+        for number in (1, 2, 5, 7):
+            assert served(settings, folder, Until(moment=source.told[number - 1][1])) == expected(source, number)
+
+
+@pytest.mark.parametrize("apart", [[], ["store"]])
+@pytest.mark.parametrize("flavor", Flavor)
+def test_two_histories_are_not_mixed(flavor: Flavor, apart: list[str]) -> None:
+    with archived(flavor, [*["one", *apart] * 5, "anew", *[*apart, "one"] * 2]) as (settings, source, folder):
+        assert served(settings, folder, Until(moment=BEGIN + 4 * MINUTE + 1)) == expected(source, 5)
+        assert served(settings, folder, Until(moment=source.told[1][1])) == expected(source, 2)
+        assert served(settings, folder, Until(gtid=source.told[0][0][:-1] + "4")) == expected(source, 4)
+        with pytest.raises(RestoreError, match="used more than once"):
+            served(settings, folder, Until(gtid=source.told[2][0]))
+        assert [line.split()[0] for line in Check().run(parcels_of(settings))] == ["Can", "Break:", "Can"]
+
+
+def test_an_archive_without_the_beginning_of_its_binlog_has_a_problem() -> None:
+    with archived(Flavor.MYSQL, ["one", "store"] * 3) as (settings, _, folder):
+        min((folder / "bucket" / "a").iterdir()).unlink()
+        check = Check()
+        assert "FLUSH BINARY LOGS" in "".join(check.run(parcels_of(settings)))
+        assert check.problems == 1

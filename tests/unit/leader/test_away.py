@@ -27,7 +27,7 @@ def test_of_tools_the_latest_of_each_user_counts_and_of_servers_each() -> None:
 
 
 def test_who_can_not_go_on_is_not_waited_for() -> None:
-    assert away([left(1, "a", 5), replace(left(2, "b", 50), error="1236")], [], 10, 100) == []
+    assert away([left(1, "a", 5), replace(left(2, "b", 50), error="1236", file="")], [], 10, 100) == []
 
 
 def test_binlogs_are_lost_when_the_policy_condemns_them_and_nobody_waits_any_more() -> None:

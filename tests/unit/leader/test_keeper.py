@@ -393,12 +393,13 @@ def test_the_policy_is_the_configurations() -> None:
     assert policy_of(settings) == RetentionPolicy(5.0, 1 << 30, False, 77, 86400.0)
 
 
-def test_who_has_left_any_node_is_waited_for_and_not_for_ever(node: Node) -> None:
+def test_who_has_left_any_node_is_waited_for_and_not_for_ever(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kingbus_node.leader.away.MARGIN", 8000)
     known: list[Away] = []
-    theirs = Away("x", "cdc", node.start_of(4) + 2, 10.0)
+    theirs = Away("x", "cdc", node.start_of(7) + 2, 10.0)
     policy = RetentionPolicy(max_bytes=1, keep_for_replicas_for=60.0)
     node.keeper(policy, readers_away=lambda: known, ask_for_readers=lambda: known.append(theirs)).run_once()
-    assert node.files()[0] in names(2, 4)
+    assert node.files()[0] in names(2, 5)  # with what may have been on its way
     node.keeper(policy, readers_away=lambda: [replace(theirs, seconds=61.0)]).run_once()
     assert node.files()[0] in names(9)
 
@@ -419,3 +420,16 @@ def test_nobody_is_waited_for_until_the_disk_is_full(node: Node, monkeypatch: py
     keeper.run_once()
     assert node.files()[0] in names(2, 3)  # no more than is needed
     assert len(told) == (who == "archive")
+
+
+@pytest.mark.parametrize("stored", [None, 0])
+def test_of_what_is_not_known_to_be_stored_only_that_is_purged_which_has_left_the_disk(
+    node: Node, stored: int | None
+) -> None:
+    keeper = node.keeper(RetentionPolicy(), archived=lambda: stored)
+    node.log.make_room(node.start_of(5))
+    with pytest.raises(PurgeUnfinishedError, match="not in the archive yet") as refusal:
+        keeper.purge("binlog.000008", None)
+    keeper.purge(whole := str(refusal.value).split()[0], None)
+    assert node.files()[0] == whole
+    assert node.log.state.first_index >= node.log.first_index

@@ -213,6 +213,8 @@ class _Stream:
             if not self._artificial.file:
                 self._show_life()
             raise not_fetched() from None
+        except PurgedError:
+            raise self._purged() from None
 
     def _stream(self) -> None:
         start = self._find_start()

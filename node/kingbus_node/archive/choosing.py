@@ -1,0 +1,78 @@
+"""Which of the archives at one URL is meant. Each cluster that went on from another one has added a name."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import NamedTuple
+
+from kingbus_node.archive.bucket import Bucket
+from kingbus_node.archive.checking import folded, when
+from kingbus_node.archive.ending import RestoreError
+from kingbus_node.archive.parcel import About, Keys, ParcelError
+from kingbus_node.archive.parcels import FACT_ARCHIVE, Parcels, Part
+from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.config import ArchiveSettings
+from kingbus_node.store.state import LogState
+
+
+class _Found(NamedTuple):
+    """An archive, and the state at its end."""
+
+    parts: list[Part]
+    newest: About
+    end: LogState
+
+    def takes_over(self, other: _Found) -> bool:
+        """Whether it went on from the other one, and has all of that: whose cluster may have lived on."""
+        if other.parts[-1] not in self.parts[:-1]:
+            return False
+        if other.newest.last < self.parts[self.parts.index(other.parts[-1]) + 1].first:
+            return True
+        ours, theirs = self.end.executed, other.end.executed
+        if isinstance(ours, MariadbState) and isinstance(theirs, MariadbState):
+            return all(map(ours.has, theirs))
+        return isinstance(ours, GtidSet) and isinstance(theirs, GtidSet) and ours >= theirs
+
+
+def parcels_of(settings: ArchiveSettings, name: str | None = None, *, latest: bool = False) -> Parcels:
+    """The archive at ``archive.url``, if there is one, or the one that is called so. `latest`: not one that another
+    has taken over. RestoreError, BucketError.
+    """
+    if settings.url is None:
+        raise RestoreError("archive.url is not set in this configuration")
+    bucket, keys = Bucket(settings), Keys.read(settings.encryption.key_file)
+    found: dict[str, _Found] = {}
+    for folder in bucket.folders() if name is None or latest else [name]:
+        try:
+            if (one := _look(Parcels(bucket, keys, [Part(folder, 1)]))) is not None:
+                found[folder] = one
+        except ParcelError as error:
+            if name in (None, folder):
+                way = "If it is damaged, move it out of the bucket. With --archive another archive can be read"
+                raise RestoreError(f"{error}. {way}") from error
+    names = [folder for folder, old in found.items() if not any(new.takes_over(old) for new in found.values())]
+    if name is None and len(names) == 1:
+        name = names[0]
+    if name is None or name not in names:
+        ends = (f"{one} up to {when(max((at for _, at in found[one].newest.times), default=0))}" for one in names)
+        wanted = "one archive" if name is None else f"an archive {name}" + " that no other has taken over" * latest
+        choice = ": choose with --archive" if names else ""
+        raise RestoreError(f"expected {wanted} in {bucket.url}, found {', '.join(ends) or 'none'}{choice}")
+    return Parcels(bucket, keys, found[name].parts)
+
+
+def _look(parcels: Parcels) -> _Found | None:
+    name, newest = parcels.parts[0].name, parcels.newest()
+    if newest is None:
+        return None
+    end = None
+    with suppress(ParcelError):  # who reads there is told
+        if (last := parcels.entries(newest.first)) is not None:
+            end, _ = folded(*last)
+    end = end or LogState.from_json(newest.snapshot)
+    fact = end.facts.get(FACT_ARCHIVE)
+    parts = Part.all_of(fact.get("parts")) if isinstance(fact, dict) else []
+    if not parts or parts[-1].name != name:
+        parts = [Part(name, parcels.first_behind(1) or 1)]
+    return _Found(parts, newest, end)
