@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import shutil
 import threading
+from bisect import bisect_left
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -18,14 +19,17 @@ from kingbus_node.archive.ending import End, Finder, RestoreError, Until
 from kingbus_node.archive.parcel import About, ParcelError, headers_in
 from kingbus_node.archive.parcels import Parcels, unlisted
 from kingbus_node.archive.shelf import Shelf, unpack
+from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.serve.dump.mysql_start import FACT_WRITERS, writers
 from kingbus_node.serve.settings import ServeOptions
 from kingbus_node.serve.supervisor import Supervisor
+from kingbus_node.source.resume import gtid_list
 from kingbus_node.store.catalogue import CatalogueReader, FileInfo
 from kingbus_node.store.entry import Entry, Kind, Meta, encode, prepare
 from kingbus_node.store.errors import CorruptLogError, LaterError, PurgedError
 from kingbus_node.store.log import Log
+from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import FACT_ANEW, LogState
 
 __all__ = ["Restore", "RestoreError", "Until"]
@@ -79,6 +83,31 @@ class Restore:
         """The servers that read, or did."""
         served = self._supervisor
         return [] if served is None else [*served.replicas(), *served.remembered()]
+
+    def deleted_domains(self) -> Iterator[tuple[MariadbGtid, MariadbState, MariadbState]]:
+        """Of each domain that a MariaDB did not know any more in the end: its last GTID, and of the first file without
+        it what was executed before that, and its GTID_LIST. StoreError.
+        """
+
+        def without(last: MariadbGtid, file: FileInfo) -> tuple[MariadbState, MariadbState] | None:
+            try:
+                listed = gtid_list(filter(None, map(reader.entry, range(file.start_index, self._last + 1))))
+                if listed is None or listed.newest(last.domain):
+                    return None
+                before = reader.executed_at_file_start(file.id)
+            except LaterError as error:
+                if not _is_lost(error):
+                    raise
+                return None
+            return (before, listed) if isinstance(before, MariadbState) and before.newest(last.domain) == last else None
+
+        assert isinstance(self.state.executed, MariadbState)
+        with contextlib.closing(LogReader(self._log.directory, elsewhere=self._shelf)) as reader:
+            files = [*reader.files()]
+            for last in self.state.executed.position().values():
+                if newest := without(last, files[-1]):
+                    first = bisect_left(files, True, key=lambda file: bool(without(last, file)))
+                    yield last, *(without(last, files[first]) or newest)
 
     def close(self) -> None:
         """Serves no more, and removes what was fetched."""

@@ -20,10 +20,11 @@ from servers.fixtures import Pool
 from servers.object_store import ObjectStore
 from servers.restores import Restores, last_gtid, stored, wait_applied
 from servers.shell import Shell
-from servers.switching import successor, switched
+from servers.switching import purge, successor, switched
 
 from kingbus_node.demo.compare import table_sums
 from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, Server, connect
+from kingbus_node.demo.node_process import NodeProcess
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.replication import Upstream, executed, replicate, status
 from kingbus_node.demo.servers import Flavor
@@ -31,6 +32,34 @@ from kingbus_node.demo.waiting import wait_until
 
 PAGE = "docs/restore.md"
 DUMP = {Flavor.MYSQL: "### From mysqldump", Flavor.MARIADB: "### From mariadb-dump"}
+
+
+def typed(folder: Path, text: str, server: Server) -> str:
+    """With this machine's addresses and folders in the place of the page's, in a shell that knows its `replay`."""
+    port, shell = ReservedPort(), Shell(folder, server)
+    text = f"{blocks(PAGE, '## Replay the binlogs')[0]}\n{text}".replace("/var/lib/mysql", str(server.data))
+    text = re.sub(r"-h (source|restored|127.0.0.1)", f"--no-defaults -h 127.0.0.1 -P {server.port} -u root", text)
+    text = text.replace("--sql", f"--listen 127.0.0.1:{port.number} --sql")
+    try:
+        return shell.type(re.sub(r"^ *mysql ", f"{server.flavor} ", text, flags=re.MULTILINE))
+    finally:
+        shell.end()
+
+
+def refusal(folder: Path, server: Server, end: str = "") -> str:
+    """The errors with which `replay` fails, without the statement that a client may quote."""
+    before = executed(server)
+    told = typed(folder, f"! replay {end}", server)
+    assert executed(server) == before
+    return "\n".join(re.findall(r"^(?:ERROR|Error).*", told, flags=re.MULTILINE))
+
+
+def archiving(pool: Pool, source: Server) -> NodeProcess:
+    """A node with an archive that the page's commands find in the pool's folder."""
+    (pool.folder / "bucket").mkdir()
+    settings = {"archive": {"url": f"file://{pool.folder}/bucket", "interval": "100ms"}}
+    (pool.folder / "kingbus.yaml").write_text(yaml.safe_dump(settings))
+    return pool.node(source, settings)
 
 
 class Accident:
@@ -70,22 +99,14 @@ class Accident:
         stored(self.source, self.node)
 
     def type(self, text: str, server: Server, backup: str = "") -> str:
-        """With this machine's addresses and folders in the place of the page's."""
-        port, shell = ReservedPort(), Shell(self.folder, server)
-        text = re.sub(r"-h (source|restored|127.0.0.1)", f"--no-defaults -h 127.0.0.1 -P {server.port} -u root", text)
-        text = text.replace("--sql", f"--listen 127.0.0.1:{port.number} --sql")
-        text = text.replace("/backup/mysql", str(self.folder / backup)).replace("/var/lib/mysql", str(server.data))
-        try:
-            return shell.type(re.sub(r"^mysql ", f"{self.flavor} ", text, flags=re.MULTILINE))
-        finally:
-            shell.end()
+        return typed(self.folder, text.replace("/backup/mysql", str(self.folder / backup)), server)
 
     def server(self, folder: Path, options: Options | None = None) -> Server:
         """A new one, which is not started yet."""
         return Server(self.source.binaries, folder, server_id=77, options=options)
 
     def replay(self, server: Server) -> None:
-        self.type(blocks(PAGE, "## Replay the binlogs")[0].replace("2026-12-15 14:03:07", self.moment), server)
+        self.type(blocks(PAGE, "## Replay the binlogs")[1].replace("2026-12-15 14:03:07", self.moment), server)
         assert (table_sums(server), executed(server), status(server)) == (self.then, self.gtids, None)
 
 
@@ -121,6 +142,79 @@ def test_from_a_dump(accident: Accident, loaded: Server) -> None:
     accident.replay(loaded)
 
 
+def test_the_recipe_fails_for_who_does_not_fit(pool: Pool, flavor: Flavor) -> None:
+    source, server = pool.server(SOURCE[flavor]), pool.server(SOURCE[flavor])
+    source.sql("CREATE DATABASE purged")
+    purge(source)
+    node = archiving(pool, source)
+    source.sql("CREATE DATABASE shop", "DROP DATABASE shop")
+    stored(source, node)
+    (pool.folder / "restore.sql").write_text("DO 'of an earlier restore'")
+    if flavor is Flavor.MYSQL:
+        assert "This server has server_uuid" in refusal(pool.folder, source)
+        assert "binlogs that were purged" in refusal(pool.folder, server)
+    else:
+        assert "This server is not at the end" in refusal(pool.folder, server)
+        assert "1236" in str(status(server))
+    typed(pool.folder, blocks(PAGE, DUMP[flavor])[0], source)
+    typed(pool.folder, blocks(PAGE, DUMP[flavor])[1], server)
+    assert "the archive begins later" in refusal(pool.folder, server, "--until 48h")
+    assert "behind the end" in refusal(pool.folder, server, f"--before-gtid {last_gtid(source)}")
+    server.sql(f"SET GLOBAL server_id = {source.server_id}")
+    assert "This server has server_id" in refusal(pool.folder, server)
+    other = "3e11fa47-71ca-11e1-9e33-c80aa9429562:1"  # of a source that the archive has never heard of
+    more = f"gtid_purged = '+{other}'" if flavor is Flavor.MYSQL else f"gtid_slave_pos = '{executed(source)},5-5-1'"
+    server.sql(f"SET GLOBAL server_id = {server.server_id}", f"SET GLOBAL {more}")
+    assert "behind the end" in refusal(pool.folder, server)
+    if flavor is Flavor.MYSQL:
+        server.sql("CREATE DATABASE its_own")
+        client = f"""mysql() {{ command mysql "$@" --init-command="SET @besides = '{other}'"; }}"""
+        typed(pool.folder, f"{client}; replay", server)
+
+
+def test_a_deleted_domain_and_numbers_out_of_order(pool: Pool) -> None:
+    source, server = (pool.server(SOURCE[Flavor.MARIADB]) for _ in range(2))
+    node, row = archiving(pool, source), "INSERT INTO shop.orders VALUES ()"
+    dump, load = blocks(PAGE, DUMP[Flavor.MARIADB])
+    source.sql("SET GLOBAL gtid_strict_mode = 0", "CREATE DATABASE shop", "CREATE TABLE shop.orders (id SERIAL)")
+    typed(pool.folder, dump.replace("backup", "before"), source)
+    source.sql("SET gtid_domain_id = 7", row, row, "SET gtid_domain_id = 0", "DELETE FROM shop.orders LIMIT 1")
+    stored(source, node)
+    purge(source)
+    source.sql("FLUSH BINARY LOGS DELETE_DOMAIN_ID = (7)")
+    typed(pool.folder, dump.replace("backup", "unclear"), source)
+    source.sql(row)
+    typed(pool.folder, dump.replace("backup", "after"), source)
+    source.sql(row, "FLUSH BINARY LOGS", *[row] * 50, "SET server_id = 999, gtid_seq_no = 2", row)
+    wait_until(lambda: "0-999-2" in node.executed(), 60, "the node to have all")
+    wait_stored(node)
+    typed(pool.folder, load.replace("backup", "unclear"), server)
+    assert f"add 7-{source.server_id}-2 to" in refusal(pool.folder, server)
+    for backup in ("before", "after"):
+        server.sql("SET GLOBAL gtid_strict_mode = 0", "RESET MASTER")
+        typed(pool.folder, f"{load.replace('backup', backup)}\nreplay", server)
+        assert table_sums(server) == table_sums(source)
+        assert f"-{server.server_id}-" not in str(server.value("SELECT @@gtid_binlog_state"))
+
+
+def test_a_mariadb_waits_while_it_connects_and_no_longer(mariadb: Accident, pool: Pool) -> None:
+    server = pool.add(mariadb.server(pool.folder))
+    script = """sed -E 's/PORT=[0-9]+/PORT=1/' restore.sql | mariadb -h restored &
+        until mariadb -h restored -e 'SHOW SLAVE STATUS' | grep -q Connecting; do sleep 0.1; done
+        sleep 2; kill -0 $!
+        mariadb -h restored -e 'STOP SLAVE SQL_THREAD'; ! wait $!"""
+    with restoring(mariadb.node, pool.folder / "restore.log", f"--sql={pool.folder}/restore.sql"):
+        assert "PASSWORD" not in typed(pool.folder, script, server)
+
+
+def test_the_statements_are_for_their_owner_alone(mariadb: Accident, tmp_path: Path) -> None:
+    sql = tmp_path / "restore.sql"
+    (tmp_path / "restore.sql.tmp").symlink_to(tmp_path / "theirs")
+    with restoring(mariadb.node, tmp_path / "restore.log", f"--sql={sql}"):
+        assert sql.lstat().st_mode == 0o100600
+    assert {file.name for file in tmp_path.iterdir()} == {"restore.log", "restore.sql.tmp"}
+
+
 @pytest.mark.parametrize(("flavor", "backup"), [*((one, "cold") for one in Flavor), (Flavor.MYSQL, "clone")])
 def test_from_a_copy(accident: Accident, pool: Pool, backup: str) -> None:
     server = accident.server(pool.folder)
@@ -140,8 +234,12 @@ def test_the_drop_table_is_left_out_and_what_was_purged_is_not(accident: Acciden
 
 @pytest.mark.parametrize(
     ("damage", "expected"),
-    [("", "COUNT(*)\n15\n"), ("SET sql_log_bin = 0; DROP TABLE shop.log;", "Last_SQL_Error")],
-    ids=["sound", "damaged"],
+    [
+        ("", "COUNT(*)\n15\n"),
+        ("SET sql_log_bin = 0; DROP TABLE shop.log;", "Last_SQL_Error"),
+        ("SET GLOBAL gtid_purged = CONCAT('+', LEFT(@@gtid_purged, 36), ':999');", "behind the end"),
+    ],
+    ids=["sound", "damaged", "newer"],
 )
 def test_the_drill_finds_out_whether_a_backup_fits(mysql: Accident, pool: Pool, damage: str, expected: str) -> None:
     job = yaml.safe_load((ROOT / "deploy/restore/drill.yaml").read_text())["spec"]["jobTemplate"]
@@ -197,6 +295,11 @@ def test_the_auto_cnf_of_any_source_is_refused(pool: Pool, store: ObjectStore) -
             for twin in (first.source, second.source):
                 replicate(twin, Upstream(port))
                 wait_told(log, f"This server has server_uuid {twin.value('SELECT @@server_uuid')!s}")
+    newer = pool.server(SOURCE[Flavor.MYSQL])
+    newer.sql(f"SET GLOBAL gtid_purged = '{second.source.value('SELECT @@server_uuid')!s}:1'")
+    with restoring(second.node, log, "--until-gtid", early) as port:
+        replicate(newer, Upstream(port))
+        wait_told(log, "behind the end")
 
 
 def test_a_hole_is_told_of_and_stops_only_who_needs_it(pool: Pool) -> None:

@@ -7,6 +7,7 @@ import secrets
 import socket
 import tempfile
 import time
+from contextlib import ExitStack
 from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -22,21 +23,6 @@ if TYPE_CHECKING:
     from kingbus_node.serve.connections import ReplicaReport
 
 _LOOK: Final = 1.0
-_MYSQL: Final = """\
-  CHANGE REPLICATION SOURCE TO SOURCE_HOST='{host}', SOURCE_PORT={port}, SOURCE_USER='{user}',
-    SOURCE_PASSWORD='{password}', SOURCE_AUTO_POSITION=1, SOURCE_SSL=1;
-  START REPLICA;
-  SELECT WAIT_FOR_EXECUTED_GTID_SET('{gtids}');
-  STOP REPLICA; RESET REPLICA ALL;
-"""
-_MARIADB: Final = """\
-  -- gtid_slave_pos has to be that of the backup
-  CHANGE MASTER TO MASTER_HOST='{host}', MASTER_PORT={port}, MASTER_USER='{user}',
-    MASTER_PASSWORD='{password}', MASTER_USE_GTID=slave_pos, MASTER_SSL={tls:d}, MASTER_SSL_VERIFY_SERVER_CERT=0;
-  START SLAVE;
-  SELECT MASTER_GTID_WAIT('{gtids}');
-  STOP SLAVE; RESET SLAVE ALL;
-"""
 
 
 @click.command()
@@ -92,7 +78,6 @@ def restore(
         from kingbus_node.restore import Restore, Until
         from kingbus_node.serve.tls import TlsError
         from kingbus_node.serve.users import UsersError
-        from kingbus_node.store.durable import write_file
         from kingbus_node.store.errors import StoreError
         from kingbus_node.util.ending import told_to_end
     if "" in (until_gtid, before_gtid):
@@ -115,30 +100,36 @@ def restore(
         with told_to_end() as ending, tempfile.TemporaryDirectory(prefix="kingbus-restore-", dir=folder) as place:
             click.echo(f"Looking for the end in {config.archive.url} …", err=True)
             found = Restore(parcels_of(config.archive, archive), Path(place) / "binlogs", config.archive.cache, end)
-            try:
+            with ExitStack() as stack:
+                stack.callback(found.close)
                 statements = _serve(found, config.serve, address, Path(place), once=sql is not None)
                 if found.end is None:
                     short = "" if wanted is None else ", and has nothing later than what was asked for"
                     click.echo(f"The archive reaches until {when(found.reaches)}{short}: all is served.", err=True)
                 if sql is not None:
-                    write_file(sql, statements.encode())
-                    statements = f"  source {sql}\n"
+                    _publish(sql, statements)
+                    stack.callback(sql.unlink, missing_ok=True)
+                    statements = f"  {found.state.flavor} < {sql}\n"  # `source` would go on after an error
                 click.echo(f"It ends with {found.state.executed}. On the server, when the backup is there:\n")
                 click.echo(f"{statements}\nCtrl-C ends this, when no server needs it any more.")
                 followed = _Followed(found)
                 while not ending.wait(_LOOK):
                     followed.look()
-            finally:
-                found.close()
-                if sql is not None:
-                    sql.unlink(missing_ok=True)
     except (ConfigError, StoreError, UsersError, TlsError, OSError, ValueError) as error:
         raise click.ClickException(str(error)) from error
 
 
+def _publish(path: Path, text: str) -> None:
+    """A new file that appears as a whole, for its owner alone. OSError if the name is taken."""
+    with tempfile.NamedTemporaryFile("w", dir=path.parent) as file:
+        file.write(text)
+        file.flush()
+        path.hardlink_to(file.name)
+
+
 def _serve(found: Restore, serve: ServeSettings, address: Address, place: Path, *, once: bool) -> str:
     """With a node's users and certificate, as far as they are on this machine. Returns what to type at the server."""
-    from kingbus_node.binlog.constants import Flavor
+    from kingbus_node.restore_sql import statements
     from kingbus_node.serve.settings import ServeOptions
     from kingbus_node.serve.users import replication_user
 
@@ -149,6 +140,8 @@ def _serve(found: Restore, serve: ServeSettings, address: Address, place: Path, 
         users.mkdir()
         (users / user).write_text(password)
     tls = all(file is not None and os.access(file, os.R_OK) for file in (serve.tls.cert, serve.tls.key))
+    host = socket.gethostname() if address.host in ("0.0.0.0", "::") else address.host
+    text = statements(found, host, address.port, user, password, tls=tls)
     found.serve(
         ServeOptions(
             log_dir=place,
@@ -166,9 +159,7 @@ def _serve(found: Restore, serve: ServeSettings, address: Address, place: Path, 
             log_level="warning",
         )
     )
-    host = socket.gethostname() if address.host in ("0.0.0.0", "::") else address.host
-    text = _MARIADB if found.state.flavor is Flavor.MARIADB else _MYSQL
-    return text.format(host=host, port=address.port, user=user, password=password, tls=tls, gtids=found.state.executed)
+    return text
 
 
 class _Followed:

@@ -24,7 +24,7 @@ transaction (the reader cancels what is open before it asks for a plan).
 from __future__ import annotations
 
 import uuid
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final, Protocol
 
@@ -183,7 +183,7 @@ def forgotten(log: ReadableLog) -> frozenset[int]:
     if known_identity(state) is None or not isinstance(ours, MariadbState) or not isinstance(inherited, str):
         return frozenset()
     assert state.file is not None
-    listed = _listed(log, state.file.start_index)
+    listed = gtid_list(map(log.read, range(state.file.start_index, state.index + 1)))
     before = log.state_at(state.file.start_index - 1).executed
     if listed is None or not isinstance(before, MariadbState):
         return frozenset()
@@ -195,12 +195,10 @@ def forgotten(log: ReadableLog) -> frozenset[int]:
     )
 
 
-def _listed(log: ReadableLog, index: int) -> MariadbState | None:
-    """What the source knew when it began the file that begins with entry `index`. None: that was not sent."""
+def gtid_list(entries: Iterable[Entry]) -> MariadbState | None:
+    """What the source knew when it began the file that begins with `entries`. None: that was not sent."""
     checked = False
-    while index <= log.state.index:
-        entry = log.read(index)
-        index += 1
+    for entry in entries:
         if entry.kind != Kind.DATA:
             continue
         view = memoryview(entry.payload)

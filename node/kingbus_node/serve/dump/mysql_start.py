@@ -99,24 +99,26 @@ def check_given_up(reader: LogReader, held: GtidSet) -> None:
 
 
 def writers(state: LogState) -> set[str]:
-    """The server_uuid of the source, and of all that have written before."""
+    """The server_uuid of the source, and of all that have written before; in a restore, also behind its end."""
     source, executed = state.facts.get(FACT_SOURCE), state.executed
     found = {str(UUID(bytes=uuid)) for (uuid, _), _ in executed.sources()} if isinstance(executed, GtidSet) else set()
-    return found | {str(source.get("server_uuid"))} if isinstance(source, dict) else found
+    if isinstance(known := state.facts.get(FACT_WRITERS), list):
+        found.update(map(str, known))
+    return found | {str(source["server_uuid"])} if isinstance(source, dict) and source.get("server_uuid") else found
 
 
 def check_fits(request: DumpRequest, facts: SessionFacts, state: LogState) -> None:
     """Before a restore, behind which nothing will come: the server must not be the double of any source, nor have more
     already than it is to have in the end.
     """
-    known = state.facts.get(FACT_WRITERS)
-    if facts.replica_uuid and isinstance(known, list) and facts.replica_uuid in known:
+    known = writers(state)
+    if facts.replica_uuid in known:
         raise has_written(facts.replica_uuid)
     if request.kind is DumpKind.GTID and isinstance(state.executed, GtidSet):
         held = decode_set(request.gtid_set)
         more = GtidSet()
-        for uuid in {uuid for (uuid, _), _ in state.executed.sources()}:
-            more = more | (held.only(uuid) - state.executed)
+        for uuid in known:
+            more = more | (held.only(parse_uuid(uuid)) - state.executed)
         if more:
             raise behind_the_end(str(more))
 

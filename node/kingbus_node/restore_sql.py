@@ -1,0 +1,108 @@
+"""The statements that take a server exactly to the end of a restore, or fail. They write nothing to its binlog.
+
+They look for themselves whether the server fits: a server's own waits mean "at least", so they may return before it has
+even connected, and been refused.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
+from kingbus_node.restore import Restore
+from kingbus_node.serve.dump.mysql_start import writers
+from kingbus_node.serve.sql.logview import FACT_SOURCE
+from kingbus_node.source.resume import never_logged
+
+_SAME_ID: Final = "CONCAT('This server has server_id ', @@server_id, ', as a source had: set another')"
+_NEWER: Final = "This server has transactions behind the end: take an older backup"
+# Outside of stored programs MySQL has no IF. But it quotes a value that a variable can't have.
+_MYSQL: Final = """\
+  SET @end = '{end}';
+  SET @allowed = CONCAT_WS(',', @end, '{untold}', @besides, CONCAT(@@server_uuid, ':1-9223372036854775806'));
+  SET completion_type = CASE
+    WHEN FIND_IN_SET(@@server_uuid, '{uuids}')
+      THEN CONCAT('This server has server_uuid ', @@server_uuid, ', as a source had: delete auto.cnf')
+    WHEN FIND_IN_SET(@@server_id, '{ids}') THEN {same_id}
+    WHEN NOT GTID_SUBSET(@@GLOBAL.gtid_executed, @allowed)
+      THEN CONCAT('{newer}. ', GTID_SUBTRACT(@@GLOBAL.gtid_executed, @allowed))
+    WHEN NOT GTID_SUBSET('{purged}', @@GLOBAL.gtid_executed)
+      THEN 'This server needs binlogs that were purged: take a newer backup'
+    ELSE @@completion_type END;
+  CHANGE REPLICATION SOURCE TO SOURCE_HOST='{host}', SOURCE_PORT={port}, SOURCE_USER='{user}',
+    SOURCE_PASSWORD='{password}', SOURCE_AUTO_POSITION=1, SOURCE_SSL=1;
+  START REPLICA;
+  DO WAIT_FOR_EXECUTED_GTID_SET(@end);
+  STOP REPLICA;
+  SET completion_type = IF(GTID_SUBSET(@end, @@GLOBAL.gtid_executed) AND GTID_SUBSET(@@GLOBAL.gtid_executed, @allowed),
+    @@completion_type, 'This server is not at the end: see SHOW REPLICA STATUS');
+  RESET REPLICA ALL;
+"""
+# MASTER_GTID_WAIT compares the numbers alone, and those of different servers need not rise.
+# The password is in neither block: the client prints one that fails.
+_MARIADB: Final = """\
+  -- gtid_slave_pos has to be that of the backup
+  DELIMITER //
+  BEGIN NOT ATOMIC
+    DECLARE same_id TEXT DEFAULT {same_id};
+    IF FIND_IN_SET(@@server_id, '{ids}') THEN
+      SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = same_id;
+    ELSEIF {beyond} THEN
+      SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = '{newer}';
+    END IF;{deleted}
+  END//
+  CHANGE MASTER TO MASTER_HOST='{host}', MASTER_PORT={port}, MASTER_USER='{user}',
+    MASTER_PASSWORD='{password}', MASTER_USE_GTID=slave_pos, MASTER_SSL={tls:d}, MASTER_SSL_VERIFY_SERVER_CERT=0//
+  BEGIN NOT ATOMIC
+    START SLAVE;
+    REPEAT DO SLEEP(1); UNTIL {at}
+      OR (SELECT COUNT(*) FROM information_schema.PROCESSLIST
+        WHERE USER = 'system user' AND COMMAND IN ('Connect', 'Slave_IO', 'Slave_SQL')) < 2
+    END REPEAT;
+    STOP SLAVE;
+    IF NOT ({at}) THEN
+      SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'This server is not at the end: see SHOW REPLICA STATUS';
+    END IF;
+    RESET SLAVE ALL;
+  END//
+  DELIMITER ;
+"""
+# A backup that does not name a deleted domain is from before all of it, or from after its deletion.
+_DELETED: Final = """
+    IF @@gtid_slave_pos NOT REGEXP '(^|,){last.domain}-' THEN
+      IF {beyond} THEN
+        SET GLOBAL gtid_slave_pos = CONCAT(@@gtid_slave_pos, ',{last}');
+      ELSEIF {at} THEN
+        SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'If the backup has the deleted domain, add {last} to gtid_slave_pos';
+      END IF;
+    END IF;"""
+
+
+def statements(found: Restore, host: str, port: int, user: str, password: str, *, tls: bool) -> str:
+    """For the command line client. Before `found` serves. StoreError."""
+    state = found.state
+    end, source = state.executed, state.facts.get(FACT_SOURCE)
+    ids = {str(source.get("server_id"))} if isinstance(source, dict) else set()
+    both = {"host": host, "port": port, "user": user, "password": password, "same_id": _SAME_ID, "newer": _NEWER}
+    if not isinstance(end, MariadbState):
+        uuids, untold = ",".join(sorted(writers(state))), never_logged(state)
+        return _MYSQL.format(**both, ids=",".join(ids), uuids=uuids, end=end, untold=untold, purged=state.purged or "")
+    ids |= {str(gtid.server) for gtid in end}
+    deleted = "".join(
+        _DELETED.format(last=last, beyond=_beyond(before), at=_at(listed.position().values()))
+        for last, before, listed in found.deleted_domains()
+    )
+    at = _at(end.position().values())
+    return _MARIADB.format(**both, ids=",".join(sorted(ids)), tls=tls, beyond=_beyond(end), at=at, deleted=deleted)
+
+
+def _at(position: Iterable[MariadbGtid]) -> str:
+    return " AND ".join(f"FIND_IN_SET('{gtid}', @@gtid_slave_pos)" for gtid in position) or "TRUE"
+
+
+def _beyond(state: MariadbState) -> str:
+    """Whether the server's position has more GTIDs, of two dashes each, than `state` has of them."""
+    number = "CAST(NULLIF(REGEXP_SUBSTR(@@gtid_slave_pos, '(?<=^{0}-{1}-|,{0}-{1}-)[0-9]+'), '') AS UNSIGNED)"
+    had = "".join(f"\n        + IFNULL({number.format(*gtid)} <= {gtid.sequence}, 0)" for gtid in state)
+    return f"LENGTH(REGEXP_REPLACE(@@gtid_slave_pos, '[^-]', '')) / 2 > 0{had}"
