@@ -30,7 +30,7 @@ from kingbus_node.store.entry import Entry, Kind, Meta, encode, prepare
 from kingbus_node.store.errors import CorruptLogError, LaterError, PurgedError
 from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
-from kingbus_node.store.state import FACT_ANEW, LogState
+from kingbus_node.store.state import LogState
 
 __all__ = ["Restore", "RestoreError", "Until"]
 
@@ -183,8 +183,7 @@ class Restore:
         """What is served begins with the oldest source file that the bucket has as a whole, of this history."""
         log.look_elsewhere(self._shelf)
         state = log.state
-        anew = state.facts.get(FACT_ANEW)
-        first = anew if isinstance(anew, int) else 1
+        first = history_of(state) or 1
 
         def before(index: int, _: int) -> Iterator[FileInfo]:
             with contextlib.suppress(ParcelError):

@@ -53,7 +53,7 @@ _MARIADB: Final = """\
     END IF;{deleted}
   END//
   CHANGE MASTER TO MASTER_HOST='{host}', MASTER_PORT={port}, MASTER_USER='{user}',
-    MASTER_PASSWORD='{password}', MASTER_USE_GTID=slave_pos, MASTER_SSL={tls:d}, MASTER_SSL_VERIFY_SERVER_CERT=0//
+    MASTER_PASSWORD='{password}', MASTER_USE_GTID=slave_pos, MASTER_SSL=1, MASTER_SSL_VERIFY_SERVER_CERT=0//
   BEGIN NOT ATOMIC
     START SLAVE;
     REPEAT DO SLEEP(1); UNTIL {at}
@@ -79,7 +79,7 @@ _DELETED: Final = """
     END IF;"""
 
 
-def statements(found: Restore, host: str, port: int, user: str, password: str, *, tls: bool) -> str:
+def statements(found: Restore, host: str, port: int, user: str, password: str) -> str:
     """For the command line client. Before `found` serves. StoreError."""
     state = found.state
     end, source = state.executed, state.facts.get(FACT_SOURCE)
@@ -94,7 +94,7 @@ def statements(found: Restore, host: str, port: int, user: str, password: str, *
         for last, before, listed in found.deleted_domains()
     )
     at = _at(end.position().values())
-    return _MARIADB.format(**both, ids=",".join(sorted(ids)), tls=tls, beyond=_beyond(end), at=at, deleted=deleted)
+    return _MARIADB.format(**both, ids=",".join(sorted(ids)), beyond=_beyond(end), at=at, deleted=deleted)
 
 
 def _at(position: Iterable[MariadbGtid]) -> str:

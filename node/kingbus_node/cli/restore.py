@@ -141,7 +141,7 @@ def _serve(found: Restore, serve: ServeSettings, address: Address, place: Path, 
         (users / user).write_text(password)
     tls = all(file is not None and os.access(file, os.R_OK) for file in (serve.tls.cert, serve.tls.key))
     host = socket.gethostname() if address.host in ("0.0.0.0", "::") else address.host
-    text = statements(found, host, address.port, user, password, tls=tls)
+    text = statements(found, host, address.port, user, password)
     found.serve(
         ServeOptions(
             log_dir=place,

@@ -176,6 +176,7 @@ CHANGES: dict[str, list[Any]] = {
     "storage": [
         {"size": "60Gi"}, {"accessMode": "ReadWriteOncePod"}, {"reclaim": "Delete"}, {"storageClassName": "fast"},
         {"retention": {"maxAge": "1d"}}, {"retention": {"maxBytes": "1Gi"}}, {"retention": {"keepForReplicas": False}},
+        {"retention": {"keepForReplicasFor": "2d"}},
     ],
     "archive": [{"url": "s3://binlogs/orders"}], "serviceAccountAnnotations": [{"a": "b"}],
     "services": [{"leader": {"port": 1}}], "monitoring": [{"podMonitor": False}], "resources": [{}],
