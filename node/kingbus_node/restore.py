@@ -12,6 +12,7 @@ import threading
 from bisect import bisect_left
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from kingbus_node.archive.checking import folded, history_of
@@ -19,6 +20,7 @@ from kingbus_node.archive.ending import End, Finder, RestoreError, Until
 from kingbus_node.archive.parcel import About, ParcelError, headers_in
 from kingbus_node.archive.parcels import Parcels, unlisted
 from kingbus_node.archive.shelf import Shelf, unpack
+from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.serve.dump.mysql_start import FACT_WRITERS, writers
@@ -84,12 +86,12 @@ class Restore:
         served = self._supervisor
         return [] if served is None else [*served.replicas(), *served.remembered()]
 
-    def deleted_domains(self) -> Iterator[tuple[MariadbGtid, MariadbState, MariadbState]]:
-        """Of each domain that a MariaDB did not know any more in the end: its last GTID, and of the first file without
-        it what was executed before that, and its GTID_LIST. StoreError.
+    def deleted_domains(self) -> Iterator[tuple[MariadbGtid, MariadbState]]:
+        """Of each domain that a MariaDB did not know any more in the end: its last GTID, and what was executed before
+        the first file whose GTID_LIST is without it. StoreError.
         """
 
-        def without(last: MariadbGtid, file: FileInfo) -> tuple[MariadbState, MariadbState] | None:
+        def without(last: MariadbGtid, file: FileInfo) -> MariadbState | None:
             try:
                 listed = gtid_list(filter(None, map(reader.entry, range(file.start_index, self._last + 1))))
                 if listed is None or listed.newest(last.domain):
@@ -99,7 +101,7 @@ class Restore:
                 if not _is_lost(error):
                     raise
                 return None
-            return (before, listed) if isinstance(before, MariadbState) and before.newest(last.domain) == last else None
+            return before if isinstance(before, MariadbState) and before.newest(last.domain) == last else None
 
         assert isinstance(self.state.executed, MariadbState)
         with contextlib.closing(LogReader(self._log.directory, elsewhere=self._shelf)) as reader:
@@ -107,7 +109,25 @@ class Restore:
             for last in self.state.executed.position().values():
                 if newest := without(last, files[-1]):
                     first = bisect_left(files, True, key=lambda file: bool(without(last, file)))
-                    yield last, *(without(last, files[first]) or newest)
+                    yield last, without(last, files[first]) or newest
+
+    def domains(self) -> Iterator[tuple[int, MariadbState]]:
+        """Where a MariaDB has several: each that begins in the archive, and what was executed then. StoreError."""
+
+        def has(domain: int, executed: ExecutedSet) -> bool:
+            return isinstance(executed, MariadbState) and executed.newest(domain) is not None
+
+        assert isinstance(self.state.executed, MariadbState)
+        known = self.state.executed.position()
+        with contextlib.closing(LogReader(self._log.directory, elsewhere=self._shelf)) as reader:
+            for domain in known if len(known) > 1 else ():
+                try:
+                    index = reader.first_entry_where(partial(has, domain))
+                    if index is not None and isinstance(then := reader.state_after(index).executed, MariadbState):
+                        yield domain, then
+                except LaterError as error:
+                    if not _is_lost(error):
+                        raise
 
     def close(self) -> None:
         """Serves no more, and removes what was fetched."""

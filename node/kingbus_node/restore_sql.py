@@ -16,7 +16,7 @@ from kingbus_node.serve.sql.logview import FACT_SOURCE
 from kingbus_node.source.resume import never_logged
 
 _SAME_ID: Final = "CONCAT('This server has server_id ', @@server_id, ', as a source had: set another')"
-_NEWER: Final = "This server has transactions behind the end: take an older backup"
+_NEWER: Final = "This server has transactions past the end: take an older backup"
 # Outside of stored programs MySQL has no IF. But it quotes a value that a variable can't have.
 _MYSQL: Final = """\
   SET @end = '{end}';
@@ -38,6 +38,7 @@ _MYSQL: Final = """\
   SET completion_type = IF(GTID_SUBSET(@end, @@GLOBAL.gtid_executed) AND GTID_SUBSET(@@GLOBAL.gtid_executed, @allowed),
     @@completion_type, 'This server is not at the end: see SHOW REPLICA STATUS');
   RESET REPLICA ALL;
+  SELECT @@GLOBAL.gtid_executed AS 'Restored up to';
 """
 # MASTER_GTID_WAIT compares the numbers alone, and those of different servers need not rise.
 # The password is in neither block: the client prints one that fails.
@@ -65,6 +66,7 @@ _MARIADB: Final = """\
       SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'This server is not at the end: see SHOW REPLICA STATUS';
     END IF;
     RESET SLAVE ALL;
+    SELECT @@gtid_slave_pos AS 'Restored up to';
   END//
   DELIMITER ;
 """
@@ -76,6 +78,12 @@ _DELETED: Final = """
       ELSEIF {at} THEN
         SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'If the backup has the deleted domain, add {last} to gtid_slave_pos';
       END IF;
+    END IF;"""
+# A source that was made from a dump does not name domains in which it has written nothing yet, and has their rows.
+_UNNAMED: Final = """
+    IF @@gtid_slave_pos NOT REGEXP '(^|,){domain}-' AND {beyond} THEN
+      SIGNAL SQLSTATE '45000'
+        SET MESSAGE_TEXT = 'The backup does not name domain {domain}, which is older: add its GTID to gtid_slave_pos';
     END IF;"""
 
 
@@ -89,10 +97,16 @@ def statements(found: Restore, host: str, port: int, user: str, password: str) -
         uuids, untold = ",".join(sorted(writers(state))), never_logged(state)
         return _MYSQL.format(**both, ids=",".join(ids), uuids=uuids, end=end, untold=untold, purged=state.purged or "")
     ids |= {str(gtid.server) for gtid in end}
+    gone = list(found.deleted_domains())
+    unnamed = {last.domain for last, _ in gone}
     deleted = "".join(
-        _DELETED.format(last=last, beyond=_beyond(before), at=_at(listed.position().values()))
-        for last, before, listed in found.deleted_domains()
-    )
+        _DELETED.format(
+            last=last,
+            beyond=_beyond(before),
+            at=_at(one for one in before.position().values() if one.domain not in unnamed),
+        )
+        for last, before in gone
+    ) + "".join(_UNNAMED.format(domain=domain, beyond=_beyond(then)) for domain, then in found.domains())
     at = _at(end.position().values())
     return _MARIADB.format(**both, ids=",".join(sorted(ids)), beyond=_beyond(end), at=at, deleted=deleted)
 

@@ -159,13 +159,13 @@ def test_the_recipe_fails_for_who_does_not_fit(pool: Pool, flavor: Flavor) -> No
     typed(pool.folder, blocks(PAGE, DUMP[flavor])[0], source)
     typed(pool.folder, blocks(PAGE, DUMP[flavor])[1], server)
     assert "the archive begins later" in refusal(pool.folder, server, "--until 48h")
-    assert "behind the end" in refusal(pool.folder, server, f"--before-gtid {last_gtid(source)}")
+    assert "past the end" in refusal(pool.folder, server, f"--before-gtid {last_gtid(source)}")
     server.sql(f"SET GLOBAL server_id = {source.server_id}")
     assert "This server has server_id" in refusal(pool.folder, server)
     other = "3e11fa47-71ca-11e1-9e33-c80aa9429562:1"  # of a source that the archive has never heard of
     more = f"gtid_purged = '+{other}'" if flavor is Flavor.MYSQL else f"gtid_slave_pos = '{executed(source)},5-5-1'"
     server.sql(f"SET GLOBAL server_id = {server.server_id}", f"SET GLOBAL {more}")
-    assert "behind the end" in refusal(pool.folder, server)
+    assert "past the end" in refusal(pool.folder, server)
     if flavor is Flavor.MYSQL:
         server.sql("CREATE DATABASE its_own")
         client = f"""mysql() {{ command mysql "$@" --init-command="SET @besides = '{other}'"; }}"""
@@ -237,7 +237,7 @@ def test_the_drop_table_is_left_out_and_what_was_purged_is_not(accident: Acciden
     [
         ("", "COUNT(*)\n15\n"),
         ("SET sql_log_bin = 0; DROP TABLE shop.log;", "Last_SQL_Error"),
-        ("SET GLOBAL gtid_purged = CONCAT('+', LEFT(@@gtid_purged, 36), ':999');", "behind the end"),
+        ("SET GLOBAL gtid_purged = CONCAT('+', LEFT(@@gtid_purged, 36), ':999');", "past the end"),
     ],
     ids=["sound", "damaged", "newer"],
 )
@@ -257,7 +257,7 @@ def test_the_drill_finds_out_whether_a_backup_fits(mysql: Accident, pool: Pool, 
 
 def test_the_section_archive_is_all_that_a_machine_needs(mariadb: Accident, tmp_path: Path) -> None:
     told = mariadb.type(blocks(PAGE, "## What can be restored")[0], mariadb.source)
-    assert re.fullmatch(r"Can be restored: a backup with no transaction .*\nRead .*: no problems.\n", told), told
+    assert re.fullmatch(r"Can be restored: any backup, .*\nRead .*: no problems.\n", told), told
     node, log = copy.copy(mariadb.node), tmp_path / "restore.log"
     node.folder = mariadb.folder
     with restoring(node, log, "--until=0s") as port:
@@ -299,7 +299,7 @@ def test_the_auto_cnf_of_any_source_is_refused(pool: Pool, store: ObjectStore) -
     newer.sql(f"SET GLOBAL gtid_purged = '{second.source.value('SELECT @@server_uuid')!s}:1'")
     with restoring(second.node, log, "--until-gtid", early) as port:
         replicate(newer, Upstream(port))
-        wait_told(log, "behind the end")
+        wait_told(log, "past the end")
 
 
 def test_a_hole_is_told_of_and_stops_only_who_needs_it(pool: Pool) -> None:
@@ -347,3 +347,13 @@ def test_a_store_that_is_away_is_told_of_and_waited_for(pool: Pool, store: Objec
 
 def test_long_statements_and_set_timestamp_move_no_end(pool: Pool, store: ObjectStore, flavor: Flavor) -> None:
     Restores(pool, store, flavor, seed=1).run(6, print)
+
+
+def test_a_backup_that_does_not_name_an_older_domain_is_refused(pool: Pool) -> None:
+    source, server = (pool.server(SOURCE[Flavor.MARIADB]) for _ in range(2))
+    node = archiving(pool, source)
+    for number, domain in enumerate((0, 7, 0, 7)):
+        source.sql(f"SET gtid_domain_id = {domain}", f"CREATE DATABASE d{number}")
+        stored(source, node)
+    server.sql(f"SET GLOBAL gtid_slave_pos = '0-{source.server_id}-2'")
+    assert "does not name domain 7" in refusal(pool.folder, server)

@@ -58,9 +58,10 @@ def history_of(state: LogState) -> int:
     return anew if isinstance(anew, int) else 0
 
 
-def is_break(meta: Meta) -> bool:
-    """Whether an entry says that the log begins anew, or goes on behind transactions that it never had."""
-    return isinstance(meta.json, dict) and bool(meta.json.get(FACT_ANEW) or meta.json.get(FACT_ACCEPTED_PURGED))
+def break_in(meta: Meta) -> str | None:
+    """The fact by which an entry says that the log begins anew, or goes on behind transactions that it never had."""
+    facts = meta.json if isinstance(meta.json, dict) else {}
+    return next((fact for fact in (FACT_ANEW, FACT_ACCEPTED_PURGED) if facts.get(fact)), None)
 
 
 class _Point(NamedTuple):
@@ -130,7 +131,7 @@ def _marks(about: About, entries: bytes) -> Iterator[tuple[int, bool]]:
             return
         if header.kind == Kind.DATA and header.flags & Flag.FILE_START:
             yield header.index, False
-        elif header.kind == Kind.STATE and is_break(Meta.decode(entries[at : at + header.meta_len])):
+        elif header.kind == Kind.STATE and break_in(Meta.decode(entries[at : at + header.meta_len])):
             yield header.index, True
         at += header.size
 
@@ -142,7 +143,8 @@ def _before(about: About, entries: bytes, index: int) -> _Point:
 
 def _restorable(since: _Point | None, until: _Point | None) -> Iterator[str]:
     if since is not None:
-        yield f"Can be restored: a backup with {since} or more, up to {until}"
+        backup = f"a backup with {since} or more" if str(since.executed or "") else "any backup"
+        yield f"Can be restored: {backup}, up to {until}"
 
 
 def _missing(begin: _Point, end: _Point) -> str:

@@ -49,8 +49,7 @@ def parcels_of(settings: ArchiveSettings, name: str | None = None, *, latest: bo
                 found[folder] = one
         except ParcelError as error:
             if name in (None, folder):
-                way = "If it is damaged, move it out of the bucket. With --archive another archive can be read"
-                raise RestoreError(f"{error}. {way}") from error
+                raise RestoreError(error.advised + ". With --archive another one can be read" * bool(found)) from error
     names = [folder for folder, old in found.items() if not any(new.takes_over(old) for new in found.values())]
     if name is None and len(names) == 1:
         name = names[0]

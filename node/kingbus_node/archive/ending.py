@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from kingbus_node.archive.checking import history_of, is_break, walk, when
+from kingbus_node.archive.checking import break_in, history_of, walk, when
 from kingbus_node.archive.parcel import About, ParcelError
 from kingbus_node.archive.parcels import Parcels
 from kingbus_node.binlog.constants import GTID_EVENTS, ChecksumAlgorithm, EventType, Flavor
@@ -26,7 +26,7 @@ from kingbus_node.binlog.scan import Events, event_of
 from kingbus_node.binlog.transactions import TransactionTracker
 from kingbus_node.store.entry import OFFSET_MASK, Entry, Flag, Kind, Meta, decode
 from kingbus_node.store.errors import StoreError
-from kingbus_node.store.state import LogState
+from kingbus_node.store.state import FACT_ACCEPTED_PURGED, FACT_ANEW, LogState
 from kingbus_node.util.crc import crc32
 
 _WRONG: Final = 60_000_000
@@ -61,7 +61,7 @@ class End(NamedTuple):
 class _Begun(NamedTuple):
     """A transaction that begins with event `row` of an entry, and ends in entry `last`. following: the row of the next
     one in the same entry, else 0. moment: when it was committed, Unix microseconds; doubt: why that is not sure.
-    Without a GTID it is a break in the history.
+    Without a GTID it is where the log begins anew.
     """
 
     entry: Entry
@@ -94,18 +94,21 @@ class Finder:
     def _of_moment(self, moment: int) -> End | None:
         near = self._near(moment)
         last: _Begun | None = None
+        anew: _Begun | None = None  # later than the moment; what the new source had committed before follows it
         hole = ""
         for one in self._transactions(self._parcels.first_behind(1) or 1 if near is None else _begins(near)):
             if isinstance(one, str):
                 hole = hole or one
             elif one.moment <= moment:
-                last, hole = one, ""
-            elif hole:
+                last, anew, hole = one, None, ""
+            elif not one.gtid:
+                anew = anew or one
+            elif hole or anew is not None:
                 break
             elif one.doubt:
                 raise RestoreError(
-                    f"whether {one.gtid or 'what follows'} was committed by then is not known: {one.doubt}. Look for "
-                    "the transaction with `kingbus binlogs find`, and say --before-gtid"
+                    f"whether {one.gtid} was committed by then is not known: {one.doubt}. Look for "
+                    "the transaction with `kingbus binlogs events`, and say --before-gtid"
                 )
             elif near is None and last is None:
                 raise RestoreError(f"the archive begins later, with {one.gtid} of {when(one.moment // 1000)}")
@@ -116,7 +119,7 @@ class Finder:
             raise RestoreError(
                 f"what was committed by then is not known: {hole}. {way}`kingbus archive verify` tells what is missing"
             )
-        return None
+        return None if anew is None else End(anew.entry.index, None)
 
     def _near(self, moment: int) -> About | None:
         """The last parcel before which all was committed by then. When the cluster had it says how early that is at
@@ -126,7 +129,12 @@ class Finder:
 
         def begins_before(about: About) -> bool:
             return next(
-                (one.moment <= moment for one in self._transactions(about.first) if not isinstance(one, str)), False
+                (
+                    one.moment <= moment
+                    for one in self._transactions(about.first)
+                    if not isinstance(one, str) and one.gtid
+                ),
+                False,
             )
 
         found = self._last_where(
@@ -152,7 +160,7 @@ class Finder:
         places = {about.first: about for about in self._places(lacks) if about is not None}
         if not places:
             raise RestoreError(f"{wanted} was executed before the archive begins")
-        why, found = "`kingbus binlogs find` tells those around it", []
+        why, found = "`kingbus archive verify` tells which it has", []
         for about in places.values():
             for one in self._transactions(_begins(about)):
                 if isinstance(one, str):
@@ -223,7 +231,10 @@ class Finder:
             for _ in range(about.first, about.last + 1):
                 entry, header = decode(data, at)
                 at += header.size
-                if is_break(entry.meta) and entry.index >= index:
+                broken = break_in(entry.meta) if entry.index >= index else None
+                if broken == FACT_ACCEPTED_PURGED:
+                    yield "the cluster has accepted a source that had purged transactions"
+                elif broken == FACT_ANEW:
                     yield _Begun(entry, 0, 0, entry.index, False, "", *self._moment_of(about, entry, 0))
                 elif entry.kind is Kind.DATA and entry.index >= index:
                     opened = entry if entry.flags & Flag.FIRST else opened

@@ -53,6 +53,20 @@ MAX_ENTRIES: Final = 256 << 20
 class ParcelError(StoreError):
     """An object of the archive that is no parcel, is damaged, or cannot be opened with the keys that are here."""
 
+    @property
+    def advised(self) -> str:
+        """The text, for the newest object of an archive, without which nothing goes on."""
+        return f"{self}. If it is damaged, move it out of the bucket"
+
+
+class KeysError(ParcelError):
+    """Nothing is wrong with the object, as far as one can tell."""
+
+    @property
+    def advised(self) -> str:
+        """It is to stay."""
+        return str(self)
+
 
 @dataclass(frozen=True, slots=True)
 class About:
@@ -133,21 +147,22 @@ class Keys:
         nonce = os.urandom(_NONCE)
         return nonce + self._keys[self._newest].encrypt(nonce, data, name.encode())
 
-    def open(self, data: bytes, number: int, name: str) -> bytes:
-        """The inverse. ParcelError."""
+    def open(self, data: bytes, number: int, name: str, part: str) -> bytes:
+        """The inverse, for the name ``name/part``. ParcelError."""
         if not number and self._plain:
             return data
         if not number:
-            raise ParcelError(
+            raise KeysError(
                 f"{name} is not sealed, so anybody could have written it. Is it from before the archive had keys? "
                 f"Then add the line `{_PLAIN}` to archive.encryption.key_file"
             )
         key = self._keys.get(number)
         if key is None:
-            raise ParcelError(f"{name} is sealed with a key that is not in archive.encryption.key_file")
+            unset = "" if self._keys else ", which is not set"
+            raise KeysError(f"{name} is sealed with a key that is not in archive.encryption.key_file{unset}")
         try:
-            return key.decrypt(data[:_NONCE], data[_NONCE:], name.encode())
-        except InvalidTag:
+            return key.decrypt(data[:_NONCE], data[_NONCE:], f"{name}/{part}".encode())
+        except (InvalidTag, ValueError):
             raise ParcelError(f"{name} was changed, or is of another name: its seal does not fit") from None
 
 
@@ -197,11 +212,12 @@ def layout_of(data: bytes, name: str) -> Layout:
 
 def read_about(data: bytes, layout: Layout, keys: Keys, name: str) -> About:
     """What a parcel says of itself; `data`: it, up to there at least. ParcelError."""
-    text = _inflated(keys.open(data[HEAD_SIZE : layout.about_end], layout.key, f"{name}/about"), _MAX_ABOUT, name)
+    text = _inflated(keys.open(data[HEAD_SIZE : layout.about_end], layout.key, name, "about"), _MAX_ABOUT, name)
     try:
         told = json.loads(text)
         files = [FileInfo(*one) for one in told.pop("files")]
         times = [(int(index), int(at)) for index, at in told["times"]]
+        told = {name: told[name] for name in told.keys() & About.__dataclass_fields__}  # a later release may say more
         return About(**{**told, "files": files, "times": times, "length": layout.end})
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
         raise ParcelError(f"{name} says nothing sensible of itself: {error!r}") from error
@@ -211,7 +227,7 @@ def read_entries(data: bytes, about: About, layout: Layout, keys: Keys, name: st
     """The entries of a whole parcel, as they lay in a segment. Their own checksums are not looked at. ParcelError."""
     if len(data) != layout.end:
         raise ParcelError(f"{name} has {len(data)} bytes, expected {layout.end}")
-    entries = _inflated(keys.open(data[layout.about_end :], layout.key, f"{name}/entries"), MAX_ENTRIES, name)
+    entries = _inflated(keys.open(data[layout.about_end :], layout.key, name, "entries"), MAX_ENTRIES, name)
     if len(entries) != about.size:
         raise ParcelError(f"{name} holds {len(entries)} bytes of entries, expected {about.size}")
     return entries

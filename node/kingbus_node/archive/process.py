@@ -199,11 +199,14 @@ class Archivist:
                 parcels = self._opened().parcels
                 if writer is None:
                     parcels.bucket.probe()
+                    logger.info("storing binlogs in %s, as archive %s", parcels.bucket.url, part)
                     interval = self._task.settings.interval
                     writer = Writer(self._task.log, self._watermark, parcels, self._moments, interval)
                 pause = 0.0 if writer.step() else _LOOK
                 turn.stored, turn.skipped = writer.stored, writer.skipped
                 if writer.stored is not None:
+                    if turn.trouble:
+                        logger.info("binlogs are stored in the archive again")
                     turn.trouble, turn.damaged = "", None
                     backoff.reset()
                 if (newest := writer.newest) is not None:

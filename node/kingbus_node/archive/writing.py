@@ -66,6 +66,7 @@ class Moments:
     def __init__(self, watermark: Watermark) -> None:
         self._watermark = watermark
         self._seen = watermark.visible_index  # of this it is not known when it came
+        self._at = 0
         self._noted: deque[tuple[int, int]] = deque([(self._seen, 0)])
         self._lock = threading.Lock()
         threading.Thread(target=self._run, name="moments", daemon=True).start()
@@ -95,8 +96,9 @@ class Moments:
         with self._lock:
             visible = self._watermark.visible_index
             if visible > self._seen:
+                before, self._at = self._at, time.time_ns() // 1_000_000 + 1  # never too early
                 self._seen = visible
-                self._noted.append((visible, time.time_ns() // 1_000_000 + 1))  # never too early
+                self._noted.append((visible, self._at if self._at >= before else 0))  # not by a clock that goes back
                 if len(self._noted) > _NOTED:
                     self._noted = deque(islice(self._noted, 0, None, 2))
             return visible
@@ -200,7 +202,7 @@ class Writer:
             newest = self._parcels.newest()
             return self._state_before(self._parcels.parts[-1].first) if newest is None else self._beside(newest)
         except ParcelError as error:
-            raise ParcelError(f"{error}. If it is damaged, move it out of the bucket: it is stored anew") from error
+            raise ParcelError(error.advised) from error
 
     def _beside(self, there: About) -> LogState | None:
         """The state after the entries of a parcel that somebody has stored; None while this log has not got so far."""

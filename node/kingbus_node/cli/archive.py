@@ -49,7 +49,7 @@ def recoverable(archived: object) -> str:
     if not isinstance(until, int | float):
         return "not known yet"
     ago = max(0.0, time.time() - until)
-    return f"up to {time.strftime('%Y-%m-%d %H:%M:%S', time.localtime(until))}, {ago:.0f} s ago"
+    return f"up to {time.strftime('%Y-%m-%d %H:%M:%S %Z', time.localtime(until))}, {ago:.0f} s ago"
 
 
 def _of_a_bucket(command: Callable[..., None]) -> Callable[..., None]:

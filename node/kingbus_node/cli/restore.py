@@ -26,8 +26,8 @@ _LOOK: Final = 1.0
 
 
 @click.command()
-@click.option("--until", metavar="TIME", help="End behind what was committed by then: 2026-12-15 14:03:07, 14:03, 2h.")
-@click.option("--until-gtid", metavar="GTID", help="End behind this transaction.")
+@click.option("--until", metavar="TIME", help="End after what was committed by then: 2026-12-15 14:03:07, 14:03, 2h.")
+@click.option("--until-gtid", metavar="GTID", help="End after this transaction.")
 @click.option("--before-gtid", metavar="GTID", help="End before this transaction: the DROP TABLE, say.")
 @click.option(
     "--config",

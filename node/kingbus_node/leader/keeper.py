@@ -40,7 +40,7 @@ from kingbus_node.leader.retention import (
 )
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.serve.sql.view import PurgeOutcome
-from kingbus_node.store.catalogue import CatalogueReader
+from kingbus_node.store.catalogue import CatalogueReader, FileInfo
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.log import Log
 from kingbus_node.store.space import DiskSpace
@@ -260,17 +260,25 @@ class RetentionKeeper:
             return None
         if isinstance(order, NothingGoes):
             return PurgeOutcome(order.oldest.name, 0, order.held, readers=order.readers)
-        archived = self._archived()
-        whole = CatalogueReader(self._log.directory).starting_from(
-            self._log.first_index, self._log.state.oldest_file, order.oldest.id - 1
-        )  # a file of which the beginning has left the disk may always go: the archive may be lost, or not wanted
-        if archived != NO_ARCHIVE and whole and order.oldest.start_index > (archived or 0) + 1:
-            raise PurgeUnfinishedError(
-                f"{whole.name} or a later file is not in the archive yet: see `kingbus archive status`"
-            )
+        self._check_stored(order.oldest)
         if not dry_run:
             self._carry_out(reign, order, "as it was asked for")
         return PurgeOutcome(order.oldest.name, order.files, order.held, order.readers)
+
+    def _check_stored(self, oldest: FileInfo) -> None:
+        """PurgeUnfinishedError if files before that one wait for the archive. Nothing does while the disk is full. And
+        where the archive is lost, or not wanted any more, those may go whose beginning has left the disk.
+        """
+        archived = self._archived()
+        if archived == NO_ARCHIVE or oldest.start_index <= (archived or 0) + 1:
+            return
+        if self._space.free_bytes() < _TIGHT * self._policy.min_free_bytes:
+            return
+        known = CatalogueReader(self._log.directory)
+        whole = known.starting_from(self._log.first_index, self._log.state.oldest_file, oldest.id - 1)
+        if archived or whole:
+            what = f"a file before {oldest.name}" if archived or whole is None else f"{whole.name} or a later file"
+            raise PurgeUnfinishedError(f"{what} is not in the archive yet: see `kingbus archive status`")
 
     def _carry_out(self, reign: Reign, order: PurgePlan, why: str) -> None:
         """Returns once it is committed."""

@@ -168,6 +168,10 @@ def archived(flavor: Flavor, plan: list[str]) -> Iterator[tuple[ArchiveSettings,
                 noted.append((write(log, Entry(Kind.STATE, meta=anew), source.file()), source.now // 1000))
                 source.begin += len(source.told) * MINUTE
                 del source.told[1:]
+            case "gap":  # accepted long after what follows it was committed
+                gap = f"{uuid.UUID(int=1)}:1"
+                accepted = Meta(json={"accepted_purged": {str(source.file_id + 1): gap}})
+                noted.append((write(log, Entry(Kind.STATE, meta=accepted), source.file()), source.now // 1000 + 10**7))
             case "quiet":
                 write(log, NOOP)
             case "store":
@@ -317,3 +321,10 @@ def test_an_archive_without_the_beginning_of_its_binlog_has_a_problem() -> None:
         check = Check()
         assert "FLUSH BINARY LOGS" in "".join(check.run(parcels_of(settings)))
         assert check.problems == 1
+
+
+def test_a_moment_in_an_accepted_gap_is_refused_and_one_in_the_backlog_behind_it_is_found() -> None:
+    with archived(Flavor.MYSQL, ["three", "gap", "three"]) as (settings, source, folder):
+        assert served(settings, folder, Until(moment=source.told[4][1])) == expected(source, 5)
+        with pytest.raises(RestoreError, match="had purged transactions"):
+            served(settings, folder, Until(moment=source.told[3][1] - 1))

@@ -433,3 +433,16 @@ def test_of_what_is_not_known_to_be_stored_only_that_is_purged_which_has_left_th
     keeper.purge(whole := str(refusal.value).split()[0], None)
     assert node.files()[0] == whole
     assert node.log.state.first_index >= node.log.first_index
+
+
+def test_a_file_that_is_half_stored_is_purged_only_from_a_full_disk(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node.log.make_room(node.start_of(5))
+    keeper = node.keeper(RetentionPolicy(min_free_bytes=1000), archived=lambda: node.log.first_index - 1)
+    following = next(file for file in LogReader(node.directory).files() if file.start_index > node.log.first_index)
+    with pytest.raises(PurgeUnfinishedError):
+        keeper.purge(following.name, None)
+    monkeypatch.setattr(DiskSpace, "free_bytes", lambda _: 999)
+    keeper.purge("binlog.000009", None)
+    assert node.files() == names(9)

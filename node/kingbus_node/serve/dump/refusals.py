@@ -122,7 +122,7 @@ def has_written(name: str) -> MySQLError:
 def behind_the_end(gtids: str) -> MySQLError:
     """A server that is to be restored has more than it shall have."""
     which = gtids if len(gtids) <= _GTIDS_LIMIT else "too many to print here"
-    return fatal(f"This server has transactions behind the end of the restore already ({which}): take an older backup")
+    return fatal(f"This server has transactions past the end of the restore already ({which}): take an older backup")
 
 
 def _source(flavor: Flavor) -> str:
