@@ -57,6 +57,7 @@ class Gate:
         self.requests: list[Request] = []
         self._target = target
         self._healed = threading.Event()
+        self._uploading = threading.Lock()  # of two at the same instant SeaweedFS 4.09 may take both; S3 does not
         gate = self
 
         class Handler(BaseHTTPRequestHandler):
@@ -95,7 +96,8 @@ class Gate:
         if fate in _REFUSALS:
             status, data = int(fate), f"<Error><Code>{_REFUSALS[fate]}</Code></Error>".encode()
         else:
-            with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self._target, timeout=120)) as store:
+            turn = self._uploading if asked.command == "PUT" else contextlib.nullcontext()
+            with turn, contextlib.closing(http.client.HTTPConnection("127.0.0.1", self._target, timeout=120)) as store:
                 store.request(asked.command, asked.path, body, dict(asked.headers))
                 answer = store.getresponse()
                 status, headers, data = answer.status, answer.getheaders(), answer.read()

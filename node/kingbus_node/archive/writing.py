@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from kingbus_node.archive.bucket import NoObjectError
-from kingbus_node.archive.parcel import HEAD_SIZE, About, ParcelError, headers_in, name_of, pack
+from kingbus_node.archive.parcel import HEAD_SIZE, About, ParcelError, headers_in, layout_of, name_of, pack
 from kingbus_node.archive.parcels import Parcels
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.durable import read_at
@@ -155,8 +155,10 @@ class Writer:
         self._moments.forget(state.index)
         visible = self._moments.look()
         is_due = visible > state.index and self._is_due(state, visible)
-        if is_due or time.monotonic() - self._checked > CHECK * self._interval:
-            self._check_place()
+        if (is_due or time.monotonic() - self._checked > CHECK * self._interval) and not self._is_as_left():
+            self._state = None
+            self._parcels.forget()
+            return True
         if not is_due:
             return False
         self._state = None  # for it changes now; whatever fails, it is found out again
@@ -173,20 +175,25 @@ class Writer:
         self._state, self.newest = state, replace(about, length=len(data))
         return True
 
-    def _check_place(self) -> None:
-        """Another file system, or bucket, may be in the place of the right one: nothing is to be given up for what is
-        stored there.
+    def _is_as_left(self) -> bool:
+        """Whether the last parcel is. Some stores take both of two that come at the same instant, and keep the later.
+
+        GapError: another file system, or bucket, may be in the place of the right one, and nothing is to be given up
+        for what is stored there.
         """
+        if self.newest is None:
+            return True
+        name = name_of(self._parcels.parts[-1].name, self.newest.first)
         try:
-            if self.newest is not None:
-                self._parcels.bucket.read(name_of(self._parcels.parts[-1].name, self.newest.first), HEAD_SIZE)
-            self._checked = time.monotonic()
+            head = self._parcels.bucket.read(name, HEAD_SIZE)
         except NoObjectError as error:
             self._state = None
             raise GapError(
                 f"what was stored last is gone: {error}. Is it the right place? If so, let another node lead, or "
                 "restart this one: then what the disk has is stored anew"
             ) from error
+        self._checked = time.monotonic()
+        return layout_of(head, name).end == self.newest.length
 
     def _is_due(self, state: LogState, visible: int) -> bool:
         since = self._moments.oldest

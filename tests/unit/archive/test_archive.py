@@ -292,3 +292,18 @@ def test_a_torn_object_does_not_count_as_stored(tmp_path: Path, left: int) -> No
     with pytest.raises(GapError, match="stored last is gone"):  # with nothing to store, too
         writer.step()
     log.close()
+
+
+def test_a_shorter_parcel_in_the_place_of_the_last_one_leaves_no_hole(tmp_path: Path) -> None:
+    log, source = started(tmp_path / "log", transactions=3)
+    stored(log.directory, parcels_in(tmp_path / "theirs"))
+    write(log, source.transaction())
+    writer = writer_of(log.directory, parcels_in(tmp_path / "bucket"))
+    assert writer.step()
+    (shorter,) = (tmp_path / "theirs" / "a").iterdir()
+    shorter.replace(tmp_path / "bucket" / "a" / shorter.name)
+    write(log, source.transaction())
+    while writer.step():
+        pass
+    assert [(one.first, one.last) for one in parcels_in(tmp_path / "bucket").all(1)] == [(1, 5), (6, 7)]
+    log.close()
