@@ -46,14 +46,6 @@ class ForeignError(StoreError):
     """What is stored under this log's name is of another history."""
 
 
-def foreign(url: str) -> str:
-    """What people are told of it."""
-    return (
-        f"{url} holds other binlogs than this log: another cluster, made from a copy of this one, writes there. "
-        "Nothing is stored any more. Give this cluster another archive.url (docs/archive.md#a-copy-of-a-cluster)"
-    )
-
-
 class GapError(StoreError):
     """What is to be stored next is not here any more."""
 
@@ -225,7 +217,7 @@ class Writer:
         self._waits_since = None
         self._segments.refresh()
         if there.last >= self._segments.oldest and not self._is_same(there):
-            raise ForeignError(foreign(self._parcels.bucket.url))
+            raise ForeignError(f"{self._parcels.bucket.url} holds other binlogs than this log")
         self.newest = there
         return self._state_before(there.last + 1)
 

@@ -19,7 +19,7 @@ from typing import Final
 
 from kingbus_node.archive.archive import Archive
 from kingbus_node.archive.parcels import FACT_ARCHIVE, Part, unlisted
-from kingbus_node.archive.writing import CHECK, foreign
+from kingbus_node.archive.writing import CHECK
 from kingbus_node.cluster import asking
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.leader.facts import Facts
@@ -39,6 +39,14 @@ _FILES: Final = 10_000
 """That are taken into the catalogue at once."""
 _INTERVAL: Final = 1.0
 _PATIENCE: Final = 10.0
+
+
+def _foreign(url: str | None) -> str:
+    """Said only when the log has it: who moved the archive before that would take the conflict along."""
+    return (
+        f"{url} holds other binlogs than this log: another cluster, made from a copy of this one, writes there. "
+        "Nothing is stored any more. Give this cluster another archive.url (docs/archive.md#a-copy-of-a-cluster)"
+    )
 
 
 class Archiving:
@@ -88,7 +96,7 @@ class Archiving:
         """Why nothing is stored, whoever has found that out; empty while all is well."""
         fact, url = self._log.state.facts.get(FACT_ARCHIVE), self._archive.url
         is_foreign = isinstance(fact, dict) and fact.get("foreign") == url
-        return foreign(str(url)) if is_foreign else self._archive.state.trouble
+        return _foreign(url) if is_foreign else self._archive.state.trouble
 
     @property
     def hole(self) -> str:
@@ -128,6 +136,7 @@ class Archiving:
             if writes and told.foreign == parts[-1].name:
                 found: dict[str, Json] = {FACT_ARCHIVE: {**fact, "foreign": url}}
                 self._facts.change(self._cluster.reign(), lambda _: found, time.monotonic() + _PATIENCE)
+                logger.error("%s", _foreign(url))
             self._archive.follow(parts, writes=writes)
         if leads and told.skipped not in (None, self._skipped):
             self.note_hole(self.hole or "binlogs were purged before they were stored")

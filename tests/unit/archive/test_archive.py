@@ -120,7 +120,7 @@ def test_a_log_that_went_another_way_stores_nothing_more(tmp_path: Path) -> None
         write(log, source.transaction((79, size, 31)))
     assert writers[0].step()
     for _ in range(2):
-        with pytest.raises(ForeignError, match="made from a copy"):
+        with pytest.raises(ForeignError, match="holds other binlogs than this log"):
             writers[1].step()
     for log, _ in logs:
         log.close()
