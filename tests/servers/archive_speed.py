@@ -15,7 +15,7 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import ExitStack, closing
 from unittest import mock
 
 from bench.failover import Failover, usage
@@ -43,7 +43,7 @@ from servers.fixtures import Pool
 from servers.gate import Gate
 from servers.object_store import ObjectStore
 from servers.processes import children, command_line, processor_seconds
-from servers.raw import dumping, file_command
+from servers.raw import Socket, dumping, file_command
 from servers.running import Say, own_pool, teller
 from servers.workload import Workload
 
@@ -51,6 +51,7 @@ _MYSQL = SOURCE[Flavor.MYSQL]
 _CLIENTS = 8
 _TURNS = 3
 _FILES = 100_000
+_MINUTE = 60
 
 
 def _filled(pool: Pool, transactions: int, rows: int) -> Server:
@@ -128,11 +129,35 @@ def ingest(pool: Pool, store: ObjectStore, say: Say) -> None:
                 (pid,) = (one for one in children(node.pid) if b"archive.process" in command_line(one))
                 found["processor seconds a GB"].append(processor_seconds(pid) / size * 1e9)
                 found["stored, of the binlog's bytes"].append(int(str(archived(node)["bytes"])) / size)
-                asked = Counter("LIST" if "?" in one.path else one.method for one in gate.requests)
-                say(f"{size / 1e6:.0f} MB in {archived(node)['parcels']} objects by {dict(asked)}")
+                say(f"{size / 1e6:.0f} MB in {archived(node)['parcels']} objects by {_kinds(gate)}")
             node.kill()
             shutil.rmtree(node.data)
     _tell(found, say)
+
+
+def requests(pool: Pool, store: ObjectStore, say: Say) -> None:
+    """What a node asks of the store in a day, by a minute of it. At rest all goes by the interval, which is shorter."""
+    source = pool.server(_MYSQL)
+    source.sql("CREATE DATABASE sink", "CREATE TABLE sink.t (data MEDIUMBLOB) ENGINE=BLACKHOLE")
+    with closing(Gate(store.port)) as gate:
+        for rate, interval in ((0, 0.1), (1, 10), (20, 10)):
+            url = f"s3://binlogs/rate-{rate}"
+            node = pool.node(source, {"archive": store.settings(gate.port, url=url, interval=f"{interval}s")})
+            Chain(pool, Workload(source), node).wait_node()
+            wait_stored(node)
+            gate.requests.clear()
+            begun = time.monotonic()
+            for second in range(1, _MINUTE + 1):
+                source.sql("DO 0", *["INSERT INTO sink.t VALUES (REPEAT('x', 1000000))"] * rate)
+                time.sleep(max(0.0, begun + second - time.monotonic()))
+            took = time.monotonic() - begun
+            daily = {kind: round(count * 86400 / took * interval / 10) for kind, count in _kinds(gate).items()}
+            say(f"{rate * _MINUTE / took:.1f} MB/s: {daily} a day")
+            node.kill()
+
+
+def _kinds(gate: Gate) -> dict[str, int]:
+    return dict(Counter("LIST" if "?" in one.path else one.method for one in gate.requests))
 
 
 def cluster(pool: Pool, store: ObjectStore, say: Say) -> None:
@@ -170,13 +195,12 @@ def crowd(pool: Pool, store: ObjectStore, say: Say) -> None:
         wait_until(lambda: replica.sql(f"SELECT 1 FROM shop.t WHERE id = {text(row)}"), 60, "a row", interval=0.002)
         return 1000 * (time.monotonic() - begun)
 
-    def read(port: int) -> None:
-        with dumping(port, command, ["SET @source_binlog_checksum = 'CRC32'"]) as line:
-            room, left = memoryview(bytearray(1 << 20)), 30_000_000
-            while left > 0:
-                got = line.recv_into(room, len(room))
-                assert got
-                left -= got
+    def read(line: Socket) -> None:
+        room, left = memoryview(bytearray(1 << 20)), 30_000_000
+        while left > 0:
+            got = line.recv_into(room, len(room))
+            assert got
+            left -= got
 
     found: dict[str, list[float]] = defaultdict(list)
     for name in ("disk", "archive") * 2:
@@ -187,8 +211,10 @@ def crowd(pool: Pool, store: ObjectStore, say: Say) -> None:
             wait_stored(node)
             wait_gone(node)
         found["lag in ms, no readers"] += [lag() for _ in range(20)]
-        with ThreadPoolExecutor(200) as readers:
-            reading = [readers.submit(read, node.port) for _ in range(200)]
+        with ExitStack() as stack, ThreadPoolExecutor(200) as readers:
+            checksums = ["SET @source_binlog_checksum = 'CRC32'"]
+            lines = [stack.enter_context(dumping(node.port, command, checksums)) for _ in range(200)]
+            reading = [readers.submit(read, line) for line in lines]  # only now, so that all read at once
             while not all(one.done() for one in reading):
                 found[f"lag in ms, 200 read from the {name}"].append(lag())
             for one in reading:
@@ -233,7 +259,7 @@ def files(pool: Pool, _store: ObjectStore, say: Say) -> None:
 def main() -> None:
     """The command line."""
     known: dict[str, Callable[[Pool, ObjectStore, Say], None]]
-    known = {one.__name__: one for one in (restore, ingest, cluster, crowd, files)}
+    known = {one.__name__: one for one in (restore, ingest, requests, cluster, crowd, files)}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("what", nargs="*", help=", ".join(known))
     chosen, say = parser.parse_args(), teller()

@@ -2,6 +2,8 @@
 
 In each round the leader is killed, or hangs until another one stores, at one step of an upload. In the end each object
 was created once, nothing is missing between them, and what nodes serve from there has the source's bytes.
+
+With ``--away 60`` the store is of no use for so many minutes instead, and commits have to go on all the while.
 """
 
 from __future__ import annotations
@@ -11,23 +13,28 @@ import itertools
 import os
 import random
 import signal
+import statistics
 import threading
+import time
 from collections import Counter
 from contextlib import closing, suppress
 
 from kingbus_node.demo.cluster_process import ClusterProcess
 from kingbus_node.demo.servers import Flavor
 from kingbus_node.demo.waiting import wait_until
+from servers import semi_sync
 from servers.archives import LITTLE, kingbus, wait_gone, wait_stored
 from servers.chain import SOURCE, Chain
 from servers.files import assert_files_equal
 from servers.fixtures import Pool
 from servers.gate import Fate, Gate
 from servers.object_store import ObjectStore
+from servers.processes import peak_memory
 from servers.running import Say, own_pool, teller
 from servers.workload import Workload
 
 _BAD = (Fate.LOST, Fate.UNANSWERED, Fate.CUT, Fate.LATE, Fate.CONFLICT, Fate.THROTTLED)
+_AWAY = (Fate.HANGS, Fate.THROTTLED, Fate.FULL, Fate.LOST)
 _STEPS = ("before the store has it", "before it hears the answer", "while it looks what is there")
 
 
@@ -90,6 +97,16 @@ def _lose_leader(cluster: ClusterProcess, gate: Gate, trap: _Trap, step: str, *,
     leader.start()
 
 
+def _check_whole(pool: Pool, workload: Workload, cluster: ClusterProcess, gate: Gate) -> None:
+    for node in cluster.nodes:
+        wait_stored(node)
+        wait_gone(node)
+        assert_files_equal(Chain(pool, workload, node))
+    found = kingbus(cluster.nodes[0], "archive", "verify")
+    assert found.returncode == 0, found.stdout + found.stderr
+    assert set(_created(gate).values()) == {1}
+
+
 def play(pool: Pool, store: ObjectStore, flavor: Flavor, rounds: int, seed: int, say: Say) -> None:
     """See the module. AssertionError."""
     workload = Workload(pool.server(SOURCE[flavor])).create()
@@ -104,16 +121,48 @@ def play(pool: Pool, store: ObjectStore, flavor: Flavor, rounds: int, seed: int,
                 workload.flush_logs()
                 say(f"{number + 1:3}  the leader {'is killed' if number % 2 else 'hangs'} {step}")
         gate.heal()
-        for node in cluster.nodes:
-            wait_stored(node)
-            wait_gone(node)
-            assert_files_equal(Chain(pool, workload, node))
-        found = kingbus(cluster.nodes[0], "archive", "verify")
-        assert found.returncode == 0, found.stdout + found.stderr
-        assert set(_created(gate).values()) == {1}
+        _check_whole(pool, workload, cluster, gate)
         refused = sum(one.status == 412 and "/probe/" not in one.path for one in gate.requests)
         say(", ".join(f"{fate}: {count}" for fate, count in trap.dealt.most_common()))
         say(f"{len(_created(gate))} objects, each created once, {refused} second ones refused; all bytes are equal")
+
+
+def _commits(workload: Workload, cluster: ClusterProcess, seconds: float) -> str:
+    """Two a second, and a new binlog: how long they took, and the most memory of the leader so far."""
+    ends, took = time.monotonic() + seconds, []
+    while (begun := time.monotonic()) < ends:
+        workload.small(1)
+        took.append(1000 * (time.monotonic() - begun))
+        time.sleep(0.5)
+    workload.blobs((300_000,))
+    workload.flush_logs()
+    memory = sum(peak_memory(cluster.wait_leader()).values()) / 2**20
+    return f"{len(took)} commits, median {statistics.median(took):.0f} ms, worst {max(took):.0f} ms; {memory:.0f} MiB"
+
+
+def stay_away(pool: Pool, store: ObjectStore, flavor: Flavor, minutes: float, say: Say) -> None:
+    """The store hangs, throttles, is full and loses requests, a quarter of the time each. AssertionError."""
+    workload = Workload(pool.server(SOURCE[flavor], semi_sync.OPTIONS[flavor])).create()
+    with closing(Gate(store.port)) as gate:
+        archive = store.settings(gate.port, url=f"s3://binlogs/away-{flavor}", interval="10s")
+        cluster = pool.cluster(workload.source, 3, {"archive": archive, "storage": LITTLE})
+        chain = Chain(pool, workload, cluster.nodes[0])
+        replica = chain.replica()
+        semi_sync.wait_for_node(workload.source)
+        say(f"the store is well: {_commits(workload, cluster, 3 * minutes)}")
+        for fate in _AWAY:
+            gate.fate = lambda _, fate=fate: fate  # type: ignore[misc]
+            say(f"{fate}: {_commits(workload, cluster, 60 * minutes / len(_AWAY))}")
+            chain.converge(replica)
+            say(f"    {chain.node.status()['verdict']}")
+        assert "binlogs are not stored in the archive" in str(chain.node.status()["verdict"])
+        assert semi_sync.variable(workload.source, "status") == "ON"
+        gate.heal()
+        begun = time.monotonic()
+        wait_stored(chain.node)
+        say(f"all is stored {time.monotonic() - begun:.0f} s after the store came back")
+        _check_whole(pool, workload, cluster, gate)
+        say(f"{len(_created(gate))} objects, each created once; all bytes are equal")
 
 
 def main() -> None:
@@ -122,12 +171,16 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=30)
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 20))
     parser.add_argument("--flavor", type=Flavor, choices=list(Flavor), default=Flavor.MYSQL)
+    parser.add_argument("--away", type=float, metavar="MINUTES")
     chosen, say = parser.parse_args(), teller()
-    say(f"{chosen.rounds} rounds, seed {chosen.seed}, {chosen.flavor}")
     with own_pool("archives") as pool:
         store = ObjectStore(pool.folder / "store")
         try:
-            play(pool, store.start(), chosen.flavor, chosen.rounds, chosen.seed, say)
+            if chosen.away:
+                stay_away(pool, store.start(), chosen.flavor, chosen.away, say)
+            else:
+                say(f"{chosen.rounds} rounds, seed {chosen.seed}, {chosen.flavor}")
+                play(pool, store.start(), chosen.flavor, chosen.rounds, chosen.seed, say)
         finally:
             store.stop()
 
