@@ -14,6 +14,7 @@ from enum import StrEnum
 
 from kingbus_node.serve.channel import Channel
 from kingbus_node.serve.dump.semisync import Acknowledgements
+from kingbus_node.serve.dump.turns import Turns
 from kingbus_node.serve.facts import SessionFacts
 from kingbus_node.util.wakeup import Wakeup
 from kingbus_node.wire.commands import DumpKind, DumpRequest
@@ -91,6 +92,7 @@ class Registry:
     def __init__(
         self, on_add: Callable[[Dump], None] | None = None, on_remove: Callable[[Dump], None] | None = None
     ) -> None:
+        self.turns = Turns()
         self._dumps: dict[int, Dump] = {}
         self._lock = threading.Lock()
         self._on_add = on_add

@@ -29,6 +29,7 @@ from __future__ import annotations
 
 import select
 import time
+from contextlib import nullcontext
 from dataclasses import dataclass
 from typing import Final
 
@@ -89,6 +90,7 @@ from kingbus_node.serve.dump.start import (
     Start,
     start_at_position,
 )
+from kingbus_node.serve.dump.turns import Turns
 from kingbus_node.serve.facts import SessionFacts
 from kingbus_node.serve.sql.logview import (
     CLUSTERS,
@@ -112,6 +114,7 @@ from kingbus_node.wire.errors import MySQLError, shutting_down, unknown_command
 
 _EOF: Final = b"\xfe\0\0\x02\0"  # no warnings; status: autocommit
 _HEAD_BLOCK: Final = 65536
+_BULK: Final = 128 * 1024  # who has read a block of that size is catching up
 _PURGES_IN_A_ROW: Final = 5
 _HEARING: Final = 1.0  # seconds
 _SHORTEST_PERIOD: Final = 0.001  # seconds; so it is for a replica (SOURCE_HEARTBEAT_PERIOD)
@@ -153,7 +156,7 @@ def run_dump(
     dump = Dump(facts, channel, request, time.time())
     registry.add(dump)
     try:
-        _Stream(dump, reader, settings, source).run()
+        _Stream(dump, reader, settings, source, registry.turns).run()
     except LaterError:
         raise shutting_down() from None
     except CorruptLogError as damage:
@@ -165,7 +168,9 @@ def run_dump(
 class _Stream:
     """One dump. Used by one thread."""
 
-    def __init__(self, dump: Dump, reader: LogReader, settings: DumpSettings, source: AskedSource | None) -> None:
+    def __init__(
+        self, dump: Dump, reader: LogReader, settings: DumpSettings, source: AskedSource | None, turns: Turns
+    ) -> None:
         request, facts = dump.request, dump.facts
         flavor = reader.state().flavor
         if flavor is None:
@@ -178,6 +183,8 @@ class _Stream:
         self._reader = reader
         self._settings = settings
         self._source = source
+        self._turns = turns
+        self._catches_up = False
         self._flavor = flavor
         period = max(facts.number("source_heartbeat_period", "master_heartbeat_period") or 0, 0) / 1e9
         self._period = max(period, _SHORTEST_PERIOD) if period else 0.0
@@ -396,11 +403,14 @@ class _Stream:
         would be taken for a part of the event.
         """
         try:
-            return cursor.read(self._settings.block_bytes)
+            with self._turns.take() if self._catches_up else nullcontext():
+                block = cursor.read(self._settings.block_bytes)
         except Exception:
             if self._unfinished:
                 self._dump.channel.abort()
             raise
+        self._catches_up = block is not None and len(block.data) >= _BULK
+        return block
 
     def _rest(self) -> bool:
         """The end of the log: tell the client so, wait. False: the stream has ended."""
