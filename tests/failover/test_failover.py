@@ -392,3 +392,13 @@ def test_that_a_mariadb_begins_closed_is_noted_before_it_is_opened(
     monkeypatch.setenv("PYTHONPATH", str(UNGUARDED))
     monkeypatch.setenv("FAILOVER_UNGUARDED", "looks")
     assert begin(Flavor.MARIADB).view()["protected"] == {"state": "protected", "reasons": []}
+
+
+def test_an_event_that_was_disabled_stays_so(begin: Callable[..., Stage], flavor: Flavor) -> None:
+    """A replica gives it the same status as those that run."""
+    stage = begin(flavor)
+    source, other = stage.servers
+    event = f"CREATE EVENT ledger.{{}} ON SCHEDULE EVERY 1 DAY {{}} DO DELETE FROM {TABLE}"
+    source.sql(event.format("runs", "ENABLE"), event.format("rests", "DISABLE"))
+    promoted(stage)
+    assert other.sql("SELECT EVENT_NAME FROM information_schema.EVENTS WHERE STATUS = 'ENABLED'") == [("runs",)]

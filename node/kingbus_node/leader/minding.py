@@ -19,7 +19,7 @@ from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.reign import Reign
 from kingbus_node.config import Address
 from kingbus_node.leader.promoting import Progress, Promoting
-from kingbus_node.leader.promotion import FACT_EVENTS, FACT_OPENED, FACT_PROTECTED, Promotion
+from kingbus_node.leader.promotion import FACT_OPENED, FACT_PROTECTED, Promotion, events_of
 from kingbus_node.leader.protection import FACT_LACK, listed, why_open
 from kingbus_node.leader.reading import LeaderWork
 from kingbus_node.leader.servers import Servers
@@ -82,7 +82,7 @@ class Minding:
             raise Declined(HTTPStatus.CONFLICT, f"{text}. It is closed, and another server is to take its place")
         if look.door is Door.OPEN:
             known: dict[str, Json] = {FACT_OPENED: {"server": str(source)}, **self._servers.known_by(look)}
-            self._servers.note(reign, known | {FACT_EVENTS: look.events or None})
+            self._servers.note(reign, known | events_of(look))
             if not look.demands and self._work.status().state is SourceState.CONNECTED:
                 logger.info("from now on the commits of %s wait for this cluster", source)
                 others: list[Json] = [one for one in self._servers.protected() if one != str(source)]

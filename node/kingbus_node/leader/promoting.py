@@ -15,8 +15,17 @@ from typing import Final
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster.reign import Reign
 from kingbus_node.config import Address
-from kingbus_node.leader.promotion import FACT_EVENTS, FACT_OPENED, FACT_PROTECTED, FACT_UPSTREAM, Promotion, Step
-from kingbus_node.leader.protection import why_not_replica
+from kingbus_node.leader.promotion import (
+    FACT_EVENTS,
+    FACT_OPENED,
+    FACT_PROTECTED,
+    FACT_RESTING,
+    FACT_UPSTREAM,
+    Promotion,
+    Step,
+    events_of,
+)
+from kingbus_node.leader.protection import listed, why_not_replica
 from kingbus_node.leader.reading import LeaderWork
 from kingbus_node.leader.servers import Servers
 from kingbus_node.leader.switching import Switching, explained
@@ -140,7 +149,7 @@ class Promoting:
     ) -> bool:
         """The source takes no more writes, and the log has all of them. False: it has some that nobody was told of."""
         if (now := former.look()).door is Door.OPEN:  # else it is somebody else who has closed it
-            self._servers.note(reign, {FACT_OPENED: False, FACT_EVENTS: now.events or None})
+            self._servers.note(reign, {FACT_OPENED: False, **events_of(now)})
         progress.closed = time.monotonic()
         try:
             with progress.step(f"{source} takes no more writes", str(source)):
@@ -206,7 +215,7 @@ class Promoting:
             progress.opened = time.monotonic()
             self._servers.note(reign, {FACT_OPENED: {"server": str(target)}}, over=wanted)
             try:
-                if events := server.enable_events():
+                if events := server.enable_events(listed(self._servers.state, FACT_RESTING)):
                     logger.info("promotion: events run at %s now: %s", target, ", ".join(events))
             except SourceError as error:
                 text = f"events of the former source do not run at {target} yet: {error}"

@@ -9,6 +9,7 @@ from typing import Final
 from kingbus_node.config import Config
 from kingbus_node.leader.protection import Candidate, Protection
 from kingbus_node.source import settings
+from kingbus_node.source.managed import Look
 from kingbus_node.store.entry import Json
 
 FACT_PROMOTION: Final = "promotion"
@@ -19,6 +20,8 @@ FACT_OPENED: Final = "opened"
 """``{"server": …}`` that was opened last; false while none is."""
 FACT_EVENTS: Final = "events"
 """Whether the source runs events: the next one shall, too."""
+FACT_RESTING: Final = "resting_events"
+"""Those that are not enabled at the source: the next one shall not run them either."""
 FACT_PROTECTED: Final = "protected"
 """Servers whose clients can't have been told of a commit that the log does not hold."""
 FACT_UPSTREAM: Final = "upstream"
@@ -87,6 +90,11 @@ class Primary:
     protected: Protection
     candidates: Sequence[Candidate]
     promotion: str | None = None
+
+
+def events_of(source: Look) -> dict[str, Json]:
+    """What the log has to know of the events of a source that is open."""
+    return {FACT_EVENTS: source.events or None, FACT_RESTING: [*source.resting] or None}
 
 
 def is_primary(config: Config, facts: Mapping[str, Json], server: str) -> bool:

@@ -15,7 +15,7 @@ import contextlib
 import re
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from types import MappingProxyType
@@ -122,7 +122,7 @@ class Look:
     commit waits for an acknowledgement, without end; `semi_sync`: it is on. `lapses`: why its clients may know of what
     the cluster has not, `readers` among them: others that read its binlog. `unfit`: what it lacks to be the source.
     `crowded`: commits wait for an acknowledgement, and leave no room for who would give it.
-    `unacknowledged`: commits that were told to clients without one.
+    `unacknowledged`: commits that were told to clients without one. `resting`: events that are not enabled.
     """
 
     flavor: Flavor
@@ -144,6 +144,7 @@ class Look:
     upstream: Upstream | None = None
     crowded: bool = False
     unacknowledged: int = 0
+    resting: tuple[str, ...] = ()
 
     def lacking(self, ours: ExecutedSet) -> str:
         """What it has not applied of `ours`, as text."""
@@ -325,6 +326,7 @@ class ManagedServer(ABC):
         if any(lenient):
             unfit.append("goes on after errors of replication (slave_skip_errors, replica_exec_mode)")
         upstream, waits = self._upstream(), int(status.get(f"{_SEMI_SYNC}wait_sessions", "0"))
+        resting = tuple(sorted(name for name, _ in self._events("STATUS <> 'ENABLED'")))
         # Last: what was confirmed before semi-sync was looked at is in it.
         committing, executed, applied = self._executed()
         return Look(
@@ -348,6 +350,7 @@ class ManagedServer(ABC):
             readers=readers,
             unfit=tuple(unfit),
             upstream=upstream,
+            resting=resting,
         )
 
     def _named(self, what: str) -> dict[str, str]:
@@ -521,20 +524,25 @@ class ManagedServer(ABC):
     def await_applied(self, gtids: ExecutedSet, seconds: int) -> bool:
         """Whether it has applied all of them within some seconds, fewer than `ANSWER`."""
 
-    def enable_events(self) -> list[str]:
-        """Events that the source before has run run here now. Their names; who created them stays the same."""
-        rows = self._statements.table(
-            "SELECT EVENT_SCHEMA AS s, EVENT_NAME AS n, DEFINER AS d FROM information_schema.EVENTS "
-            "WHERE STATUS IN ('SLAVESIDE_DISABLED', 'REPLICA_SIDE_DISABLED')"
-        )
+    def enable_events(self, resting: Collection[str]) -> list[str]:
+        """Events that the source before has run run here now. Their names; who created them stays the same.
+
+        `resting`: those that it has not run. A replica does not know that: it gives all of them the same status.
+        """
         names = []
-        for row in rows:
-            schema, name, (user, _, host) = row["s"] or "", row["n"] or "", (row["d"] or "").rpartition("@")
-            self.do(
-                None, f"ALTER DEFINER = {_quoted(user)}@{_quoted(host)} EVENT {_quoted(schema)}.{_quoted(name)} ENABLE"
-            )
-            names.append(f"{schema}.{name}")
+        for name, definer in self._events("STATUS IN ('SLAVESIDE_DISABLED', 'REPLICA_SIDE_DISABLED')"):
+            if name not in resting:
+                user, _, host = definer.rpartition("@")
+                self.do(None, f"ALTER DEFINER = {_quoted(user)}@{_quoted(host)} EVENT {name} ENABLE")
+                names.append(name)
         return names
+
+    def _events(self, condition: str) -> list[tuple[str, str]]:
+        """Their names, quoted, and who has created them."""
+        rows = self._statements.table(
+            f"SELECT EVENT_SCHEMA AS s, EVENT_NAME AS n, DEFINER AS d FROM information_schema.EVENTS WHERE {condition}"
+        )
+        return [(f"{_quoted(row['s'] or '')}.{_quoted(row['n'] or '')}", row["d"] or "") for row in rows]
 
     # What flavours differ in
 
