@@ -402,3 +402,20 @@ def test_an_event_that_was_disabled_stays_so(begin: Callable[..., Stage], flavor
     source.sql(event.format("runs", "ENABLE"), event.format("rests", "DISABLE"))
     promoted(stage)
     assert other.sql("SELECT EVENT_NAME FROM information_schema.EVENTS WHERE STATUS = 'ENABLED'") == [("runs",)]
+
+
+def test_a_cluster_that_goes_on_from_one_log_does_not_say_that_nothing_is_missing(begin: Callable[..., Stage]) -> None:
+    """The source is lost together with the majority that has acknowledged its last commit."""
+    stage = begin(Flavor.MARIADB)
+    source, other = stage.servers
+    left = stage.cluster.followers(stage.cluster.wait_leader())[0]
+    other.sql("STOP SLAVE")
+    left.kill()
+    source.sql(f"INSERT INTO {TABLE} VALUES (1, 1)")
+    source.kill()
+    stage.cluster.kill()
+    left.launch()
+    wait_until(lambda: left.ask("POST", "/v1/init", {"from_this_log": True})[0] in range(200, 300), 60, "a new cluster")
+    other.sql("START SLAVE")
+    wait_until(lambda: "'able': True" in str(stage.view()), 60, "a candidate", found=lambda: str(stage.view()))
+    assert "may be missing for good" in refusal(stage)

@@ -31,6 +31,7 @@ from typing import Final
 from kingbus_node.cluster.reign import Reign
 from kingbus_node.config import Config, ConfigError
 from kingbus_node.leader.facts import Facts
+from kingbus_node.leader.promotion import FACT_PROMOTION, FACT_PROTECTED
 from kingbus_node.raft.errors import (
     ConsensusClosedError,
     ConsensusError,
@@ -424,13 +425,15 @@ class LeaderWork:
         """What the log has to say about the cluster from the start.
 
         A cluster that went on from the log of another one is another server than that: both may be well, as when a copy
-        was restored, and the source sends away who has the server_uuid of somebody who comes later.
+        was restored, and the source sends away who has the server_uuid of somebody who comes later. And it may
+        lack what that has acknowledged, so the source is not protected, until it is seen to be.
         """
         missing: dict[str, Json] = {}
         known, cluster = facts.get(FACT_CLUSTER_UUID), self._cluster_id()
         own = str(uuid.uuid5(uuid.NAMESPACE_OID, cluster)) if went_on(cluster) else None
         if not isinstance(known, str) or known != (own or known):
             missing[FACT_CLUSTER_UUID] = own or str(uuid.uuid4())
+            missing |= {fact: None for fact in (FACT_PROTECTED, FACT_PROMOTION) if fact in facts}
         if not is_seeded(facts):
             missing[FACT_SETTINGS] = seed(self._config)
         return missing
