@@ -419,3 +419,10 @@ def test_a_cluster_that_goes_on_from_one_log_does_not_say_that_nothing_is_missin
     other.sql("START SLAVE")
     wait_until(lambda: "'able': True" in str(stage.view()), 60, "a candidate", found=lambda: str(stage.view()))
     assert "may be missing for good" in refusal(stage)
+
+
+def test_a_source_that_would_come_back_without_rows_is_not_protected(begin: Callable[..., Stage]) -> None:
+    """Its binlog has their GTIDs after a crash, so it would be opened again."""
+    stage = begin(Flavor.MARIADB)
+    stage.servers[0].sql("SET GLOBAL innodb_flush_log_at_trx_commit = 2")
+    wait_told(stage, "may lose rows in a crash")

@@ -32,8 +32,8 @@ ADMINISTRATORS_PASSWORD = "secret"
 _PATIENCE = 120.0
 
 BEGIN_CLOSED: Mapping[Flavor, Options] = {
-    Flavor.MYSQL: {"plugin-load-add": "semisync_source.so"},
-    Flavor.MARIADB: {"read-only": "ON", "init-connect": CLOSED},
+    Flavor.MYSQL: {"plugin-load-add": "semisync_source.so", "innodb-flush-log-at-trx-commit": 1},
+    Flavor.MARIADB: {"read-only": "ON", "init-connect": CLOSED, "innodb-flush-log-at-trx-commit": 1},
 }
 """Options of servers that nobody but Kingbus opens. A MySQL is told by Kingbus, and remembers it."""
 

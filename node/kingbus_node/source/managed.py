@@ -63,6 +63,7 @@ _FILTERS: Final = (
     *("Ignore_Server_Ids", "Do_Domain_Ids", "Ignore_Domain_Ids"),
 )
 _SEMI_SYNC: Final = "rpl_semi_sync_source_"
+_FLUSH: Final = "innodb_flush_log_at_trx_commit"
 _BEFORE: Final = {"SET_ANY_DEFINER": "SET_USER_ID"}
 """Privileges that had another name, before MySQL 8.2."""
 _NOT_PEOPLE: Final = frozenset({"system user", "event_scheduler"})
@@ -325,6 +326,8 @@ class ManagedServer(ABC):
         )
         if any(lenient):
             unfit.append("goes on after errors of replication (slave_skip_errors, replica_exec_mode)")
+        if variables.get(_FLUSH) in ("0", "2"):  # its binlog would have them, so it would seem to lack nothing
+            unfit.append(f"may lose rows in a crash, and keep their GTIDs: SET GLOBAL {_FLUSH} = 1, and in its my.cnf")
         upstream, waits = self._upstream(), int(status.get(f"{_SEMI_SYNC}wait_sessions", "0"))
         resting = tuple(sorted(name for name, _ in self._events("STATUS <> 'ENABLED'")))
         # Last: what was confirmed before semi-sync was looked at is in it.
@@ -355,7 +358,7 @@ class ManagedServer(ABC):
 
     def _named(self, what: str) -> dict[str, str]:
         """Global variables, or states, by lower-case names, in the newer words."""
-        names = "', '".join(self._variables() if what == "VARIABLES" else _STATES)
+        names = "', '".join((*self._variables(), _FLUSH) if what == "VARIABLES" else _STATES)
         rows = self._statements.table(f"SHOW GLOBAL {what} WHERE Variable_name IN ('{names}')")
         return {_newer(str(row["Variable_name"])): str(row["Value"]) for row in rows}
 
