@@ -426,3 +426,27 @@ def test_a_source_that_would_come_back_without_rows_is_not_protected(begin: Call
     stage = begin(Flavor.MARIADB)
     stage.servers[0].sql("SET GLOBAL innodb_flush_log_at_trx_commit = 2")
     wait_told(stage, "may lose rows in a crash")
+
+
+def test_a_server_that_the_log_names_is_opened_though_a_later_order_is_refused(
+    begin: Callable[..., Stage], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    """The leader is lost while that server is a replica still, and somebody repeats his order."""
+    pause = tmp_path / "pause"
+    monkeypatch.setenv("PYTHONPATH", str(UNGUARDED))
+    monkeypatch.setenv("FAILOVER_PAUSE", str(pause))
+    monkeypatch.setenv("FAILOVER_PAUSE_AT", "RESET SLAVE")
+    stage = begin(Flavor.MARIADB)
+    source, other = stage.servers
+    leader = stage.cluster.wait_leader()
+    pause.touch()
+    threading.Thread(target=lambda: quiet_order(stage, leader, other), daemon=True).start()
+    wait_until(lambda: not pause.exists(), 60, "the log to name it")
+    leader.kill()
+
+    def is_answered() -> bool:
+        said = refusal(stage)
+        return not said or "does not replicate any more" in said
+
+    wait_until(is_answered, 60, "the order to be taken")
+    assert stage.wait_source() in (source, other)

@@ -19,7 +19,7 @@ from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.reign import Reign
 from kingbus_node.config import Address
 from kingbus_node.leader.promoting import Progress, Promoting
-from kingbus_node.leader.promotion import FACT_OPENED, FACT_PROTECTED, Promotion, events_of
+from kingbus_node.leader.promotion import FACT_NEXT, FACT_OPENED, FACT_PROTECTED, Promotion, events_of
 from kingbus_node.leader.protection import FACT_LACK, listed, why_open
 from kingbus_node.leader.reading import LeaderWork
 from kingbus_node.leader.servers import Servers
@@ -91,7 +91,7 @@ class Minding:
                 with self._servers.changing(source) as connection:
                     connection.demand_acknowledgements(self._servers.until())
                 self._work.resume()  # so that it connects as one that acknowledges
-        elif look.upstream is not None:
+        elif look.upstream is not None and str(source) not in listed(self._servers.state, FACT_NEXT):
             raise Declined(HTTPStatus.CONFLICT, f"{source} is closed, and a replica: it is not opened")
         elif is_known and look.touched:
             raise Declined(

@@ -17,6 +17,7 @@ from kingbus_node.cluster.reign import Reign
 from kingbus_node.config import Address
 from kingbus_node.leader.promotion import (
     FACT_EVENTS,
+    FACT_NEXT,
     FACT_OPENED,
     FACT_PROTECTED,
     FACT_RESTING,
@@ -187,7 +188,8 @@ class Promoting:
         upstream = look.upstream or self._servers.upstream()
         found: Json = None if upstream is None else [upstream.host, upstream.port, upstream.user, upstream.tls]
         protected = self._servers.protected_with(target)  # it has no clients yet
-        self._servers.note(reign, {FACT_PROTECTED: protected, FACT_UPSTREAM: found})
+        named: list[Json] = [*dict.fromkeys([*listed(self._servers.state, FACT_NEXT), str(target)])]
+        self._servers.note(reign, {FACT_PROTECTED: protected, FACT_UPSTREAM: found, FACT_NEXT: named})
         with progress.step(f"{target} replicates no more, and its commits wait for the cluster", str(target)):
             server.pause_replication(self._servers.until())
             server.demand_acknowledgements(self._servers.until())
@@ -209,7 +211,7 @@ class Promoting:
             with progress.step("the cluster acknowledges"):
                 self._await_acknowledged(reign, target, server)
             safe = {} if look.readers else {FACT_PROTECTED: self._servers.protected_with(target)}
-            self._servers.note(reign, {**safe, **self._servers.known_by(look)})
+            self._servers.note(reign, {**safe, **self._servers.known_by(look), FACT_NEXT: None})
             with progress.step(f"{target} is opened", str(target)):
                 server.open(self._servers.until(), events=self._servers.state.facts.get(FACT_EVENTS) is True)
             progress.opened = time.monotonic()

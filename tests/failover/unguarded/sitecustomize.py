@@ -5,6 +5,7 @@ PYTHONPATH has this folder. What it does is up to FAILOVER_UNGUARDED and FAILOVE
 ``FAILOVER_UNGUARDED=together``: a MariaDB's clients are sent away in the wrong order.
 ``FAILOVER_UNGUARDED=looks``: each look at a server comes just too late for the round in which looks are noted.
 ``FAILOVER_PAUSE=FILE``: the process that is about to open a server takes FILE away, if it is there, and stops.
+``FAILOVER_PAUSE_AT=TEXT``: it does so before the statement with this text instead.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from pathlib import Path
 from types import ModuleType
 
 WHAT, PAUSE = os.environ.get("FAILOVER_UNGUARDED", ""), os.environ.get("FAILOVER_PAUSE", "")
+PAUSE_AT = os.environ.get("FAILOVER_PAUSE_AT", "read_only = 0")
 MODULES = "kingbus_node.source.managed", "kingbus_node.source.connection", "kingbus_node.leader.minding"
 
 
@@ -70,7 +72,7 @@ def change(connection: type) -> None:
     before = vars(connection)["run"]
 
     def run(self: object, statements: list[str]) -> None:
-        if any("read_only = 0" in one for one in statements) and PAUSE and Path(PAUSE).exists():
+        if any(PAUSE_AT in one for one in statements) and PAUSE and Path(PAUSE).exists():
             Path(PAUSE).unlink()
             os.kill(os.getpid(), signal.SIGSTOP)
             time.sleep(0.5)  # the process stops a moment later
