@@ -450,3 +450,18 @@ def test_a_server_that_the_log_names_is_opened_though_a_later_order_is_refused(
 
     wait_until(is_answered, 60, "the order to be taken")
     assert stage.wait_source() in (source, other)
+
+
+def test_a_source_that_is_back_does_not_wait_for_a_server_that_is_held_up(begin: Callable[..., Stage]) -> None:
+    stage = begin(Flavor.MYSQL)
+    source, other = stage.servers
+    wait_caught_up(source, other)
+    with closing(other.connect()) as backup:
+        backup.cursor().execute("FLUSH TABLES WITH READ LOCK")
+        source.sql(f"INSERT INTO {TABLE} VALUES (1, 1)")
+        source.kill()
+        wait_told(stage, "does not answer")
+        threading.Thread(target=lambda: quiet_order(stage, stage.cluster.running[0], other), daemon=True).start()
+        wait_until(lambda: "applies everything" in str(stage.view()), 60, "the promotion to wait")
+        source.start()
+        wait_until(lambda: source.value("SELECT @@offline_mode") == 0, 60, "the source to be opened")

@@ -108,7 +108,8 @@ class Promoting:
             progress.planned = self._end(reign, wanted, source, server, progress)
             with self._switching.left(reign):
                 with progress.step(f"{target} applies everything"):
-                    self._await_applied(reign, wanted, server, _READY if progress.planned else None)
+                    gone = source if progress.closed is None else None
+                    self._await_applied(reign, wanted, server, _READY if progress.planned else None, gone)
                 self._take(reign, target, server, progress)
 
     def _end(self, reign: Reign, wanted: Promotion, source: Address, server: ManagedServer, progress: Progress) -> bool:
@@ -128,8 +129,17 @@ class Promoting:
             raise Declined(HTTPStatus.CONFLICT, self._servers.lost(source))
         return False
 
-    def _await_applied(self, reign: Reign, wanted: Promotion, server: ManagedServer, patience: float | None) -> None:
-        """Until it has all that the log holds now. `patience`: seconds; None: as long as it goes on."""
+    def _await_applied(
+        self,
+        reign: Reign,
+        wanted: Promotion,
+        server: ManagedServer,
+        patience: float | None,
+        gone: Address | None = None,
+    ) -> None:
+        """Until it has all that the log holds now. `patience`: seconds; None: as long as it goes on, unless the source
+        that was `gone` comes back whole: nobody can write there meanwhile.
+        """
         held, begun = self._servers.state.executed, time.monotonic()
         if held is None:
             raise Declined(HTTPStatus.CONFLICT, "the cluster holds nothing yet")
@@ -141,6 +151,9 @@ class Promoting:
             if look.upstream is None or look.upstream.trouble:
                 why = "it does not replicate any more" if look.upstream is None else look.upstream.trouble
                 raise Declined(HTTPStatus.CONFLICT, f"{wanted.to} lacks {look.lacking(held)}, and {why}")
+            back = None if gone is None else self._servers.look(gone)
+            if back is not None and not back.lacking(held):
+                patience = _READY
             if patience is not None and time.monotonic() - begun > patience:
                 text = f"{wanted.to} is too far behind to take over at once: it lacks {look.lacking(held)}"
                 raise Declined(HTTPStatus.CONFLICT, f"{text}. Let it catch up")
