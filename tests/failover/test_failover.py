@@ -25,7 +25,7 @@ from kingbus_node.demo.ledger import TABLE, Ledger
 from kingbus_node.demo.managed import ADMINISTRATOR, APPLICATION, accounts
 from kingbus_node.demo.node_process import TOKEN
 from kingbus_node.demo.ports import ReservedPort
-from kingbus_node.demo.replication import wait_caught_up
+from kingbus_node.demo.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.servers import Flavor
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.source.managed import SERVERS
@@ -465,3 +465,16 @@ def test_a_source_that_is_back_does_not_wait_for_a_server_that_is_held_up(begin:
         wait_until(lambda: "applies everything" in str(stage.view()), 60, "the promotion to wait")
         source.start()
         wait_until(lambda: source.value("SELECT @@offline_mode") == 0, 60, "the source to be opened")
+
+
+def test_a_server_is_not_made_a_replica_of_whom_another_one_replicates_from(begin: Callable[..., Stage]) -> None:
+    """It would go there with the password of this cluster's account."""
+    stage = begin(Flavor.MARIADB, servers=3)
+    source, second, third = stage.servers
+    wait_caught_up(source, third)
+    replicate(second, Upstream(source.port))
+    third.sql("STOP SLAVE", "RESET SLAVE ALL")
+    wait_until(lambda: "which is not this cluster" in str(stage.view()), 60, "it to be seen")
+    with suppress(Refusal):
+        stage.readmitted(third)
+    assert source.port not in [row["Master_Port"] for row in third.table("SHOW SLAVE STATUS")]

@@ -147,13 +147,13 @@ class Servers:
 
     def may_change(self, endpoint: Address, look: Look) -> bool:
         """Somebody may have named a server by mistake that others work with."""
-        if not self.manages:
+        return self.manages and (endpoint == self.source() or self._is_here(look.upstream))
+
+    def _is_here(self, upstream: Upstream | None) -> bool:
+        """Whether a server has found this cluster where it replicates from."""
+        if upstream is None or not (upstream.uuid or upstream.server_id):
             return False
-        upstream, state = look.upstream, self.state
-        known = upstream is not None and bool(upstream.uuid or upstream.server_id)
-        return endpoint == self.source() or (
-            known and upstream is not None and is_ours(upstream, state, self.config.serve.server_id)
-        )
+        return is_ours(upstream, self.state, self.config.serve.server_id)
 
     def was_source(self, endpoint: Address, look: Look) -> bool:
         """Whether it was the source: this very server, not another one at its address."""
@@ -179,7 +179,7 @@ class Servers:
             case [str(host), int(port), str(user), bool(tls)]:
                 return Upstream(host, port, user, tls=tls)
         looks = [seen.present for seen in self.seen.values()]
-        return next((look.upstream for look in looks if look is not None and look.upstream is not None), None)
+        return next((look.upstream for look in looks if look is not None and self._is_here(look.upstream)), None)
 
     def candidates(self) -> list[Candidate]:
         """All but the source, and what keeps them from taking its place."""
