@@ -7,6 +7,7 @@ import re
 import threading
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -25,7 +26,7 @@ from kingbus_node.demo.ledger import TABLE, Ledger
 from kingbus_node.demo.managed import ADMINISTRATOR, APPLICATION, accounts
 from kingbus_node.demo.node_process import TOKEN
 from kingbus_node.demo.ports import ReservedPort
-from kingbus_node.demo.replication import Upstream, replicate, wait_caught_up
+from kingbus_node.demo.replication import Upstream, replicate, status, wait_caught_up
 from kingbus_node.demo.servers import Flavor
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.source.managed import SERVERS
@@ -478,3 +479,22 @@ def test_a_server_is_not_made_a_replica_of_whom_another_one_replicates_from(begi
     with suppress(Refusal):
         stage.readmitted(third)
     assert source.port not in [row["Master_Port"] for row in third.table("SHOW SLAVE STATUS")]
+
+
+def test_a_source_that_filters_its_binlog_is_not_protected(begin: Callable[..., Stage], flavor: Flavor) -> None:
+    stage = begin(flavor)
+    source = stage.servers[0]
+    source.kill()
+    source.options["binlog-ignore-db"] = "shop"
+    source.start()
+    wait_told(stage, "leaves writes out of its binlog (binlog_ignore_db = shop)")
+
+
+def test_two_orders_at_once_are_answered_and_leave_no_server_out(begin: Callable[..., Stage]) -> None:
+    stage = begin(Flavor.MARIADB, servers=3)
+    leader = stage.cluster.wait_leader()
+    with ThreadPoolExecutor() as people:
+        assert any(list(people.map(lambda to: quiet_order(stage, leader, to), stage.servers[1:], timeout=120)))
+    source = stage.wait_source()
+    others = [one for one in stage.servers if one is not source]
+    wait_until(lambda: all(map(status, others)), 60, "the others to replicate", found=lambda: str(stage.view()))

@@ -156,7 +156,7 @@ class Failover:
                 HTTPStatus.GATEWAY_TIMEOUT,
                 f"it takes longer, and goes on by itself: {progress.now}. `kingbus source primary` says how far it is",
             )
-        return _told(str(target), str(former), progress)
+        return _told(str(target), str(progress.former or former), progress)
 
     def rehearse(self, to: str | None) -> Promoted:
         """What `promote` would do, and how long what can be tried takes now."""
@@ -299,6 +299,12 @@ class Failover:
         wanted = Promotion.of(self._servers.state.facts)
         if wanted is None:
             return
+        with self._changed:
+            for number, earlier in self._progresses.items():
+                if number < wanted.number and not earlier.over:
+                    text = "a later order has taken the place of this one: see `kingbus source primary`"
+                    earlier.refusal, earlier.over = Declined(HTTPStatus.CONFLICT, text), True
+            self._changed.notify_all()
         progress = self._progress(wanted.number)
         self._promoting.carry_out(reign, wanted, progress)
         with self._changed:

@@ -49,8 +49,9 @@ _ACKNOWLEDGED: Final = 30.0
 
 @dataclass(slots=True)
 class Progress:
-    """What has happened of a promotion."""
+    """What has happened of a promotion. `former`: the source when its turn came, which another order may have made."""
 
+    former: Address | None = None
     steps: list[Step] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     planned: bool = False
@@ -92,11 +93,11 @@ class Promoting:
             self._servers.note(reign, {}, over=wanted)
             progress.refusal = refusal
         else:
-            self._tidy(reign, wanted, progress)
+            self._tidy(reign, progress)
 
     def _move(self, reign: Reign, wanted: Promotion, target: Address, progress: Progress) -> None:
         """The log names the new source."""
-        source = self._servers.source()
+        source = progress.former = self._servers.source()
         with (
             self._switching.turn.take(f"{target} is taking the place of {source}"),
             self._servers.changing(target) as server,
@@ -150,7 +151,8 @@ class Promoting:
             look = server.look()
             if look.upstream is None or look.upstream.trouble:
                 why = "it does not replicate any more" if look.upstream is None else look.upstream.trouble
-                raise Declined(HTTPStatus.CONFLICT, f"{wanted.to} lacks {look.lacking(held)}, and {why}")
+                lacks = f" lacks {lacking}, and" if (lacking := look.lacking(held)) else ":"
+                raise Declined(HTTPStatus.CONFLICT, f"{wanted.to}{lacks} {why}")
             back = None if gone is None else self._servers.look(gone)
             if back is not None and not back.lacking(held):
                 patience = _READY
@@ -253,11 +255,11 @@ class Promoting:
                 )
             time.sleep(_GLANCE)
 
-    def _tidy(self, reign: Reign, wanted: Promotion, progress: Progress) -> None:
+    def _tidy(self, reign: Reign, progress: Progress) -> None:
         """What became of the former source. It takes no writes, whatever goes wrong here."""
-        if not progress.planned:
+        former = progress.former
+        if former is None or not progress.planned:
             return
-        former = Address.parse(wanted.former)
         try:
             with (
                 self._switching.turn.take(f"{former} is being made a replica"),

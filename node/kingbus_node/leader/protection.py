@@ -145,7 +145,7 @@ def troubles_of_source(source: Address, seen: Seen, state: LogState) -> Iterator
     if look is None:
         yield f"{source} does not answer the administrator: {seen.error or 'it is slow'}"
         return
-    for trouble in filter(None, (*look.lapses, *look.unfit, why_open(source, look, state))):
+    for trouble in filter(None, dict.fromkeys((*look.lapses, *look.unfit, why_open(source, look, state)))):
         yield f"{source} {trouble}"
 
 

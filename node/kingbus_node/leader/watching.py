@@ -80,6 +80,7 @@ class _Watch:
     def _run(self) -> None:
         server: ManagedServer | None = None
         refused: str | None = None
+        filters: tuple[str, ...] | None = None
         checked = 0.0
         while not self._closed:
             try:
@@ -87,11 +88,15 @@ class _Watch:
                     server = ManagedServer.connect(
                         self._endpoint, self._settings, self._uuid, self._closing, self._line.opened
                     )
-                    checked = 0.0
+                    checked, filters = 0.0, None
                 begun = time.monotonic()
                 if begun - checked > _SELDOM:
                     refused, checked = _refused(server, self._endpoint, self._settings), begun
                 look = server.look()
+                if filters is None:
+                    filters = self._filters(look)
+                if filters:
+                    look = replace(look, lapses=(*look.lapses, *filters), unfit=(*look.unfit, *filters))
                 if refused:
                     look = replace(look, unfit=(*look.unfit, refused))
                 if look.begins_closed is False and self._may_change(self._endpoint, look):
@@ -115,6 +120,14 @@ class _Watch:
         if server is not None:
             server.close()
         self._line.hang_up()
+
+    def _filters(self, look: Look) -> tuple[str, ...] | None:
+        """See `ManagedServer.binlog_filters`; None: not now. By a connection of its own, for the answer may hang."""
+        if look.waits and look.executed == (self.seen.look or look).executed:
+            return None
+        with contextlib.suppress(SourceError), ManagedServer.connect(self._endpoint, self._settings, self._uuid) as own:
+            return own.binlog_filters()
+        return None
 
     def _fail(self, error: str) -> None:
         seen = self.seen

@@ -51,6 +51,8 @@ LOCKED: Final = 1205
 _GONE: Final = "1094, 1095"
 """ER_NO_SUCH_THREAD, ER_KILL_DENIED_ERROR: has gone by itself, or may more than we."""
 _MOMENT: Final = 0.2
+_SYNTAX: Final = 1064
+"""ER_PARSE_ERROR"""
 _WRONG_VALUE: Final = 1231
 """ER_WRONG_VALUE_FOR_VAR"""
 _LATE: Final = "too late: another node may lead by now"
@@ -62,6 +64,7 @@ _FILTERS: Final = (
     *("Do_DB", "Ignore_DB", "Do_Table", "Ignore_Table", "Wild_Do_Table", "Wild_Ignore_Table", "Rewrite_DB"),
     *("Ignore_Server_Ids", "Do_Domain_Ids", "Ignore_Domain_Ids"),
 )
+_BINLOG_FILTERS: Final = ("Binlog_Do_DB", "Binlog_Ignore_DB")
 _SEMI_SYNC: Final = "rpl_semi_sync_source_"
 _FLUSH: Final = "innodb_flush_log_at_trx_commit"
 _BEFORE: Final = {"SET_ANY_DEFINER": "SET_USER_ID"}
@@ -122,7 +125,7 @@ class Look:
     `committing`: what a MySQL is about to commit, or to apply; `applied`: MariaDB's gtid_slave_pos. `demands`: each
     commit waits for an acknowledgement, without end; `semi_sync`: it is on. `lapses`: why its clients may know of what
     the cluster has not, `readers` among them: others that read its binlog. `unfit`: what it lacks to be the source.
-    `crowded`: commits wait for an acknowledgement, and leave no room for who would give it.
+    `waits`: commits wait for an acknowledgement; `crowded`: and leave no room for who would give it.
     `unacknowledged`: commits that were told to clients without one. `resting`: events that are not enabled.
     """
 
@@ -143,6 +146,7 @@ class Look:
     readers: tuple[str, ...] = ()
     unfit: tuple[str, ...] = ()
     upstream: Upstream | None = None
+    waits: bool = False
     crowded: bool = False
     unacknowledged: int = 0
     resting: tuple[str, ...] = ()
@@ -345,6 +349,7 @@ class ManagedServer(ABC):
             committing=committing,
             applied=applied,
             unacknowledged=int(status.get(f"{_SEMI_SYNC}no_tx", "0")),
+            waits=waits > 0,
             crowded=waits > 0
             and int(status.get("threads_connected", "0")) >= int(variables.get("max_connections", "0")),
             demands=not lapses,
@@ -355,6 +360,19 @@ class ManagedServer(ABC):
             upstream=upstream,
             resting=resting,
         )
+
+    def binlog_filters(self) -> tuple[str, ...]:
+        """Why its binlog does not have all that is written; so it stays until it is restarted. A MariaDB does not
+        answer while commits are stuck.
+        """
+        try:
+            rows = self._statements.table("SHOW MASTER STATUS")
+        except QueryError as error:
+            if error.code != _SYNTAX:
+                raise
+            rows = self._statements.table("SHOW BINARY LOG STATUS")  # since MySQL 8.4
+        told = [f"{name.lower()} = {row[name]}" for row in rows for name in _BINLOG_FILTERS if row[name]]
+        return (f"leaves writes out of its binlog ({', '.join(told)}): take that out, and restart it",) if told else ()
 
     def _named(self, what: str) -> dict[str, str]:
         """Global variables, or states, by lower-case names, in the newer words."""
@@ -619,7 +637,7 @@ class _Mysql(ManagedServer):
             "log_bin",
             "gtid_mode",
             "log_replica_updates",
-            *("replica_skip_errors", "replica_exec_mode"),
+            *("replica_skip_errors", "replica_exec_mode", "event_scheduler"),
         )
         return (*names, "persisted_globals_load", *self._waiting)
 
