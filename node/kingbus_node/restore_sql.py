@@ -9,11 +9,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.restore import Restore
 from kingbus_node.serve.dump.mysql_start import writers
 from kingbus_node.serve.sql.logview import FACT_SOURCE
 from kingbus_node.source.resume import never_logged
+from kingbus_node.source.settings import accepted_missing
 
 _SAME_ID: Final = "CONCAT('This server has server_id ', @@server_id, ', as a source had: set another')"
 _NEWER: Final = "This server has transactions past the end: take an older backup"
@@ -29,6 +31,8 @@ _MYSQL: Final = """\
       THEN CONCAT('{newer}. ', GTID_SUBTRACT(@@GLOBAL.gtid_executed, @allowed))
     WHEN NOT GTID_SUBSET('{purged}', @@GLOBAL.gtid_executed)
       THEN 'This server needs binlogs that were purged: take a newer backup'
+    WHEN NOT GTID_SUBSET('{given_up}', @@GLOBAL.gtid_executed)
+      THEN 'A switch by force has given up {given_up}: add that to gtid_purged'
     ELSE @@completion_type END;
   CHANGE REPLICATION SOURCE TO SOURCE_HOST='{host}', SOURCE_PORT={port}, SOURCE_USER='{user}',
     SOURCE_PASSWORD='{password}', SOURCE_AUTO_POSITION=1, SOURCE_SSL=1;
@@ -85,6 +89,10 @@ _UNNAMED: Final = """
       SIGNAL SQLSTATE '45000'
         SET MESSAGE_TEXT = 'The backup does not name domain {domain}, which is older: add its GTID to gtid_slave_pos';
     END IF;"""
+_GIVEN_UP: Final = """
+    IF @@gtid_slave_pos NOT REGEXP '(^|,)({past})(,|$)' THEN
+      SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'A switch by force has given up what ends with {last}: step over it';
+    END IF;"""
 
 
 def statements(found: Restore, host: str, port: int, user: str, password: str) -> str:
@@ -92,10 +100,12 @@ def statements(found: Restore, host: str, port: int, user: str, password: str) -
     state = found.state
     end, source = state.executed, state.facts.get(FACT_SOURCE)
     ids = {str(source.get("server_id"))} if isinstance(source, dict) else set()
+    given_up = accepted_missing(state.facts)  # the log has them, and the source never had
     both = {"host": host, "port": port, "user": user, "password": password, "same_id": _SAME_ID, "newer": _NEWER}
     if not isinstance(end, MariadbState):
         uuids, untold = ",".join(sorted(writers(state))), never_logged(state)
-        return _MYSQL.format(**both, ids=",".join(ids), uuids=uuids, end=end, untold=untold, purged=state.purged or "")
+        sets = {"end": end, "untold": untold, "purged": state.purged or "", "given_up": GtidSet.parse(given_up)}
+        return _MYSQL.format(**both, **sets, ids=",".join(ids), uuids=uuids)
     ids |= {str(gtid.server) for gtid in end}
     gone = list(found.deleted_domains())
     unnamed = {last.domain for last, _ in gone}
@@ -107,12 +117,22 @@ def statements(found: Restore, host: str, port: int, user: str, password: str) -
         )
         for last, before in gone
     ) + "".join(_UNNAMED.format(domain=domain, beyond=_beyond(then)) for domain, then in found.domains())
+    deleted += "".join(
+        _GIVEN_UP.format(last=last, past=_past(last, end)) for last in MariadbState.parse(given_up).position().values()
+    )
     at = _at(end.position().values())
     return _MARIADB.format(**both, ids=",".join(sorted(ids)), beyond=_beyond(end), at=at, deleted=deleted)
 
 
 def _at(position: Iterable[MariadbGtid]) -> str:
     return " AND ".join(f"FIND_IN_SET('{gtid}', @@gtid_slave_pos)" for gtid in position) or "TRUE"
+
+
+def _past(last: MariadbGtid, end: MariadbState) -> str:
+    """A pattern for that GTID, and for those of the servers that have written in its domain since."""
+    servers = [gtid.server for gtid in end if gtid.domain == last.domain]
+    later = servers[servers.index(last.server) + 1 :] if last.server in servers else servers
+    return "|".join([str(last), *(f"{last.domain}-{server}-[0-9]+" for server in later)])
 
 
 def _beyond(state: MariadbState) -> str:

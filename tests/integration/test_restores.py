@@ -20,13 +20,13 @@ from servers.fixtures import Pool
 from servers.object_store import ObjectStore
 from servers.restores import Restores, last_gtid, stored, wait_applied
 from servers.shell import Shell
-from servers.switching import purge, successor, switched
+from servers.switching import promote, purge, successor, switched
 
 from kingbus_node.demo.compare import table_sums
 from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, Server, connect
 from kingbus_node.demo.node_process import NodeProcess
 from kingbus_node.demo.ports import ReservedPort
-from kingbus_node.demo.replication import Upstream, executed, replicate, status
+from kingbus_node.demo.replication import Upstream, executed, replicate, status, wait_caught_up
 from kingbus_node.demo.servers import Flavor
 from kingbus_node.demo.waiting import wait_until
 
@@ -357,3 +357,28 @@ def test_a_backup_that_does_not_name_an_older_domain_is_refused(pool: Pool) -> N
         stored(source, node)
     server.sql(f"SET GLOBAL gtid_slave_pos = '0-{source.server_id}-2'")
     assert "does not name domain 7" in refusal(pool.folder, server)
+
+
+def test_what_a_switch_by_force_has_given_up_is_not_applied(pool: Pool, flavor: Flavor) -> None:
+    old, new, server = (pool.server(SOURCE[flavor]) for _ in range(3))
+    node, (dump, load) = archiving(pool, old), blocks(PAGE, DUMP[flavor])
+    replicate(new, Upstream(old.port))
+    old.sql("CREATE DATABASE shop", "CREATE TABLE shop.stock (id INT PRIMARY KEY)")
+    wait_caught_up(old, new)
+    promote(new)
+    typed(pool.folder, dump, new)
+    old.sql("INSERT INTO shop.stock VALUES (1)")
+    lost = last_gtid(old)
+    stored(old, node)
+    old.kill()
+    node.order("POST", "/v1/source/switch", {"endpoints": [f"127.0.0.1:{new.port}"], "force": True})
+    before = node.executed()
+    new.sql("INSERT INTO shop.stock VALUES (2)")
+    wait_until(lambda: node.executed() != before, 60, "the node to have it")
+    wait_stored(node)
+    typed(pool.folder, load, server)
+    assert "A switch by force has given up" in refusal(pool.folder, server)
+    server.sql(f"SET GLOBAL gtid_{'purged' if flavor is Flavor.MYSQL else 'slave_pos'} = '+{lost}'")
+    for _ in range(2):  # then as a backup from behind the switch
+        typed(pool.folder, "replay", server)
+    assert table_sums(server) == table_sums(new)
