@@ -32,6 +32,7 @@ from kingbus_node.util.crc import crc32
 _WRONG: Final = 60_000_000
 """Microseconds by which the source's clock may be ahead of the cluster's. If it is more, neither is believed."""
 _NEVER: Final = 1 << 62
+_FACT_SOURCE: Final = "source"  # see `source.resume`
 _UNREADABLE: Final = 8
 """Parcels in a row that are passed over. More are rather sealed by a key that is not here."""
 
@@ -123,14 +124,16 @@ class Finder:
 
     def _near(self, moment: int) -> About | None:
         """The last parcel before which all was committed by then. When the cluster had it says how early that is at
-        most: it may have been behind its source.
+        most: it may have been behind its source. From there on times rise only up to the next source, which may begin
+        with old transactions of its own.
         """
         surely = moment - _WRONG * (self._flavor is Flavor.MYSQL)
+        changes = _NEVER  # the source, in the parcel that begins with this entry
 
         def begins_before(about: About) -> bool:
             return next(
                 (
-                    one.moment <= moment
+                    one.moment <= moment and one.last < changes
                     for one in self._transactions(about.first)
                     if not isinstance(one, str) and one.gtid
                 ),
@@ -142,10 +145,19 @@ class Finder:
         )
         if found is not None and not begins_before(found):  # its clock may have been wrong
             found = None
+        if self._flavor is Flavor.MYSQL:
+            changes = self._next_source(found or self._from(1))
         low, step = (1, self._last) if found is None else (found.last + 1, found.last + 1 - found.first)
         while (about := self._from(low + step)) is not None and begins_before(about):
             found, low, step = about, about.last + 1, 2 * step
         return self._last_where(begins_before, low, min(low + step, self._last)) or found
+
+    def _next_source(self, about: About | None) -> int:
+        """The first entry of the parcel, from that one on, in which another source may begin."""
+        if about is None:
+            return _NEVER
+        source = _source_of(about)
+        return (self._last_where(lambda one: _source_of(one) == source, about.first, self._last) or about).first
 
     def _of_gtid(self, text: str, *, before: bool) -> End:
         try:
@@ -295,6 +307,12 @@ class Finder:
             transaction_count=len(found),
         )
         return End(entry.index, rest)
+
+
+def _source_of(about: About) -> object:
+    """The first file of the source that was read when a parcel began."""
+    fact = LogState.from_json(about.snapshot).facts.get(_FACT_SOURCE)
+    return fact.get("since_file") if isinstance(fact, dict) else 1
 
 
 def _begins(about: About) -> int:

@@ -172,6 +172,12 @@ def archived(flavor: Flavor, plan: list[str]) -> Iterator[tuple[ArchiveSettings,
                 gap = f"{uuid.UUID(int=1)}:1"
                 accepted = Meta(json={"accepted_purged": {str(source.file_id + 1): gap}})
                 noted.append((write(log, Entry(Kind.STATE, meta=accepted), source.file()), source.now // 1000 + 10**7))
+            case "errant":  # another source, which has an old transaction of its own
+                write(log, Entry(Kind.STATE, meta=Meta(json={"source": {"since_file": source.file_id + 1}})))
+                file, begin, at = source.file(), source.begin, source.now
+                source.begin -= 1000 * MINUTE
+                noted.append((write(log, file, source.batch(1)), at // 1000))
+                source.begin = begin
             case "quiet":
                 write(log, NOOP)
             case "store":
@@ -328,3 +334,11 @@ def test_a_moment_in_an_accepted_gap_is_refused_and_one_in_the_backlog_behind_it
         assert served(settings, folder, Until(moment=source.told[4][1])) == expected(source, 5)
         with pytest.raises(RestoreError, match="had purged transactions"):
             served(settings, folder, Until(moment=source.told[3][1] - 1))
+
+
+@pytest.mark.parametrize("count", range(2, 7))
+def test_an_old_transaction_of_the_next_source_moves_no_end(count: int) -> None:
+    with archived(Flavor.MYSQL, [*["one", "store"] * count, "errant", "store", "one"]) as (settings, source, folder):
+        for number in range(1, count):
+            assert served(settings, folder, Until(moment=source.told[number - 1][1])) == expected(source, number)
+        assert served(settings, folder, Until(moment=source.told[-1][1])) == expected(source, count + 2)
