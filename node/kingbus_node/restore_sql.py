@@ -19,6 +19,7 @@ from kingbus_node.source.settings import accepted_missing
 
 _SAME_ID: Final = "CONCAT('This server has server_id ', @@server_id, ', as a source had: set another')"
 _NEWER: Final = "This server has transactions past the end: take an older backup"
+# A server knows the accounts of a dump only after FLUSH: a GRANT to one of them would stop it.
 # Outside of stored programs MySQL has no IF. But it quotes a value that a variable can't have.
 _MYSQL: Final = """\
   SET @end = '{end}';
@@ -34,6 +35,7 @@ _MYSQL: Final = """\
     WHEN NOT GTID_SUBSET('{given_up}', @@GLOBAL.gtid_executed)
       THEN 'A switch by force has given up {given_up}: add that to gtid_purged'
     ELSE @@completion_type END;
+  FLUSH LOCAL PRIVILEGES;
   CHANGE REPLICATION SOURCE TO SOURCE_HOST='{host}', SOURCE_PORT={port}, SOURCE_USER='{user}',
     SOURCE_PASSWORD='{password}', SOURCE_AUTO_POSITION=1, SOURCE_SSL=1;
   START REPLICA;
@@ -57,6 +59,7 @@ _MARIADB: Final = """\
       SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = '{newer}';
     END IF;{deleted}
   END//
+  FLUSH LOCAL PRIVILEGES//
   CHANGE MASTER TO MASTER_HOST='{host}', MASTER_PORT={port}, MASTER_USER='{user}',
     MASTER_PASSWORD='{password}', MASTER_USE_GTID=slave_pos, MASTER_SSL=1, MASTER_SSL_VERIFY_SERVER_CERT=0//
   BEGIN NOT ATOMIC

@@ -382,3 +382,14 @@ def test_what_a_switch_by_force_has_given_up_is_not_applied(pool: Pool, flavor: 
     for _ in range(2):  # then as a backup from behind the switch
         typed(pool.folder, "replay", server)
     assert table_sums(server) == table_sums(new)
+
+
+def test_accounts_of_a_dump_may_have_been_changed_since(pool: Pool, flavor: Flavor) -> None:
+    source, server = (pool.server(SOURCE[flavor]) for _ in range(2))
+    node, (dump, load) = archiving(pool, source), blocks(PAGE, DUMP[flavor])
+    source.sql("CREATE USER app IDENTIFIED BY 'old'")
+    typed(pool.folder, dump, source)
+    source.sql("GRANT SELECT ON shop.* TO app", "ALTER USER app IDENTIFIED BY 'new'")
+    stored(source, node)
+    typed(pool.folder, f"{load}\nreplay", server)
+    server.connect(user="app", password="new").close()
