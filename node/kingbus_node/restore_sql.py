@@ -20,6 +20,7 @@ from kingbus_node.source.settings import accepted_missing
 _SAME_ID: Final = "CONCAT('This server has server_id ', @@server_id, ', as a source had: set another')"
 _NEWER: Final = "This server has transactions past the end: take an older backup"
 # A server knows the accounts of a dump only after FLUSH: a GRANT to one of them would stop it.
+# The copy of a replica has its delay, and its list of nodes to go to, where there is no end: hence the first RESET.
 # Outside of stored programs MySQL has no IF. But it quotes a value that a variable can't have.
 _MYSQL: Final = """\
   SET @end = '{end}';
@@ -36,6 +37,7 @@ _MYSQL: Final = """\
       THEN 'A switch by force has given up {given_up}: add that to gtid_purged'
     ELSE @@completion_type END;
   FLUSH LOCAL PRIVILEGES;
+  RESET REPLICA ALL;
   CHANGE REPLICATION SOURCE TO SOURCE_HOST='{host}', SOURCE_PORT={port}, SOURCE_USER='{user}',
     SOURCE_PASSWORD='{password}', SOURCE_AUTO_POSITION=1, SOURCE_SSL=1;
   START REPLICA;
@@ -60,6 +62,7 @@ _MARIADB: Final = """\
     END IF;{deleted}
   END//
   FLUSH LOCAL PRIVILEGES//
+  RESET SLAVE ALL//
   CHANGE MASTER TO MASTER_HOST='{host}', MASTER_PORT={port}, MASTER_USER='{user}',
     MASTER_PASSWORD='{password}', MASTER_USE_GTID=slave_pos, MASTER_SSL=1, MASTER_SSL_VERIFY_SERVER_CERT=0//
   BEGIN NOT ATOMIC

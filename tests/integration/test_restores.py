@@ -393,3 +393,9 @@ def test_accounts_of_a_dump_may_have_been_changed_since(pool: Pool, flavor: Flav
     stored(source, node)
     typed(pool.folder, f"{load}\nreplay", server)
     server.connect(user="app", password="new").close()
+
+
+def test_how_a_backup_has_replicated_does_not_count(accident: Accident, loaded: Server) -> None:
+    change = "REPLICATION SOURCE TO SOURCE" if accident.flavor is Flavor.MYSQL else "MASTER TO MASTER"
+    loaded.sql(f"CHANGE {change}_DELAY = 86400")
+    accident.replay(loaded)
