@@ -19,6 +19,10 @@ from kingbus_node.source.settings import accepted_missing
 
 _SAME_ID: Final = "CONCAT('This server has server_id ', @@server_id, ', as a source had: set another')"
 _NEWER: Final = "This server has transactions past the end: take an older backup"
+_EVENTS: Final = (
+    "@@event_scheduler = 'ON' AND EXISTS (SELECT 1 FROM information_schema.EVENTS WHERE STATUS = 'ENABLED')"
+)
+_RUNS_EVENTS: Final = "This server runs the events of the backup: set event_scheduler=OFF, and load it anew"
 # A server knows the accounts of a dump only after FLUSH: a GRANT to one of them would stop it.
 # The copy of a replica has its delay, and its list of nodes to go to, where there is no end: hence the first RESET.
 # Outside of stored programs MySQL has no IF. But it quotes a value that a variable can't have.
@@ -29,6 +33,8 @@ _MYSQL: Final = """\
     WHEN FIND_IN_SET(@@server_uuid, '{uuids}')
       THEN CONCAT('This server has server_uuid ', @@server_uuid, ', as a source had: delete auto.cnf')
     WHEN FIND_IN_SET(@@server_id, '{ids}') THEN {same_id}
+    WHEN {events}
+      THEN '{runs_events}'
     WHEN NOT GTID_SUBSET(@@GLOBAL.gtid_executed, @allowed)
       THEN CONCAT('{newer}. ', GTID_SUBTRACT(@@GLOBAL.gtid_executed, @allowed))
     WHEN NOT GTID_SUBSET('{purged}', @@GLOBAL.gtid_executed)
@@ -57,6 +63,8 @@ _MARIADB: Final = """\
     DECLARE same_id TEXT DEFAULT {same_id};
     IF FIND_IN_SET(@@server_id, '{ids}') THEN
       SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = same_id;
+    ELSEIF {events} THEN
+      SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = '{runs_events}';
     ELSEIF {beyond} THEN
       SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = '{newer}';
     END IF;{deleted}
@@ -108,6 +116,7 @@ def statements(found: Restore, host: str, port: int, user: str, password: str) -
     ids = {str(source.get("server_id"))} if isinstance(source, dict) else set()
     given_up = accepted_missing(state.facts)  # the log has them, and the source never had
     both = {"host": host, "port": port, "user": user, "password": password, "same_id": _SAME_ID, "newer": _NEWER}
+    both |= {"events": _EVENTS, "runs_events": _RUNS_EVENTS}
     if not isinstance(end, MariadbState):
         uuids, untold = ",".join(sorted(writers(state))), never_logged(state)
         sets = {"end": end, "untold": untold, "purged": state.purged or "", "given_up": GtidSet.parse(given_up)}

@@ -399,3 +399,9 @@ def test_how_a_backup_has_replicated_does_not_count(accident: Accident, loaded: 
     change = "REPLICATION SOURCE TO SOURCE" if accident.flavor is Flavor.MYSQL else "MASTER TO MASTER"
     loaded.sql(f"CHANGE {change}_DELAY = 86400")
     accident.replay(loaded)
+
+
+def test_a_server_that_runs_events_is_refused(accident: Accident, loaded: Server) -> None:
+    event = "CREATE EVENT shop.fees ON SCHEDULE EVERY 1 DAY DO SET @fee = 1"
+    loaded.sql("SET sql_log_bin = 0", event, "SET GLOBAL event_scheduler = ON")
+    assert "runs the events" in refusal(accident.folder, loaded)
