@@ -119,6 +119,7 @@ class Bootstrap:
         warnings = _warnings(config, staged.state, _moment(parcels, end))
         time.sleep(max(0.0, watched - time.monotonic()))
         self._at_rest(parcels, newest)
+        parcels_of(config.archive, parcels.parts[-1].name, latest=True)  # another node may have been told the same
         born = cluster.begin_with(staged, cluster_id, time.monotonic() + PATIENCE)
         for warning in warnings:
             logger.warning("%s", warning)

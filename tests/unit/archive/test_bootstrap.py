@@ -188,3 +188,18 @@ def test_an_archive_is_taken_over_only_by_one_that_has_all_of_it(lost: Lost) -> 
             node.begin(Birth(from_archive=True))
         node.begin(Birth(from_archive=True, archive="a"))
         assert str(log.state.executed) == executed(21)
+
+
+def test_none_begins_beside_one_that_has_begun_meanwhile(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:
+    def overtaken(staged: Log) -> Staged:
+        monkeypatch.setattr(bootstrap, "stage", stage)
+        with lost.node("other") as (node, log, _):
+            node.begin(Birth(from_archive=True))
+            fact = log.state.facts["archive"]
+            assert isinstance(fact, dict)
+            stored(log.directory, parcels_in(lost.bucket, *Part.all_of(fact["parts"]), keys=Keys()))
+        return stage(staged)
+
+    monkeypatch.setattr(bootstrap, "stage", overtaken)
+    with lost.node() as (node, _, _), pytest.raises(Declined, match="that no other has taken over"):
+        node.begin(ORDER)
