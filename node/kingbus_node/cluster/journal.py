@@ -279,11 +279,12 @@ class Journal:
         """See `storage.Storage.snapshot`: the state before the oldest retained source file, as a segment's header has
         it.
 
-        What was purged is told as of now, for the node that begins with it has no more than that.
+        What was purged is told as of now, for the node that begins with it has no more than that. What has only left
+        the disk is not purged: then it is the state before the oldest segment, wherever that begins, as in a copy.
         """
         index = self.first_index - 1
         state = self._log.state_at(index)
-        if index and state.open_index is None:
+        if index and state.open_index is None and self._log.state.first_index == index + 1:
             state.oldest_file, state.first_index = state.file_id + 1, index + 1
             state.purged = None if state.executed is None else state.executed.copy()
         configuration = Configuration.decode(state.members) if state.members else None
@@ -306,7 +307,7 @@ class Journal:
             )
         if snapshot.configuration is not None and not state.members:
             state.members, state.members_index = snapshot.configuration.encode(), snapshot.index
-        if state.index <= self._log.commit_index or state.first_index != state.index + 1:
+        if state.index <= self._log.commit_index or state.first_index > state.index + 1:
             raise ProtocolError(
                 f"the log cannot begin behind entry {state.index}: entry {self._log.commit_index} is committed, and "
                 f"the oldest source file begins with entry {state.first_index}"

@@ -146,10 +146,13 @@ class Archiving:
 
     def _survey(self) -> None:
         """What has to wait for the store."""
-        if FACT_ARCHIVE not in self._log.state.facts:
+        state = self._log.state
+        if FACT_ARCHIVE not in state.facts:
             return
+        if state.file is not None and state.file.start_index < self._log.first_index:
+            return  # a new disk, which is still to learn where that file ends
         before = self._archive.files_before
-        if files := unlisted(self._log.directory, self._log.state, lambda *place: islice(before(*place), _FILES)):
+        if files := unlisted(self._log.directory, state, lambda *place: islice(before(*place), _FILES)):
             self._log.add_files(files)
             logger.info("binlogs %s to %s are in the archive alone", files[0].name, files[-1].name)
         elif time.monotonic() >= self._look_for_lost:

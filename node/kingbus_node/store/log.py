@@ -535,19 +535,14 @@ class Log:
         """Puts `state`, which another node had after entry ``state.index``, in the place of the whole log, durably.
 
         Everything up to there counts as committed; entries follow from the next one on. Readers that are at older
-        entries get PurgedError. StoreError if that entry is committed here already (then entries are to be sent), or if
-        the next one does not begin the oldest retained source file: a log cannot begin inside a file.
+        entries get PurgedError. What the state says that the log holds before them is elsewhere. StoreError if that
+        entry is committed here already: then entries are to be sent.
         """
         with self._sync_lock, self._append_lock, self._commit_lock:
             self._check_usable()
             committed = self._commits.state.index
             if state.index <= committed:
                 raise StoreError(f"the log cannot go back to entry {state.index}: {committed} is committed")
-            if state.first_index != state.index + 1 or state.oldest_file != state.file_id + 1:
-                raise StoreError(
-                    f"the log cannot begin with entry {state.index + 1}: the oldest retained source file, number "
-                    f"{state.oldest_file}, begins with entry {state.first_index}"
-                )
             try:
                 self._replace(state.copy())
             except OSError as error:

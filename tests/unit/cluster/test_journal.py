@@ -336,6 +336,29 @@ def test_a_follower_begins_anew_with_a_snapshot(disk: Disk, tmp_path: Path) -> N
         other.restart()
 
 
+@pytest.mark.parametrize("cancelled", [False, True])
+def test_a_snapshot_purges_nothing_that_has_only_left_the_disk(tmp_path: Path, cancelled: bool) -> None:
+    """It is in the archive. A segment begins anywhere, also inside a transaction."""
+    origin = Disk(tmp_path / "origin", segment_bytes=4096)
+    origin.begin(40)
+    origin.propose(origin.source.end_of_file(), origin.source.file(), origin.source.fragment(first=True))
+    origin.propose(*(origin.source.fragment() for _ in range(40)))
+    origin.propose(CANCEL if cancelled else origin.source.fragment(last=True))
+    origin.commit()
+    inside = []
+    for file in origin.log.segment_files()[1:]:
+        origin.log.make_room(file.first_index)
+        inside.append(origin.log.state_at(file.first_index - 1).open_index is not None)
+        other = Disk(tmp_path / str(file.first_index), segment_bytes=4096)
+        other.journal.reset(origin.journal.snapshot())
+        other.restart(kill=True)
+        while other.journal.last_index < origin.journal.last_index:
+            other.journal.append(travel(origin.journal.read(other.journal.last_index + 1, 3000)))
+        other.commit()
+        assert other.log.state == LogReader(other.directory).state() == origin.log.state
+    assert set(inside) == {False, True}
+
+
 def test_a_reader_goes_on_after_its_log_was_replaced(disk: Disk, tmp_path: Path) -> None:
     purged(disk)
     other = Disk(tmp_path / "two", segment_bytes=4096)
@@ -352,8 +375,6 @@ def test_a_snapshot_that_a_log_cannot_begin_with_is_refused(disk: Disk, tmp_path
     purged(disk)
     good = disk.journal.snapshot()
     other = Disk(tmp_path / "two")
-    inside = disk.log.state_at(good.index + 2)
-    assert inside.to_json()
     for bad in (
         Snapshot(good.index, good.term, THREE, b"not JSON"),
         Snapshot(good.index, good.term, THREE, b"{}"),
@@ -362,8 +383,6 @@ def test_a_snapshot_that_a_log_cannot_begin_with_is_refused(disk: Disk, tmp_path
     ):
         with pytest.raises(ProtocolError):
             other.journal.reset(bad)
-    with pytest.raises(StoreError, match="cannot begin with entry"):
-        other.log.reset(inside)
     assert (other.journal.first_index, other.journal.last_index) == (1, 0)
     with pytest.raises(ProtocolError, match="is committed"):
         disk.journal.reset(good)
