@@ -243,7 +243,8 @@ class Node:
         )
         if self._archive is not None:
             purge, interval = self._keeper.give_up, config.archive.interval
-            self._archiving = Archiving(self._log, cluster, self._leader.facts, self._archive, purge, interval)
+            facts, source = self._leader.facts, self._leader.status
+            self._archiving = Archiving(self._log, cluster, facts, self._archive, purge, interval, source)
             self._undo.callback(self._archiving.stop)
             self._archiving.start()
         asking.answer(cluster, _SOURCE_STATUS, lambda _: snapshot.told_to_followers(self._source_status_here()))
@@ -469,14 +470,9 @@ class Node:
         if self._archive is None or self._archiving is None:
             return None
         stored, now = self._archive.state, time.time()
-        until, lag = stored.recoverable, None
-        if until is not None:
-            lag = max(0.0, now - until - self._config.archive.interval)
-            source = self._leader.status()  # what has not come from there is not stored either
-            if source.lag_seconds is not None:
-                until -= source.lag_seconds
-            else:
-                until = min(until, float(self._log.state.timestamp)) or None
+        until, lag = None, None
+        if stored.recoverable is not None:
+            until, lag = self._archiving.recoverable, max(0.0, now - stored.recoverable - self._config.archive.interval)
         trouble, hole = self._archiving.trouble, self._archiving.hole
         return Archived(self._config.archive.url, until, trouble, stored.parcels, stored.bytes, lag, hole)
 

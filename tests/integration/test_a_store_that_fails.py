@@ -7,6 +7,7 @@ from __future__ import annotations
 import hashlib
 import os
 import shutil
+import time
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -199,3 +200,24 @@ def test_what_the_disk_has_stays_when_the_bucket_loses_it(pool: Pool, store: Obj
     wait_verdict(chain.node, "is gone from the archive (FLUSH BINARY LOGS")
     wait_until(lambda: first not in names(chain.node), 120, "a purge", interval=0.2)
     assert kept in names(chain.node)
+
+
+def test_the_last_moment_is_not_that_at_which_the_cluster_caught_up(pool: Pool, store: ObjectStore, gate: Gate) -> None:
+    chain = Chain.start(pool, Flavor.MARIADB, settings={"archive": store.settings(gate.port, url="s3://binlogs/late")})
+    chain.wait_node()
+    wait_stored(chain.node)
+    chain.node.order("POST", "/v1/source/stop")
+    time.sleep(3)  # for the order to be carried out, and stored
+    gate.fate = lambda _: Fate.FULL
+    chain.workload.small(1)
+    committed = time.time()
+    time.sleep(2)  # events have whole seconds
+    chain.node.order("POST", "/v1/source/start")
+    chain.wait_node()
+    wait_until(lambda: "'lag_seconds': 0.0," in str(chain.node.status()["source"]), 60, "the node to be level")
+    time.sleep(3)  # what the status says of the archive is a second or two old
+    until = archived(chain.node)["recoverable"]
+    assert isinstance(until, float)
+    assert committed - 30 < until < committed
+    gate.heal()
+    wait_stored(chain.node)

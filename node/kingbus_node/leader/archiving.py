@@ -13,6 +13,7 @@ import logging
 import secrets
 import threading
 import time
+from collections import deque
 from collections.abc import Callable, Mapping
 from itertools import islice
 from typing import Final
@@ -24,6 +25,7 @@ from kingbus_node.cluster import asking
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.leader.facts import Facts
 from kingbus_node.raft.errors import ConsensusError
+from kingbus_node.source.reader import SourceState, SourceStatus
 from kingbus_node.store.catalogue import CatalogueReader
 from kingbus_node.store.entry import Flag, Json, Kind
 from kingbus_node.store.errors import LaterError, StoreError
@@ -37,6 +39,8 @@ _TOLD_FOR: Final = 86400.0
 _MISSING: Final = "archive-missing"
 _FILES: Final = 10_000
 """That are taken into the catalogue at once."""
+_LEVELS: Final = 3600
+"""That are kept while nothing is stored."""
 _INTERVAL: Final = 1.0
 _PATIENCE: Final = 10.0
 
@@ -60,9 +64,15 @@ class Archiving:
         archive: Archive,
         purge: Callable[[str], None],
         interval: float,
+        source: Callable[[], SourceStatus],
     ) -> None:
         """`purge`: makes the file of that name the oldest, whoever reads. `interval`: ``archive.interval``."""
         self._purge = purge
+        self._source = source
+        self._levels: deque[tuple[int, float]] = deque(maxlen=_LEVELS)  # an entry, and how far it gets in the source
+        self._level = 0.0  # the last of those moments
+        self.recoverable: float | None = None
+        """On the leader: the moment up to which all that the source has committed is stored, in Unix seconds."""
         self._patience = CHECK * interval
         self._look_for_lost = time.monotonic() + self._patience
         self._lost: set[int] = set()  # entries that were not there at the last look
@@ -126,6 +136,8 @@ class Archiving:
 
     def _look(self) -> None:
         leads = self._cluster.is_leader
+        if leads:
+            self._note_level()
         if leads and self._missing(self._log.state.facts):
             self._facts.change(self._cluster.reign(), self._missing, time.monotonic() + _PATIENCE)
         facts, told, url = self._log.state.facts, self._archive.state, self._archive.url
@@ -143,6 +155,23 @@ class Archiving:
             self._skipped = told.skipped
         if (damaged := self._archive.state.damaged) is not None:
             self._cluster.mender.look(damaged)
+
+    def _note_level(self) -> None:
+        """When an entry came does not say how far it gets: the cluster may have been hours behind its source then."""
+        now, source = time.time(), self._source()
+        state, stored = self._log.state, self._archive.state.stored
+        if source.state is SourceState.CONNECTED and source.lag_seconds is not None:
+            self._level = now - source.lag_seconds
+        else:
+            self._level = min(max(self._level, state.timestamp), now - (source.lag_seconds or 0.0))
+        if self._levels and self._levels[-1][0] == state.visible_index:
+            self._levels.pop()
+        self._levels.append((state.visible_index, self._level))
+        while self._levels and self._levels[0][0] <= (stored or 0):
+            self.recoverable = self._levels.popleft()[1] or None
+        if stored is not None and self._log.first_index <= stored < state.visible_index:  # also if nothing was noted
+            written = float(self._log.records_from(stored, stored)[0]["timestamp"])
+            self.recoverable = max(self.recoverable or 0.0, min(written, self._level)) or None
 
     def _survey(self) -> None:
         """What has to wait for the store."""
