@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 from servers import semi_sync, storing
@@ -221,3 +222,18 @@ def test_the_last_moment_is_not_that_at_which_the_cluster_caught_up(pool: Pool, 
     assert committed - 30 < until < committed
     gate.heal()
     wait_stored(chain.node)
+
+
+def test_a_store_that_never_answers_is_told(pool: Pool, tmp_path: Path) -> None:
+    (folder := tmp_path / "shared").mkdir()
+    archive: dict[str, object] = {"url": f"file://{folder}", "interval": "200ms"}
+    chain = Chain.start(pool, Flavor.MARIADB, settings={"archive": archive})
+    wait_stored(chain.node)
+    chain.node.stop()
+    (newest := max(folder.glob("*/0*"))).unlink()
+    os.mkfifo(newest)  # who opens it waits for ever, as on a mount whose server is gone
+    wait_verdict(chain.node.start(), "does not answer")
+    chain.node.stop()
+    archive |= {"url": "s3://binlogs/typo", "endpoint": "http://127.0.0.1:port", "credentials_file": str(folder / "c")}
+    (folder / "c").write_text("[default]\naws_access_key_id = a\naws_secret_access_key = b\n")
+    wait_verdict(chain.node.start(), "InvalidPort")

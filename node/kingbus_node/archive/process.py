@@ -224,7 +224,7 @@ class Archivist:
                 if str(error) != turn.trouble:
                     logger.warning("binlogs are not stored in the archive: %s", error)
                 turn.trouble, pause = str(error), backoff.next()
-            except Exception as error:
+            except BaseException as error:  # a panic of the store's client is no Exception
                 logger.exception("storing binlogs failed in a way that should not be possible")
                 turn.trouble, pause, writer = repr(error), backoff.next(), None
             with self._changed:

@@ -41,6 +41,8 @@ _FILES: Final = 10_000
 """That are taken into the catalogue at once."""
 _LEVELS: Final = 3600
 """That are kept while nothing is stored."""
+_SILENCE: Final = 60.0
+"""Seconds for which a leader may not know how far the archive is: a file system may hang for ever."""
 _INTERVAL: Final = 1.0
 _PATIENCE: Final = 10.0
 
@@ -69,6 +71,7 @@ class Archiving:
         """`purge`: makes the file of that name the oldest, whoever reads. `interval`: ``archive.interval``."""
         self._purge = purge
         self._source = source
+        self._known = time.monotonic()  # when it was known how far the archive is, or did not have to be
         self._levels: deque[tuple[int, float]] = deque(maxlen=_LEVELS)  # an entry, and how far it gets in the source
         self._level = 0.0  # the last of those moments
         self.recoverable: float | None = None
@@ -106,7 +109,8 @@ class Archiving:
         """Why nothing is stored, whoever has found that out; empty while all is well."""
         fact, url = self._log.state.facts.get(FACT_ARCHIVE), self._archive.url
         is_foreign = isinstance(fact, dict) and fact.get("foreign") == url
-        return _foreign(url) if is_foreign else self._archive.state.trouble
+        silence = f"{url} does not answer: see the node's log" if time.monotonic() - self._known > _SILENCE else ""
+        return _foreign(url) if is_foreign else self._archive.state.trouble or silence
 
     @property
     def hole(self) -> str:
@@ -136,6 +140,8 @@ class Archiving:
 
     def _look(self) -> None:
         leads = self._cluster.is_leader
+        if not leads or self._archive.state.stored is not None:
+            self._known = time.monotonic()
         if leads:
             self._note_level()
         if leads and self._missing(self._log.state.facts):
