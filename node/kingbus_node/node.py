@@ -65,6 +65,7 @@ from kingbus_node.leader.keeper import (
 from kingbus_node.leader.orders import Orders
 from kingbus_node.leader.promotion import is_primary
 from kingbus_node.leader.reading import LeaderWork
+from kingbus_node.leader.room import Room
 from kingbus_node.leader.switching import Switching
 from kingbus_node.raft.errors import ConsensusError, RestoredError
 from kingbus_node.serve.connections import ReplicaReport
@@ -240,6 +241,7 @@ class Node:
                 self._left(), self._supervisor.replicas(), self._log.state.first_index, time.time()
             ),
             ask_for_readers=remembered.hear,
+            room=Room(cluster, self._log, config.storage.min_free_bytes),
         )
         if self._archive is not None:
             purge, interval = self._keeper.give_up, config.archive.interval

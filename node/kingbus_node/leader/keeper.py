@@ -10,7 +10,7 @@ what it said earlier proves nothing, as it may have been wrong then, and this on
 which this node, leading, has seen lie unchanged for so long: no clock has to be right for that.
 
 What the policy condemns waits for the archive, or without one for readers that are away. But neither may ever stop the
-cluster: before the disk is so full that it takes nothing more, as much of it goes as is needed.
+cluster: before the disks are so full that they take no more, as much of it goes as is needed.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ logger = logging.getLogger(__name__)
 
 INTERVAL: Final = 1.0
 _PATIENCE: Final = 30.0
-_TIGHT: Final = 1.5
+TIGHT: Final = 1.5
 """Times ``storage.min_free_bytes``: with less room nobody is waited for who is not connected."""
 _SILENCE: Final = 10.0
 """Seconds after which binlogs go for want of room although it is not known whether they are in the archive."""
@@ -103,6 +103,7 @@ class RetentionKeeper:
         on_hole: Callable[[str], None] = logger.error,
         readers_away: Callable[[], Sequence[away.Away]] = tuple,
         ask_for_readers: Callable[[], object] = _nobody,
+        room: Callable[[], int | None] = lambda: None,
         interval: float = INTERVAL,
     ) -> None:
         """
@@ -114,6 +115,7 @@ class RetentionKeeper:
         :param on_hole: is told, in words for people, when something is purged that is not in the archive
         :param readers_away: those that have left, as far as this node has heard
         :param ask_for_readers: has this node hear what the others know of those
+        :param room: bytes of log for which a majority of the disks has room; None: not known. It asks the others
         :param interval: seconds between looks
         """
         self._log = log
@@ -126,6 +128,7 @@ class RetentionKeeper:
         self._on_hole = on_hole
         self._away = readers_away
         self._ask_for_readers = ask_for_readers
+        self._room = room
         self.losing: list[away.Losing] = []
         """On the leader: the readers whose binlogs will go soon."""
         self._known = time.monotonic()  # when it was known how far the archive is
@@ -190,15 +193,20 @@ class RetentionKeeper:
 
     def _sparing(self, segments: Sequence[SegmentUse], free_bytes: int, connected: Sequence[int]) -> Decision:
         """Without an archive: what may go beside replicas that need those entries, and the readers that are away."""
-        needed = self._needed(segments, free_bytes)
-        absent = [max(floor, needed) for floor in away.floors(self._away(), segments, self._policy)]
+        absent = away.floors(self._away(), segments, self._policy)
+        if absent and decide(segments, self._policy, free_bytes, absent).held is not None:
+            absent = [max(*absent, self._needed(segments, free_bytes))]
         return decide(segments, self._policy, free_bytes, [*connected, *absent])
 
     def _needed(self, segments: Sequence[SegmentUse], free_bytes: int) -> int:
-        """The entry before which all has to go for the disk to have room; 0 while it has."""
-        lacking = int(_TIGHT * self._policy.min_free_bytes) - free_bytes
-        fitting = RetentionPolicy(max_bytes=sum(one.bytes for one in segments) - lacking)
-        return decide(segments, fitting, free_bytes, ()).cut or 0
+        """The entry before which all has to go for the disks to have room; 0 while they have."""
+        return decide(segments, RetentionPolicy(max_bytes=self._fitting(segments, free_bytes)), free_bytes, ()).cut or 0
+
+    def _fitting(self, segments: Sequence[SegmentUse], free_bytes: int) -> int:
+        """Bytes of log for which this disk has room, and a majority of all."""
+        own, others = sum(one.bytes for one in segments) + free_bytes, self._room()
+        own -= int(TIGHT * self._policy.min_free_bytes)
+        return own if others is None else min(own, others)
 
     def _leave_to_archive(
         self, reign: Reign, segments: Sequence[SegmentUse], free_bytes: int, archived: int | None
@@ -210,6 +218,8 @@ class RetentionKeeper:
         if archived is not None:
             self._log.make_room(min(decision.cut, archived))  # with what was stored last, to compare it
         elif time.monotonic() - self._known < _SILENCE:
+            return decision
+        if decision.cut <= (archived or 0) + 1:
             return decision
         cut = min(decision.cut, self._needed(self._purger.survey(), self._space.free_bytes()))
         if cut > (archived or 0) + 1:
@@ -272,7 +282,8 @@ class RetentionKeeper:
         archived = self._archived()
         if archived == NO_ARCHIVE or oldest.start_index <= (archived or 0) + 1:
             return
-        if self._space.free_bytes() < _TIGHT * self._policy.min_free_bytes:
+        segments = self._purger.survey()
+        if self._fitting(segments, self._space.free_bytes()) < sum(one.bytes for one in segments):
             return
         known = CatalogueReader(self._log.directory)
         whole = known.starting_from(self._log.first_index, self._log.state.oldest_file, oldest.id - 1)

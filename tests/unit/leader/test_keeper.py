@@ -422,6 +422,22 @@ def test_nobody_is_waited_for_until_the_disk_is_full(node: Node, monkeypatch: py
     assert len(told) == (who == "archive")
 
 
+@pytest.mark.parametrize("who", ["reader", "archive"])
+def test_nobody_is_waited_for_when_the_disks_of_the_others_are_full(node: Node, who: str) -> None:
+    room = node.log.stats().bytes
+    keeper = node.keeper(
+        RetentionPolicy(max_bytes=1, keep_for_replicas_for=60.0),
+        readers_away=lambda: [Away("x", "cdc", 2, 10.0)],
+        archived=lambda: 2 if who == "archive" else keeper_module.NO_ARCHIVE,
+        room=lambda: room,
+    )
+    keeper.run_once()
+    assert node.files() == names(1)
+    room -= 1000
+    keeper.run_once()
+    assert node.files()[0] in names(2, 3)
+
+
 @pytest.mark.parametrize("stored", [None, 0])
 def test_of_what_is_not_known_to_be_stored_only_that_is_purged_which_has_left_the_disk(
     node: Node, stored: int | None
