@@ -53,8 +53,6 @@ class Restore:
             raise RestoreError("the archive is empty")
         self.end: End | None = None
         """Where what is served ends; None: where the archive does."""
-        self.reaches = max((at for _, at in newest.times), default=0)
-        """When the last of the archive came, in Unix milliseconds; 0: not known."""
         self.trouble = ""
         """Why a server has not got something of the archive, the last time."""
         self._lock = threading.Lock()

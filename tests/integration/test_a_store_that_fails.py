@@ -17,17 +17,19 @@ from pathlib import Path
 import pytest
 from servers import semi_sync, storing
 from servers.archives import LITTLE, archived, kingbus, wait_gone, wait_stored
-from servers.chain import Chain
+from servers.chain import SOURCE, Chain
+from servers.files import assert_files_equal
 from servers.fixtures import Pool
 from servers.gate import Fate, Gate
 from servers.object_store import ObjectStore
 from servers.raw import dump, file_command
+from servers.workload import Workload
 
 from kingbus_node.archive.bucket import Bucket, BucketError
 from kingbus_node.archive.choosing import parcels_of
 from kingbus_node.archive.parcel import name_of
 from kingbus_node.config import ArchiveSettings
-from kingbus_node.demo.instance import Options
+from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, connect
 from kingbus_node.demo.node_process import NodeProcess
 from kingbus_node.demo.replication import FilePosition, replicate, status
 from kingbus_node.demo.servers import Flavor
@@ -237,3 +239,37 @@ def test_a_store_that_never_answers_is_told(pool: Pool, tmp_path: Path) -> None:
     archive |= {"url": "s3://binlogs/typo", "endpoint": "http://127.0.0.1:port", "credentials_file": str(folder / "c")}
     (folder / "c").write_text("[default]\naws_access_key_id = a\naws_secret_access_key = b\n")
     wait_verdict(chain.node.start(), "InvalidPort")
+
+
+@pytest.mark.parametrize("segments", ["64KiB", "1MiB"], ids=["by a copy", "by a snapshot"])
+def test_a_new_disk_knows_all_binlogs_while_the_store_is_away(
+    pool: Pool, store: ObjectStore, gate: Gate, segments: str
+) -> None:
+    """Of a log that has one segment left no files are copied."""
+    workload = Workload(pool.server(SOURCE[Flavor.MARIADB])).create()
+    workload.source.sql("CREATE TABLE w.noise (id SERIAL, data MEDIUMBLOB)")
+    archive = store.settings(gate.port, url=f"s3://binlogs/joined-{segments}")
+    cluster = pool.cluster(workload.source, 3, {"archive": archive, "storage": {**LITTLE, "segment_bytes": segments}})
+    for _ in range(6):
+        workload.source.sql(f"INSERT INTO w.noise (data) VALUES (0x{os.urandom(250_000).hex()})")
+        workload.flush_logs()
+    for node in cluster.nodes:
+        Chain(pool, workload, node).wait_node()
+        wait_stored(node)
+        wait_gone(node)
+    new = cluster.followers(cluster.wait_leader())[0]
+    gate.fate = lambda _: Fate.THROTTLED
+    new.kill()
+    new.data.rename(new.folder / "lost")
+    chain, files = Chain(pool, workload, new.start()), workload.source.binary_logs()
+
+    def listed() -> list[str]:
+        with closing(connect(new.port, user=REPLICATION_USER, password=REPLICATION_PASSWORD)) as client:
+            cursor = client.cursor()
+            cursor.execute("SHOW BINARY LOGS")
+            return [row[0] for row in cursor.fetchall()]
+
+    chain.wait_node()
+    wait_until(lambda: listed() == files, 60, "all files to be listed", interval=0.2, found=lambda: str(listed()))
+    gate.heal()
+    assert_files_equal(chain)

@@ -242,8 +242,8 @@ class Writer:
         if index < self._segments.oldest:
             raise GapError(
                 f"{self._parcels.bucket.url} lacks what this log held from entry {index} on, and it is not here any "
-                f"more, up to entry {self._segments.oldest}. Is it the right place? If it was moved, copy it there. If "
-                "it is lost, PURGE BINARY LOGS TO the oldest file that is left"
+                f"more, up to entry {self._segments.oldest}. Is it the right place? If it is being moved, name the "
+                "former place until all is copied. If it is lost, PURGE BINARY LOGS TO the oldest file that is left"
             )
         return self._segments.state_at(index - 1)
 

@@ -105,7 +105,9 @@ def restore(
                 statements = _serve(found, config.serve, address, Path(place), once=sql is not None)
                 if found.end is None:
                     short = "" if wanted is None else ", and has nothing later than what was asked for"
-                    click.echo(f"The archive reaches until {when(found.reaches)}{short}: all is served.", err=True)
+                    reaches = f"The archive reaches until {when(1000 * found.state.timestamp)}{short}"
+                    click.echo(f"{reaches}: all is served.", err=True)
+                    statements += f"  SELECT '{reaches}' AS 'Note';\n" * bool(short)  # for who sees only the server
                 if sql is not None:
                     _publish(sql, statements)
                     stack.callback(sql.unlink, missing_ok=True)

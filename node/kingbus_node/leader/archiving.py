@@ -14,7 +14,8 @@ import secrets
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import astuple
 from itertools import islice
 from typing import Final
 
@@ -26,7 +27,7 @@ from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.leader.facts import Facts
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.source.reader import SourceState, SourceStatus
-from kingbus_node.store.catalogue import CatalogueReader
+from kingbus_node.store.catalogue import CatalogueReader, FileInfo
 from kingbus_node.store.entry import Flag, Json, Kind
 from kingbus_node.store.errors import LaterError, StoreError
 from kingbus_node.store.log import Log
@@ -37,6 +38,7 @@ FACT_HOLE: Final = "archive_hole"
 """``[Unix seconds, text]``: when binlogs were last given up that should be in the archive, and which."""
 _TOLD_FOR: Final = 86400.0
 _MISSING: Final = "archive-missing"
+_LISTED: Final = "archive-files"
 _FILES: Final = 10_000
 """That are taken into the catalogue at once."""
 _LEVELS: Final = 3600
@@ -91,6 +93,7 @@ class Archiving:
             for name, work in (("archiving", self._look), ("archive-survey", self._survey))
         ]
         asking.answer(cluster, _MISSING, self._hear)
+        asking.answer(cluster, _LISTED, self._listed)
 
     def start(self) -> None:
         """From now on do what there is to do."""
@@ -186,8 +189,7 @@ class Archiving:
             return
         if state.file is not None and state.file.start_index < self._log.first_index:
             return  # a new disk, which is still to learn where that file ends
-        before = self._archive.files_before
-        if files := unlisted(self._log.directory, state, lambda *place: islice(before(*place), _FILES)):
+        if files := unlisted(self._log.directory, state, self._files_before):
             self._log.add_files(files)
             logger.info("binlogs %s to %s are in the archive alone", files[0].name, files[-1].name)
         elif time.monotonic() >= self._look_for_lost:
@@ -201,6 +203,24 @@ class Archiving:
                 self._check_current()
             elif missed is not None:
                 asking.ask_leader(self._cluster, _MISSING, missed, _PATIENCE)
+
+    def _files_before(self, index: int, oldest: int) -> Iterable[FileInfo]:
+        """See `Parcels.files_before`; some of them. The leader tells them at once, and while the store is away."""
+        if not self._cluster.is_leader:
+            with contextlib.suppress(asking.UnansweredError):
+                told = asking.ask_leader(self._cluster, _LISTED, index, _PATIENCE)
+                if isinstance(told, list) and (files := [FileInfo(*one) for one in told if one[0] >= oldest]):
+                    return files
+        return islice(self._archive.files_before(index, oldest), _FILES)
+
+    def _listed(self, index: object) -> object:
+        """The answer to that, as far as this node knows them."""
+        with contextlib.suppress(StoreError):
+            known = CatalogueReader(self._log.directory)
+            file = known.starting_from(index, known.first_id, known.last_id) if isinstance(index, int) else None
+            if file is not None and file.start_index == index:
+                return [astuple(one) for one in known.range(file.id - _FILES, file.id - 1)][::-1]
+        return None
 
     def _check_current(self) -> None:
         """A quiet source may write to one file for longer than the bucket keeps its beginning."""
