@@ -15,7 +15,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from kingbus_node.archive.checking import folded, history_of
+from kingbus_node.archive.checking import folded, history_of, noted
 from kingbus_node.archive.ending import End, Finder, RestoreError, Until
 from kingbus_node.archive.parcel import About, ParcelError, headers_in
 from kingbus_node.archive.parcels import Parcels, unlisted
@@ -78,6 +78,11 @@ class Restore:
     def last(self) -> int:
         """The last entry that has something for a replica."""
         return self._last
+
+    def reaches(self) -> int:
+        """When the cluster had that, in Unix milliseconds; 0: not known. StoreError."""
+        about = self._parcels.about(self._last)
+        return 0 if about is None else noted(about, self._last)
 
     def readers(self) -> list[ReplicaReport]:
         """The servers that read, or did."""

@@ -346,7 +346,7 @@ def test_a_server_that_is_no_part_of_this_stays_as_it_is(begin: Callable[..., St
     managed = dict(stage.settings)
     named = dict(managed["failover"])  # type: ignore[call-overload]
     stage.restart_with(**managed | {"failover": named | {"candidates": [f"127.0.0.1:{stranger.port}"]}})
-    wait_told(stage, "would start open after a crash")
+    wait_until(lambda: "would start open" in str(stage.view()), 90, "a look at it", found=lambda: str(stage.view()))
     stage.wait_source()
     time.sleep(2)  # for what must not happen
     assert stranger.sql("SELECT @@read_only, @@init_connect, @@rpl_semi_sync_master_enabled") == [(0, "", 0)]

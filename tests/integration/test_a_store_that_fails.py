@@ -241,15 +241,16 @@ def test_a_store_that_never_answers_is_told(pool: Pool, tmp_path: Path) -> None:
     wait_verdict(chain.node.start(), "InvalidPort")
 
 
-@pytest.mark.parametrize("segments", ["64KiB", "1MiB"], ids=["by a copy", "by a snapshot"])
+@pytest.mark.parametrize("way", ["copy", "snapshot"])
 def test_a_new_disk_knows_all_binlogs_while_the_store_is_away(
-    pool: Pool, store: ObjectStore, gate: Gate, segments: str
+    pool: Pool, store: ObjectStore, gate: Gate, way: str
 ) -> None:
     """Of a log that has one segment left no files are copied."""
     workload = Workload(pool.server(SOURCE[Flavor.MARIADB])).create()
     workload.source.sql("CREATE TABLE w.noise (id SERIAL, data MEDIUMBLOB)")
-    archive = store.settings(gate.port, url=f"s3://binlogs/joined-{segments}")
-    cluster = pool.cluster(workload.source, 3, {"archive": archive, "storage": {**LITTLE, "segment_bytes": segments}})
+    archive = store.settings(gate.port, url=f"s3://binlogs/joined-{way}")
+    storage = LITTLE if way == "copy" else {**LITTLE, "segment_bytes": "1MiB", "retention": {"max_age": "1s"}}
+    cluster = pool.cluster(workload.source, 3, {"archive": archive, "storage": storage})
     for _ in range(6):
         workload.source.sql(f"INSERT INTO w.noise (data) VALUES (0x{os.urandom(250_000).hex()})")
         workload.flush_logs()

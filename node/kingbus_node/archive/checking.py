@@ -97,13 +97,13 @@ class Check:
                 continue
             about, entries = found
             if before is None and until is not None:
-                yield _missing(until, _Point(LogState.from_json(about.snapshot).executed, _noted(about, about.first)))
+                yield _missing(until, _Point(LogState.from_json(about.snapshot).executed, noted(about, about.first)))
             for index, breaks in _marks(about, entries):
                 if breaks:
                     yield from _restorable(since, _before(about, entries, index))
                     yield "Break: by order, the cluster went on with a source that did not fit what it had"
                 since = None if breaks else since or _before(about, entries, index)
-            before, until = state, _Point(state.executed, _noted(about, about.last))
+            before, until = state, _Point(state.executed, noted(about, about.last))
             self.read, self.last = self.read + about.size, about.last
         yield from _restorable(since, until)
         if before is None and until is not None:
@@ -119,7 +119,8 @@ def _following(before: LogState | None, about: About, entries: bytes) -> tuple[L
     return folded(about, entries)
 
 
-def _noted(about: About, index: int) -> int:
+def noted(about: About, index: int) -> int:
+    """When the cluster had an entry of that parcel at the latest, in Unix milliseconds; 0: not known."""
     return next((at for last, at in about.times if last >= index and at), 0)
 
 
@@ -138,7 +139,7 @@ def _marks(about: About, entries: bytes) -> Iterator[tuple[int, bool]]:
 
 def _before(about: About, entries: bytes, index: int) -> _Point:
     state, _ = folded(about.up_to(index - 1), entries)
-    return _Point(None if state is None else state.executed, _noted(about, index))
+    return _Point(None if state is None else state.executed, noted(about, index))
 
 
 def _restorable(since: _Point | None, until: _Point | None) -> Iterator[str]:

@@ -108,8 +108,8 @@ class Finder:
                 break
             elif one.doubt:
                 raise RestoreError(
-                    f"whether {one.gtid} was committed by then is not known: {one.doubt}. Look for "
-                    "the transaction with `kingbus binlogs events`, and say --before-gtid"
+                    f"whether {one.gtid} was committed by then is not known: {one.doubt}. If time and zone are right, "
+                    "look for the transaction with `kingbus binlogs events`, and say --before-gtid"
                 )
             elif near is None and last is None:
                 raise RestoreError(f"the archive begins later, with {one.gtid} of {when(one.moment // 1000)}")
@@ -172,7 +172,7 @@ class Finder:
         places = {about.first: about for about in self._places(lacks) if about is not None}
         if not places:
             raise RestoreError(f"{wanted} was executed before the archive begins")
-        why, found = "`kingbus archive verify` tells which it has", []
+        why, found = "if it is new, try again after archive.interval. `kingbus archive verify` tells which it has", []
         for about in places.values():
             for one in self._transactions(_begins(about)):
                 if isinstance(one, str):

@@ -104,10 +104,11 @@ def restore(
                 stack.callback(found.close)
                 statements = _serve(found, config.serve, address, Path(place), once=sql is not None)
                 if found.end is None:
-                    short = "" if wanted is None else ", and has nothing later than what was asked for"
-                    reaches = f"The archive reaches until {when(1000 * found.state.timestamp)}{short}"
-                    click.echo(f"{reaches}: all is served.", err=True)
-                    statements += f"  SELECT '{reaches}' AS 'Note';\n" * bool(short)  # for who sees only the server
+                    reaches = f"The archive reaches until {when(found.reaches())}, and all of it is served."
+                    if wanted is not None:
+                        reaches += " Nothing was written since, or it is not stored yet: see kingbus archive status."
+                        statements += f"  SELECT '{reaches}' AS 'Note';\n"  # for who sees only the server
+                    click.echo(reaches, err=True)
                 if sql is not None:
                     _publish(sql, statements)
                     stack.callback(sql.unlink, missing_ok=True)

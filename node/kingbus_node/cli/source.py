@@ -186,6 +186,8 @@ def promote_source(
                 click.echo(f"{text(statement)};  -- at {text(field(step, 'server'))}")
         return
     show(answer, form, report_promotion)
+    if dry_run:
+        click.echo("Nothing was changed: that is what would be done.", err=True)
 
 
 @source.command("readmit")
