@@ -498,3 +498,30 @@ def test_two_orders_at_once_are_answered_and_leave_no_server_out(begin: Callable
     source = stage.wait_source()
     others = [one for one in stage.servers if one is not source]
     wait_until(lambda: all(map(status, others)), 60, "the others to replicate", found=lambda: str(stage.view()))
+
+
+def test_a_server_whose_scheduler_is_disabled_becomes_the_source_and_ends_to_be(
+    begin: Callable[..., Stage], flavor: Flavor
+) -> None:
+    """Nobody can turn it on or off there, and a MariaDB refuses to tell its events."""
+    stage = begin(flavor)
+    source, other = stage.servers
+    source.sql("SET GLOBAL event_scheduler = ON")
+    other.kill()
+    other.options["event-scheduler"] = "DISABLED"
+    other.start()
+    other.sql("START REPLICA")
+    for server in (other, source):
+        stage.wait_protected(30)
+        promoted(stage)
+        assert stage.wait_source() is server
+
+
+def test_a_source_whose_events_are_locked_is_looked_at(begin: Callable[..., Stage]) -> None:
+    """As while mariadb-dump has that table, and an event is due."""
+    stage = begin(Flavor.MARIADB)
+    source = stage.servers[0]
+    with closing(source.connect()) as dump:
+        dump.cursor().execute("LOCK TABLES mysql.event WRITE")
+        source.sql("SET GLOBAL innodb_flush_log_at_trx_commit = 2")
+        wait_told(stage, "may lose rows in a crash")

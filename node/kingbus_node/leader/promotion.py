@@ -97,7 +97,8 @@ class Primary:
 
 def events_of(source: Look) -> dict[str, Json]:
     """What the log has to know of the events of a source that is open."""
-    return {FACT_EVENTS: source.events or None, FACT_RESTING: [*source.resting] or None}
+    resting: dict[str, Json] = {} if source.resting is None else {FACT_RESTING: [*source.resting] or None}
+    return {FACT_EVENTS: source.events or None, **resting}
 
 
 def is_primary(config: Config, facts: Mapping[str, Json], server: str) -> bool:

@@ -126,7 +126,8 @@ class Look:
     commit waits for an acknowledgement, without end; `semi_sync`: it is on. `lapses`: why its clients may know of what
     the cluster has not, `readers` among them: others that read its binlog. `unfit`: what it lacks to be the source.
     `waits`: commits wait for an acknowledgement; `crowded`: and leave no room for who would give it.
-    `unacknowledged`: commits that were told to clients without one. `resting`: events that are not enabled.
+    `unacknowledged`: commits that were told to clients without one. `resting`: events that are not enabled; None:
+    it does not tell.
     """
 
     flavor: Flavor
@@ -149,7 +150,7 @@ class Look:
     waits: bool = False
     crowded: bool = False
     unacknowledged: int = 0
-    resting: tuple[str, ...] = ()
+    resting: tuple[str, ...] | None = ()
 
     def lacking(self, ours: ExecutedSet) -> str:
         """What it has not applied of `ours`, as text."""
@@ -333,7 +334,9 @@ class ManagedServer(ABC):
         if variables.get(_FLUSH) in ("0", "2"):  # its binlog would have them, so it would seem to lack nothing
             unfit.append(f"may lose rows in a crash, and keep their GTIDs: SET GLOBAL {_FLUSH} = 1, and in its my.cnf")
         upstream, waits = self._upstream(), int(status.get(f"{_SEMI_SYNC}wait_sessions", "0"))
-        resting = tuple(sorted(name for name, _ in self._events("STATUS <> 'ENABLED'")))
+        resting = None
+        with contextlib.suppress(QueryError):  # a MariaDB's table of them may be locked, damaged or disabled
+            resting = tuple(sorted(name for name, _ in self._events("STATUS <> 'ENABLED'", self._briefly)))
         # Last: what was confirmed before semi-sync was looked at is in it.
         committing, executed, applied = self._executed()
         return Look(
@@ -500,10 +503,14 @@ class ManagedServer(ABC):
 
     def open(self, until: float | None = None, *, events: bool = False) -> None:
         """Let everybody in, and write. `events`: they shall run."""
-        running = {"event_scheduler": "1"} if events else {}
+        running = {"event_scheduler": "1"} if events and self._has_scheduler() else {}
         self._set(until, {**running, **self._writable, **self._unshut})
         if until is not None and self._door(self._named("VARIABLES")) is not Door.OPEN:
             raise LateError("too late to open it: another node may lead by now")
+
+    def _has_scheduler(self) -> bool:
+        """One that was started as DISABLED can be turned neither on nor off."""
+        return self._named("VARIABLES").get("event_scheduler") != "DISABLED"
 
     def demand_acknowledgements(self, until: float | None = None) -> None:
         """From now on each commit waits until it is acknowledged, without end: a replica's, too, which then applies
@@ -558,15 +565,16 @@ class ManagedServer(ABC):
                 names.append(name)
         return names
 
-    def _events(self, condition: str) -> list[tuple[str, str]]:
+    def _events(self, condition: str, prefix: str = "") -> list[tuple[str, str]]:
         """Their names, quoted, and who has created them."""
-        rows = self._statements.table(
-            f"SELECT EVENT_SCHEMA AS s, EVENT_NAME AS n, DEFINER AS d FROM information_schema.EVENTS WHERE {condition}"
-        )
+        columns = "EVENT_SCHEMA AS s, EVENT_NAME AS n, DEFINER AS d"
+        rows = self._statements.table(f"{prefix}SELECT {columns} FROM information_schema.EVENTS WHERE {condition}")
         return [(f"{_quoted(row['s'] or '')}.{_quoted(row['n'] or '')}", row["d"] or "") for row in rows]
 
     # What flavours differ in
 
+    _briefly: ClassVar[str] = ""
+    """Before a statement that is not to wait for a lock."""
     _channels: ClassVar[str]
     _most_readers: ClassVar[int]
     """That this cluster may have, a former leader's among them."""
@@ -740,6 +748,7 @@ class _Mariadb(ManagedServer):
         *("CONNECTION ADMIN", "READ_ONLY ADMIN", "REPLICATION SLAVE ADMIN", "REPLICATION MASTER ADMIN"),
         "SUPER",
     )
+    _briefly = "SET STATEMENT max_statement_time = 0.5 FOR "
     _channels = "SHOW ALL SLAVES STATUS"
     _most_readers = 3
     _read_only = MappingProxyType({"read_only": "1"})
@@ -799,7 +808,8 @@ class _Mariadb(ManagedServer):
 
     def refuse_writes(self, until: float | None = None) -> None:
         super().refuse_writes(until)
-        self._set(until, {"event_scheduler": "0"})  # read-only does not keep root's events from writing
+        if self._has_scheduler():
+            self._set(until, {"event_scheduler": "0"})  # read-only does not keep root's events from writing
 
     def demand_nothing(self, until: float | None = None) -> None:
         self._set(until, {"rpl_semi_sync_master_enabled": "0"})
