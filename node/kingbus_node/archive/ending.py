@@ -33,6 +33,7 @@ _WRONG: Final = 60_000_000
 """Microseconds by which the source's clock may be ahead of the cluster's. If it is more, neither is believed."""
 _NEVER: Final = 1 << 62
 _FACT_SOURCE: Final = "source"  # see `source.resume`
+_FACT_SETTINGS: Final = "source_settings"  # see `source.settings`
 _UNREADABLE: Final = 8
 """Parcels in a row that are passed over. More are rather sealed by a key that is not here."""
 
@@ -62,7 +63,7 @@ class End(NamedTuple):
 class _Begun(NamedTuple):
     """A transaction that begins with event `row` of an entry, and ends in entry `last`. following: the row of the next
     one in the same entry, else 0. moment: when it was committed, Unix microseconds; doubt: why that is not sure.
-    Without a GTID it is where the log begins anew.
+    Without a GTID it is where the log begins anew, or a switch by force gives something up.
     """
 
     entry: Entry
@@ -246,7 +247,7 @@ class Finder:
                 broken = break_in(entry.meta) if entry.index >= index else None
                 if broken == FACT_ACCEPTED_PURGED:
                     yield "the cluster has accepted a source that had purged transactions"
-                elif broken == FACT_ANEW:
+                elif broken == FACT_ANEW or (entry.index >= index and _gives_up(entry.meta)):
                     yield _Begun(entry, 0, 0, entry.index, False, "", *self._moment_of(about, entry, 0))
                 elif entry.kind is Kind.DATA and entry.index >= index:
                     opened = entry if entry.flags & Flag.FIRST else opened
@@ -307,6 +308,13 @@ class Finder:
             transaction_count=len(found),
         )
         return End(entry.index, rest)
+
+
+def _gives_up(meta: Meta) -> bool:
+    """Whether an entry names a source that lacks something of the log."""
+    facts = meta.json if isinstance(meta.json, dict) else {}
+    settings = facts.get(_FACT_SETTINGS)
+    return _FACT_SOURCE in facts and isinstance(settings, dict) and bool(settings.get("accept_missing"))
 
 
 def _source_of(about: About) -> object:

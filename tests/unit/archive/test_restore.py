@@ -7,7 +7,7 @@ import struct
 import tempfile
 import uuid
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -30,6 +30,7 @@ from kingbus_node.binlog.scan import Events
 from kingbus_node.binlog.transactions import TransactionTracker
 from kingbus_node.config import ArchiveSettings
 from kingbus_node.restore import Restore
+from kingbus_node.source.settings import accepted_missing
 from kingbus_node.store.entry import WHOLE, Entry, Flag, Kind, Meta, SourceFile
 from kingbus_node.store.log import Log
 from kingbus_node.store.watermark import Watermark
@@ -178,6 +179,9 @@ def archived(flavor: Flavor, plan: list[str]) -> Iterator[tuple[ArchiveSettings,
                 source.begin -= 1000 * MINUTE
                 noted.append((write(log, file, source.batch(1)), at // 1000))
                 source.begin = begin
+            case "force":
+                forced = Meta(json={"source": {}, "source_settings": {"accept_missing": source.told[-1][0]}})
+                noted.append((write(log, Entry(Kind.STATE, meta=forced), source.file()), source.now // 1000 - 20_000))
             case "quiet":
                 write(log, NOOP)
             case "store":
@@ -342,3 +346,13 @@ def test_an_old_transaction_of_the_next_source_moves_no_end(count: int) -> None:
         for number in range(1, count):
             assert served(settings, folder, Until(moment=source.told[number - 1][1])) == expected(source, number)
         assert served(settings, folder, Until(moment=source.told[-1][1])) == expected(source, count + 2)
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+@pytest.mark.parametrize("behind", [[], ["one"]])
+def test_before_a_switch_by_force_nothing_is_given_up(flavor: Flavor, behind: list[str]) -> None:
+    with archived(flavor, ["one", "one", "force", *behind]) as (settings, source, folder):
+        lost, at = source.told[1]
+        for moment, given_up in ((at + MINUTE // 2, ""), (at + 10 * MINUTE, lost)):
+            with closing(Restore(parcels_of(settings), folder / "restore", 1 << 30, Until(moment=moment))) as found:
+                assert accepted_missing(found.state.facts) == given_up
