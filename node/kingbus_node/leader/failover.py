@@ -216,6 +216,7 @@ class Failover:
             nonlocal number
             last = facts.get(FACT_PROMOTIONS)
             number = last + 1 if isinstance(last, int) else 1
+            self._progress(number)  # before a later order can take its place: that tells those that it finds
             return {FACT_PROMOTION: replace(wanted, number=number).fact, FACT_PROMOTIONS: number}
 
         deadline = time.monotonic() + WRITTEN
