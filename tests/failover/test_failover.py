@@ -26,7 +26,7 @@ from kingbus_node.demo.ledger import TABLE, Ledger
 from kingbus_node.demo.managed import ADMINISTRATOR, APPLICATION, accounts
 from kingbus_node.demo.node_process import TOKEN
 from kingbus_node.demo.ports import ReservedPort
-from kingbus_node.demo.replication import Upstream, replicate, status, wait_caught_up
+from kingbus_node.demo.replication import Upstream, executed, replicate, status, wait_caught_up
 from kingbus_node.demo.servers import Flavor
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.source.managed import SERVERS
@@ -410,6 +410,7 @@ def test_a_cluster_that_goes_on_from_one_log_does_not_say_that_nothing_is_missin
     stage = begin(Flavor.MARIADB)
     source, other = stage.servers
     left = stage.cluster.followers(stage.cluster.wait_leader())[0]
+    wait_until(lambda: left.executed() == executed(source), 60, "it to have what the other server may have")
     other.sql("STOP SLAVE")
     left.kill()
     source.sql(f"INSERT INTO {TABLE} VALUES (1, 1)")
