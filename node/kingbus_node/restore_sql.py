@@ -6,7 +6,7 @@ even connected, and been refused.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 from kingbus_node.binlog.gtid import GtidSet
@@ -15,7 +15,8 @@ from kingbus_node.restore import Restore
 from kingbus_node.serve.dump.mysql_start import writers
 from kingbus_node.serve.sql.logview import FACT_SOURCE
 from kingbus_node.source.resume import never_logged
-from kingbus_node.source.settings import accepted_missing
+from kingbus_node.source.settings import accepted_missing, given_up
+from kingbus_node.store.entry import Json
 
 _SAME_ID: Final = "CONCAT('This server has server_id ', @@server_id, ', as a source had: set another')"
 _NEWER: Final = "This server has transactions past the end: take an older backup"
@@ -103,8 +104,9 @@ _UNNAMED: Final = """
       SIGNAL SQLSTATE '45000'
         SET MESSAGE_TEXT = 'The backup does not name domain {domain}, which is older: add its GTID to gtid_slave_pos';
     END IF;"""
+# A backup from behind the switch has a GTID in that domain which the log had not then.
 _GIVEN_UP: Final = """
-    IF @@gtid_slave_pos NOT REGEXP '(^|,)({past})(,|$)' THEN
+    IF NOT {at} AND (@@gtid_slave_pos NOT REGEXP '(^|,){last.domain}-' OR {had} > 0) THEN
       SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'A switch by force has given up what ends with {last}: step over it';
     END IF;"""
 
@@ -114,12 +116,12 @@ def statements(found: Restore, host: str, port: int, user: str, password: str) -
     state = found.state
     end, source = state.executed, state.facts.get(FACT_SOURCE)
     ids = {str(source.get("server_id"))} if isinstance(source, dict) else set()
-    given_up = accepted_missing(state.facts)  # the log has them, and the source never had
     both = {"host": host, "port": port, "user": user, "password": password, "same_id": _SAME_ID, "newer": _NEWER}
     both |= {"events": _EVENTS, "runs_events": _RUNS_EVENTS}
     if not isinstance(end, MariadbState):
         uuids, untold = ",".join(sorted(writers(state))), never_logged(state)
-        sets = {"end": end, "untold": untold, "purged": state.purged or "", "given_up": GtidSet.parse(given_up)}
+        lacking = GtidSet.parse(accepted_missing(state.facts))  # the log has them, and the source never had
+        sets = {"end": end, "untold": untold, "purged": state.purged or "", "given_up": lacking}
         return _MYSQL.format(**both, **sets, ids=",".join(ids), uuids=uuids)
     ids |= {str(gtid.server) for gtid in end}
     gone = list(found.deleted_domains())
@@ -132,9 +134,7 @@ def statements(found: Restore, host: str, port: int, user: str, password: str) -
         )
         for last, before in gone
     ) + "".join(_UNNAMED.format(domain=domain, beyond=_beyond(then)) for domain, then in found.domains())
-    deleted += "".join(
-        _GIVEN_UP.format(last=last, past=_past(last, end)) for last in MariadbState.parse(given_up).position().values()
-    )
+    deleted += "".join(_not_given_up(state.facts))
     at = _at(end.position().values())
     return _MARIADB.format(**both, ids=",".join(sorted(ids)), beyond=_beyond(end), at=at, deleted=deleted)
 
@@ -143,15 +143,22 @@ def _at(position: Iterable[MariadbGtid]) -> str:
     return " AND ".join(f"FIND_IN_SET('{gtid}', @@gtid_slave_pos)" for gtid in position) or "TRUE"
 
 
-def _past(last: MariadbGtid, end: MariadbState) -> str:
-    """A pattern for that GTID, and for those of the servers that have written in its domain since."""
-    servers = [gtid.server for gtid in end if gtid.domain == last.domain]
-    later = servers[servers.index(last.server) + 1 :] if last.server in servers else servers
-    return "|".join([str(last), *(f"{last.domain}-{server}-[0-9]+" for server in later)])
+def _not_given_up(facts: Mapping[str, Json]) -> Iterator[str]:
+    for switch in given_up(facts):
+        assert isinstance(switch, list)
+        lacking, then = (MariadbState.parse(str(text)) for text in switch)
+        for last in lacking.position().values():
+            yield _GIVEN_UP.format(
+                last=last, at=_at([last]), had=_had(one for one in then if one.domain == last.domain)
+            )
 
 
 def _beyond(state: MariadbState) -> str:
     """Whether the server's position has more GTIDs, of two dashes each, than `state` has of them."""
+    return f"LENGTH(REGEXP_REPLACE(@@gtid_slave_pos, '[^-]', '')) / 2 > {_had(state)}"
+
+
+def _had(state: Iterable[MariadbGtid]) -> str:
+    """How many GTIDs of the server's position `state` has."""
     number = "CAST(NULLIF(REGEXP_SUBSTR(@@gtid_slave_pos, '(?<=^{0}-{1}-|,{0}-{1}-)[0-9]+'), '') AS UNSIGNED)"
-    had = "".join(f"\n        + IFNULL({number.format(*gtid)} <= {gtid.sequence}, 0)" for gtid in state)
-    return f"LENGTH(REGEXP_REPLACE(@@gtid_slave_pos, '[^-]', '')) / 2 > 0{had}"
+    return "0" + "".join(f"\n        + IFNULL({number.format(*gtid)} <= {gtid.sequence}, 0)" for gtid in state)

@@ -259,6 +259,22 @@ def quiet_order(stage: Stage, node: object, server: Server) -> bool:
     return False
 
 
+def order_until(condition: Callable[[], bool], stage: Stage, node: object, server: Server, what: str) -> None:
+    """Until a promotion has got so far; one that is refused before is ordered again."""
+    ordering = threading.Thread()
+
+    def has_got_there() -> bool:
+        nonlocal ordering
+        if condition():
+            return True
+        if not ordering.is_alive():
+            ordering = threading.Thread(target=quiet_order, args=(stage, node, server), daemon=True)
+            ordering.start()
+        return False
+
+    wait_until(has_got_there, 90, what, interval=0.1)
+
+
 def watch(server: Server, opened: threading.Event) -> None:
     """For some seconds, whether somebody could write there."""
     ends = time.monotonic() + 4
@@ -442,8 +458,7 @@ def test_a_server_that_the_log_names_is_opened_though_a_later_order_is_refused(
     source, other = stage.servers
     leader = stage.cluster.wait_leader()
     pause.touch()
-    threading.Thread(target=lambda: quiet_order(stage, leader, other), daemon=True).start()
-    wait_until(lambda: not pause.exists(), 60, "the log to name it")
+    order_until(lambda: not pause.exists(), stage, leader, other, "the log to name it")
     leader.kill()
 
     def is_answered() -> bool:
@@ -463,8 +478,8 @@ def test_a_source_that_is_back_does_not_wait_for_a_server_that_is_held_up(begin:
         source.sql(f"INSERT INTO {TABLE} VALUES (1, 1)")
         source.kill()
         wait_told(stage, "does not answer")
-        threading.Thread(target=lambda: quiet_order(stage, stage.cluster.running[0], other), daemon=True).start()
-        wait_until(lambda: "applies everything" in str(stage.view()), 60, "the promotion to wait")
+        node = stage.cluster.running[0]
+        order_until(lambda: "applies everything" in str(stage.view()), stage, node, other, "the promotion to wait")
         source.start()
         wait_until(lambda: source.value("SELECT @@offline_mode") == 0, 60, "the source to be opened")
 

@@ -13,6 +13,7 @@ from http import HTTPStatus
 from typing import Final
 
 from kingbus_node.binlog.constants import Flavor
+from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.reign import Reign
 from kingbus_node.config import Config, ConfigError
@@ -143,7 +144,12 @@ class Switching:
     ) -> None:
         """While the old source is `left`: read from another one, which is checked before."""
         found = self._checked(changes, force=force, accept_purged=accept_purged, begin_anew=begin_anew)
-        wanted = settings.switched(self._config, self._log.state.facts, changes, found.lacking)
+        state = self._log.state
+        wanted = settings.switched(self._config, state.facts, changes, found.lacking)
+        if begin_anew:
+            wanted.pop(settings.GIVEN_UP, None)
+        elif found.lacking and isinstance(state.executed, MariadbState):
+            wanted[settings.GIVEN_UP] = [*settings.given_up(state.facts), [found.lacking, state.executed.to_json()]]
         switch = settings.Switch(wanted, found.endpoint, accept_purged, begin_anew, force)
         why = self._work.take(switch, reign, PATIENCE)
         if why is not None:

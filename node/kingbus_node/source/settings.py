@@ -5,7 +5,7 @@
 2. They are one fact of the log, ``source_settings``: an object with the keys of `KEYS`, and three that no file has:
    ``stopped`` (somebody has stopped the source; it stays so over restarts and new leaders), ``accept_missing`` (a GTID
    set that a forced switch has allowed the source to lack), and ``switches`` (how often another source was taken, by
-   which one switch differs from the next, to the same server too).
+   which one switch differs from the next, to the same server too). See also `given_up`.
 3. What names files stays with each node: ``user_file``, ``password_file``, ``public_key_file`` and the TLS files. They
    are followed when they change.
 4. To whom the password is said is decided by each node's file alone, or whoever may change the log would get it. So the
@@ -24,6 +24,8 @@ from typing import Final, get_args
 from kingbus_node.config import Address, Config, ConfigError, SourceSettings, TlsMode, with_source
 from kingbus_node.store.entry import Json
 
+GIVEN_UP: Final = "given_up"
+"""In `FACT_SETTINGS`, if there is any: see `given_up`."""
 FACT_SETTINGS: Final = "source_settings"
 """The key of LogState.facts."""
 
@@ -153,6 +155,14 @@ def switched(config: Config, facts: Facts, changes: Mapping[str, Json], accept_m
     return changed(config, facts, changes) | once_more
 
 
+def given_up(facts: Facts) -> list[Json]:
+    """For each switch by force to a MariaDB: what that lacked, and what the log held then, as texts. Of a later source
+    nobody could tell that it lacks the same, for only the end of each domain is compared.
+    """
+    value = _known(facts).get(GIVEN_UP)
+    return value if isinstance(value, list) else []
+
+
 def stopped(config: Config, facts: Facts, value: bool) -> dict[str, Json]:
     """The fact with the source stopped, or started again."""
     return _fact(_held(config, facts), facts) | {"stopped": value}
@@ -227,6 +237,7 @@ def _fact(settings: SourceSettings, before: Facts) -> dict[str, Json]:
         "retry": {"initial": settings.retry.initial, "max": settings.retry.max},
         "stopped": is_stopped(before),
         "accept_missing": accepted_missing(before),
+        **({GIVEN_UP: given_up(before)} if given_up(before) else {}),
         "switches": _switches(before),
     }
 
