@@ -105,6 +105,7 @@ class Archivist:
         """Until the core goes away."""
         for number in (signal.SIGINT, signal.SIGTERM):  # the core gets them, too, and closes the line to this process
             signal.signal(number, signal.SIG_IGN)
+        threading.Thread(target=self._moments.look_always, name="moments", daemon=True).start()
         threading.Thread(target=self._write_always, name="write", daemon=True).start()
         threading.Thread(target=self._tell_always, name="tell", daemon=True).start()
         try:

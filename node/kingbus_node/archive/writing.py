@@ -51,9 +51,7 @@ class GapError(StoreError):
 
 
 class Moments:
-    """When the cluster had committed up to which entry: looked at twenty times a second, for as long as it is needed.
-    The thread is a daemon's.
-    """
+    """When the cluster had committed up to which entry, for as long as that is needed: as exact as somebody looks."""
 
     def __init__(self, watermark: Watermark) -> None:
         self._watermark = watermark
@@ -61,7 +59,6 @@ class Moments:
         self._at = 0
         self._noted: deque[tuple[int, int]] = deque([(self._seen, 0)])
         self._lock = threading.Lock()
-        threading.Thread(target=self._run, name="moments", daemon=True).start()
 
     def within(self, first: int, last: int) -> list[tuple[int, int]]:
         """For entries `first` to `last`, rising: up to which, and when, in Unix milliseconds; 0: nobody was there."""
@@ -95,7 +92,8 @@ class Moments:
                     self._noted = deque(islice(self._noted, 0, None, 2))
             return visible
 
-    def _run(self) -> None:
+    def look_always(self) -> None:
+        """Twenty times a second, without an end: for a thread of its own."""
         while True:
             time.sleep(_LOOK)
             self.look()
