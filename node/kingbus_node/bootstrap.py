@@ -6,6 +6,8 @@
    member. Then that log takes the place of the empty one, together with the cluster's id: one durable write decides.
 3. An archive that grows has a cluster. That is remembered: the same one at rest could not be told from one that is
    lost.
+4. Of the nodes that are told the same, the store chooses one: each creates an object of the same name before it begins.
+   That holds without an end, for a cluster that stores nothing may be one that can't reach the store.
 """
 
 from __future__ import annotations
@@ -48,6 +50,8 @@ _ANSWER: Final = 30.0
 """Seconds after which who has given the order is told that it goes on."""
 _WATCHED: Final = 120.0
 """Seconds for which an archive is watched at most, however long its interval is."""
+_CLAIM: Final = 200
+"""Bytes of a claim that are read."""
 _ALONE: Final = (
     "without raft.listen this node has begun a cluster by itself: set raft.listen (127.0.0.1:7401 will do for a node "
     "that stays alone), and start it with an empty disk"
@@ -119,7 +123,8 @@ class Bootstrap:
         warnings = _warnings(config, staged.state, _moment(parcels, end))
         time.sleep(max(0.0, watched - time.monotonic()))
         self._at_rest(parcels, newest)
-        parcels_of(config.archive, parcels.parts[-1].name, latest=True)  # another node may have been told the same
+        parcels_of(config.archive, parcels.parts[-1].name, latest=True)  # another one may have been first, and grown since
+        self._claim(parcels, newest)
         born = cluster.begin_with(staged, cluster_id, time.monotonic() + PATIENCE)
         for warning in warnings:
             logger.warning("%s", warning)
@@ -138,6 +143,19 @@ class Bootstrap:
                 "of its nodes have ended for good since, restart this node",
             )
         return newest
+
+    def _claim(self, parcels: Parcels, newest: About) -> None:
+        """See rule 4. The same disk may come again: after a crash, or an answer that was lost."""
+        bucket, name = parcels.bucket, f"{parcels.parts[-1].name}/claim-{newest.last}"
+        disk = f"disk {self._cluster.disk} ".encode()
+        if bucket.create(name, disk + f"of {self._cluster.name}".encode()):
+            return
+        if not (found := bucket.read(name, _CLAIM)).startswith(disk):
+            raise Declined(
+                HTTPStatus.CONFLICT,
+                f"a cluster was begun with this archive already, on {found.decode(errors='replace')!r}: add this node "
+                f"to that one. If all of its disks are gone for good, delete {name} in {bucket.url}, and say it again",
+            )
 
 
 def _parcel(parcels: Parcels, index: int) -> tuple[About, bytes]:

@@ -6,6 +6,7 @@ import os
 import shutil
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from pathlib import Path
 
@@ -203,3 +204,19 @@ def test_none_begins_beside_one_that_has_begun_meanwhile(lost: Lost, monkeypatch
     monkeypatch.setattr(bootstrap, "stage", overtaken)
     with lost.node() as (node, _, _), pytest.raises(Declined, match="that no other has taken over"):
         node.begin(ORDER)
+
+
+def test_of_two_nodes_that_are_told_one_begins_though_it_stores_nothing(lost: Lost) -> None:
+    with lost.node("first") as (first, _, one), lost.node("second") as (second, _, other):
+        with ThreadPoolExecutor() as threads:
+            told = [threads.submit(node.begin, Birth(from_archive=True)) for node in (first, second)]
+        (refusal,) = filter(None, (outcome.exception() for outcome in told))
+        (born,) = (cluster for cluster in (one, other) if cluster.cluster_id)
+        assert f"disk {born.disk} of node-1" in str(refusal)
+    with lost.node("third") as (node, log, _):
+        with pytest.raises(Declined, match=r"delete a/claim-\d+ in file://"):
+            node.begin(ORDER)
+        assert log.last_index == 0
+        (claim,) = lost.bucket.glob("a/claim-*")
+        claim.unlink()
+        assert node.begin(ORDER).cluster_id == "new"
