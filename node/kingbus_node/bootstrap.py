@@ -38,7 +38,7 @@ from kingbus_node.source import settings
 from kingbus_node.store.entry import Entry, Flag, Json, Kind, Meta, parse, prepare
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.log import Log
-from kingbus_node.store.state import FACT_CLUSTER_UUID, LogState
+from kingbus_node.store.state import FACT_CLUSTER_UUID, FACT_SETTINGS, LogState
 from kingbus_node.store.transfer import stage
 from kingbus_node.util.declined import Declined
 
@@ -123,7 +123,7 @@ class Bootstrap:
         warnings = _warnings(config, staged.state, _moment(parcels, end))
         time.sleep(max(0.0, watched - time.monotonic()))
         self._at_rest(parcels, newest)
-        parcels_of(config.archive, parcels.parts[-1].name, latest=True)  # another one may have been first, and grown since
+        parcels_of(config.archive, parcels.parts[-1].name, latest=True)  # another node may have been told the same
         self._claim(parcels, newest)
         born = cluster.begin_with(staged, cluster_id, time.monotonic() + PATIENCE)
         for warning in warnings:
@@ -203,7 +203,7 @@ def _facts(config: Config, end: LogState, cluster: str, parcels: Parcels) -> dic
     }
     promotes = config.source.failover.mode != "off" or FACT_OPENED in end.facts
     if promotes or settings.first_endpoint(config, end.facts) not in config.source.endpoints:
-        facts |= {settings.FACT_SETTINGS: settings.stopped(config, end.facts, True), FACT_OPENED: False}
+        facts |= {FACT_SETTINGS: settings.stopped(config, end.facts, True), FACT_OPENED: False}
     return facts
 
 

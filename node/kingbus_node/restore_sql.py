@@ -13,10 +13,10 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.restore import Restore
 from kingbus_node.serve.dump.mysql_start import writers
-from kingbus_node.serve.sql.logview import FACT_SOURCE
 from kingbus_node.source.resume import never_logged
 from kingbus_node.source.settings import accepted_missing, given_up
 from kingbus_node.store.entry import Json
+from kingbus_node.store.state import FACT_SOURCE
 
 _SAME_ID: Final = "CONCAT('This server has server_id ', @@server_id, ', as a source had: set another')"
 _NEWER: Final = "This server has transactions past the end: take an older backup"

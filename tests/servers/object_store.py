@@ -61,8 +61,8 @@ class ObjectStore:
         ports = [f"-{name}.port={port.number}" for name, port in self._ports.items()]
         with (self._folder / "log").open("ab") as log:
             self._process = subprocess.Popen(
-                [_program(), "-logtostderr", "server", f"-dir={self._folder}", "-ip=127.0.0.1", "-s3", "-s3.config=s3.json",
-                 "-master.volumeSizeLimitMB=64", "-volume.max=20", "-master.telemetry=false",
+                [_program(), "-logtostderr", "server", f"-dir={self._folder}", "-ip=127.0.0.1", "-s3",
+                 "-s3.config=s3.json", "-master.volumeSizeLimitMB=64", "-volume.max=20", "-master.telemetry=false",
                  "-master.peers=none",  # or it waits 20 s for an election
                  "-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock", "-s3.port.iceberg=0", *ports],
                 cwd=self._folder, stdin=subprocess.DEVNULL, stdout=log, stderr=log,

@@ -34,12 +34,11 @@ from kingbus_node.leader.source_view import Source, source_view
 from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.serve.supervisor import Supervisor
 from kingbus_node.source.reader import SourceState, SourceStatus
-from kingbus_node.source.resume import FACT_SOURCE
 from kingbus_node.source.settings import ignored
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
-from kingbus_node.store.state import LogState
+from kingbus_node.store.state import FACT_SOURCE, LogState
 from kingbus_node.util.certificates import first_end
 
 CR_CONN_HOST_ERROR: Final = 2003

@@ -26,14 +26,12 @@ from kingbus_node.binlog.scan import Events, event_of
 from kingbus_node.binlog.transactions import TransactionTracker
 from kingbus_node.store.entry import OFFSET_MASK, Entry, Flag, Kind, Meta, decode
 from kingbus_node.store.errors import StoreError
-from kingbus_node.store.state import FACT_ACCEPTED_PURGED, FACT_ANEW, LogState
+from kingbus_node.store.state import FACT_ACCEPTED_PURGED, FACT_ANEW, FACT_SETTINGS, FACT_SOURCE, LogState
 from kingbus_node.util.crc import crc32
 
 _WRONG: Final = 60_000_000
 """Microseconds by which the source's clock may be ahead of the cluster's. If it is more, neither is believed."""
 _NEVER: Final = 1 << 62
-_FACT_SOURCE: Final = "source"  # see `source.resume`
-_FACT_SETTINGS: Final = "source_settings"  # see `source.settings`
 _UNREADABLE: Final = 8
 """Parcels in a row that are passed over. More are rather sealed by a key that is not here."""
 
@@ -313,13 +311,13 @@ class Finder:
 def _gives_up(meta: Meta) -> bool:
     """Whether an entry names a source that lacks something of the log."""
     facts = meta.json if isinstance(meta.json, dict) else {}
-    settings = facts.get(_FACT_SETTINGS)
-    return _FACT_SOURCE in facts and isinstance(settings, dict) and bool(settings.get("accept_missing"))
+    settings = facts.get(FACT_SETTINGS)
+    return FACT_SOURCE in facts and isinstance(settings, dict) and bool(settings.get("accept_missing"))
 
 
 def _source_of(about: About) -> object:
     """The first file of the source that was read when a parcel began."""
-    fact = LogState.from_json(about.snapshot).facts.get(_FACT_SOURCE)
+    fact = LogState.from_json(about.snapshot).facts.get(FACT_SOURCE)
     return fact.get("since_file") if isinstance(fact, dict) else 1
 
 

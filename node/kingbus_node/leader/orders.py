@@ -28,6 +28,7 @@ from kingbus_node.source import settings
 from kingbus_node.source.reader import SourceState
 from kingbus_node.source.resume import ReadableLog
 from kingbus_node.store.entry import Json
+from kingbus_node.store.state import FACT_SETTINGS
 from kingbus_node.util.declined import Declined
 from kingbus_node.util.tokens import TokenError, TokenFile
 
@@ -225,7 +226,7 @@ class Orders:
 
         def changes(facts: Mapping[str, Json]) -> dict[str, Json]:
             wanted = make(facts)
-            return {} if facts.get(settings.FACT_SETTINGS) == wanted else {settings.FACT_SETTINGS: wanted}
+            return {} if facts.get(FACT_SETTINGS) == wanted else {FACT_SETTINGS: wanted}
 
         with explained(), self._switching.turn.take(what):
             reign = self._cluster.reign()

@@ -44,7 +44,6 @@ from kingbus_node.source.checks import Replica
 from kingbus_node.source.reader import SourceReader, SourceState, SourceStatus
 from kingbus_node.source.resume import ReadableLog, known_identity
 from kingbus_node.source.settings import (
-    FACT_SETTINGS,
     Switch,
     effective,
     first_endpoint,
@@ -55,7 +54,7 @@ from kingbus_node.source.settings import (
 )
 from kingbus_node.source.witness import Witness
 from kingbus_node.store.entry import Entry, Json, Kind
-from kingbus_node.store.state import FACT_CLUSTER_UUID, FACT_UNTOLD
+from kingbus_node.store.state import FACT_CLUSTER_UUID, FACT_SETTINGS, FACT_UNTOLD
 from kingbus_node.util.backoff import Backoff
 
 logger = logging.getLogger(__name__)

@@ -38,7 +38,7 @@ from kingbus_node.source.resume import ReadableLog, forgotten, known_identity, n
 from kingbus_node.source.survey import LogEnd, Survey, reused, survey
 from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import UnknownLogError
-from kingbus_node.store.state import FACT_CLUSTER_UUID, LogState
+from kingbus_node.store.state import FACT_CLUSTER_UUID, FACT_SETTINGS, LogState
 from kingbus_node.util.declined import Declined
 
 logger = logging.getLogger(__name__)
@@ -159,7 +159,7 @@ class Switching:
         """The new source, if it will do. What it lacks it is allowed to lack."""
         state = self._log.state
         fact = settings.switched(self._config, state.facts, changes)
-        wanted = settings.effective(self._config, {settings.FACT_SETTINGS: fact})
+        wanted = settings.effective(self._config, {FACT_SETTINGS: fact})
         uuid = state.facts.get(FACT_CLUSTER_UUID)
         replica = Replica(wanted.server_id, str(uuid or ""), port=self._config.serve.listen.port)
         deleted, untold = forgotten(self._log), never_logged(state)

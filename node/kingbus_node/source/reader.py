@@ -70,7 +70,6 @@ from kingbus_node.source.refusals import meaning_of
 from kingbus_node.source.requests import semi_sync_ack
 from kingbus_node.source.resume import (
     FACT_SEMI_SYNC,
-    FACT_SOURCE,
     Plan,
     ReadableLog,
     known_identity,
@@ -79,7 +78,7 @@ from kingbus_node.source.resume import (
     source_fact,
     still_untold,
 )
-from kingbus_node.source.settings import FACT_SETTINGS, Switch
+from kingbus_node.source.settings import Switch
 from kingbus_node.store.entry import Entry, Json, Kind, Meta
 from kingbus_node.store.errors import CorruptLogError
 from kingbus_node.store.state import (
@@ -88,6 +87,8 @@ from kingbus_node.store.state import (
     FACT_FLAVOR,
     FACT_GIVEN_UP,
     FACT_PURGED,
+    FACT_SETTINGS,
+    FACT_SOURCE,
     FACT_UNTOLD,
     LogState,
     accepted_purged,

@@ -39,13 +39,11 @@ from kingbus_node.source import requests
 from kingbus_node.source.checks import SourceFacts
 from kingbus_node.source.errors import Diverged, Refused
 from kingbus_node.source.names import following
-from kingbus_node.source.settings import FACT_SETTINGS, Switch, accepted_missing
+from kingbus_node.source.settings import Switch, accepted_missing
 from kingbus_node.store.entry import Entry, Flag, Json, Kind
-from kingbus_node.store.state import FACT_UNTOLD, CurrentFile, LogState
+from kingbus_node.store.state import FACT_SETTINGS, FACT_SOURCE, FACT_UNTOLD, CurrentFile, LogState
 from kingbus_node.wire.commands import DumpFlag
 
-FACT_SOURCE: Final = "source"
-"""The key of LogState.facts under which a reader notes whose binlog the log holds (an object, see `source_fact`)."""
 FACT_SEMI_SYNC: Final = "semi_sync"
 """True once a source has waited for this cluster."""
 

@@ -23,11 +23,10 @@ from typing import Final, get_args
 
 from kingbus_node.config import Address, Config, ConfigError, SourceSettings, TlsMode, with_source
 from kingbus_node.store.entry import Json
+from kingbus_node.store.state import FACT_SETTINGS
 
 GIVEN_UP: Final = "given_up"
 """In `FACT_SETTINGS`, if there is any: see `given_up`."""
-FACT_SETTINGS: Final = "source_settings"
-"""The key of LogState.facts."""
 
 KEYS: Final[tuple[str, ...]] = (
     "endpoints",

@@ -34,10 +34,10 @@ from kingbus_node.source.connection import Line, QueryError, SourceConnection
 from kingbus_node.source.errors import Refused, SourceError
 from kingbus_node.source.names import split
 from kingbus_node.source.reader import SourceReader, SourceState, SourceStatus
-from kingbus_node.source.resume import FACT_SOURCE, ReadableLog, known_identity
+from kingbus_node.source.resume import ReadableLog, known_identity
 from kingbus_node.source.settings import accepted_missing
 from kingbus_node.store.entry import Json
-from kingbus_node.store.state import FACT_UNTOLD, LogState
+from kingbus_node.store.state import FACT_SOURCE, FACT_UNTOLD, LogState
 from kingbus_node.util.wakeup import Wakeup
 
 T = TypeVar("T")

@@ -15,8 +15,7 @@ from kingbus_node.admin.views import Binlog
 from kingbus_node.config import Address
 from kingbus_node.leader.source_view import source_view
 from kingbus_node.source.reader import SourceState, SourceStatus
-from kingbus_node.source.settings import FACT_SETTINGS
-from kingbus_node.store.state import LogState
+from kingbus_node.store.state import FACT_SETTINGS, LogState
 
 FILES = [Binlog("b.000001", 500, True), Binlog("b.000002", 800, True), Binlog("b.000003", 1000, False)]
 

@@ -28,10 +28,10 @@ from kingbus_node.raft.errors import (
     NotLeaderError,
 )
 from kingbus_node.source.reader import SourceReader, SourceState
-from kingbus_node.source.settings import FACT_SETTINGS, Switch, changed, seed, stopped, switched
+from kingbus_node.source.settings import Switch, changed, seed, stopped, switched
 from kingbus_node.source.witness import Witness
 from kingbus_node.store.entry import Entry, Flag, Json, Kind, Meta
-from kingbus_node.store.state import FACT_CLUSTER_UUID
+from kingbus_node.store.state import FACT_CLUSTER_UUID, FACT_SETTINGS
 
 
 class MemoryCluster(MemoryLog):

@@ -31,11 +31,11 @@ from kingbus_node.source.checks import Replica, SourceFacts
 from kingbus_node.source.errors import Disconnected
 from kingbus_node.source.errors import Refused as SourceRefused
 from kingbus_node.source.reader import SourceState, SourceStatus
-from kingbus_node.source.settings import FACT_SETTINGS, Switch, seed
+from kingbus_node.source.settings import Switch, seed
 from kingbus_node.source.survey import Survey
 from kingbus_node.store.entry import Entry, Kind
 from kingbus_node.store.errors import UnknownLogError
-from kingbus_node.store.state import LogState
+from kingbus_node.store.state import FACT_SETTINGS, LogState
 from kingbus_node.util.declined import Declined
 
 UUID = "3e11fa47-71ca-11e1-9e33-c80aa9429562"

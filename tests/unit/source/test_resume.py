@@ -19,8 +19,9 @@ from kingbus_node.source import batch, resume
 from kingbus_node.source.errors import Disconnected, Diverged, Refused, StreamError
 from kingbus_node.source.names import following
 from kingbus_node.source.resume import forgotten, given_again, lacking, purged_at, purged_behind
-from kingbus_node.source.settings import FACT_SETTINGS, Switch
+from kingbus_node.source.settings import Switch
 from kingbus_node.store.entry import Entry, Flag, Kind, Meta
+from kingbus_node.store.state import FACT_SETTINGS
 from kingbus_node.wire.commands import parse_binlog_dump_gtid
 
 KINDS = pytest.mark.parametrize(

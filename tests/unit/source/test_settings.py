@@ -10,6 +10,7 @@ import pytest
 from kingbus_node.config import Address, Config, ConfigError, parse
 from kingbus_node.source import settings
 from kingbus_node.store.entry import Json
+from kingbus_node.store.state import FACT_SETTINGS
 
 DB1 = Address("db1", 3306)
 
@@ -25,7 +26,7 @@ def config(**source: object) -> Config:
 
 
 def facts(value: dict[str, Json]) -> dict[str, Json]:
-    return {settings.FACT_SETTINGS: json.loads(json.dumps(value))}
+    return {FACT_SETTINGS: json.loads(json.dumps(value))}
 
 
 def test_an_empty_log_leaves_the_configuration_as_it_is() -> None:

@@ -52,10 +52,9 @@ from kingbus_node.serve.dump.start import (
     find_file,
 )
 from kingbus_node.serve.facts import SessionFacts
-from kingbus_node.serve.sql.logview import FACT_SOURCE
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.reader import LogReader
-from kingbus_node.store.state import FACT_CLUSTER_UUID, FACT_GIVEN_UP, FACT_UNTOLD, LogState
+from kingbus_node.store.state import FACT_CLUSTER_UUID, FACT_GIVEN_UP, FACT_SOURCE, FACT_UNTOLD, LogState
 from kingbus_node.wire.commands import DumpKind, DumpRequest
 
 _BLOCK = 65536

@@ -21,11 +21,10 @@ from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import NoEventError, PositionPastEndError, StoreError
 from kingbus_node.store.reader import LogReader
-from kingbus_node.store.state import FACT_CLUSTER_UUID
+from kingbus_node.store.state import FACT_CLUSTER_UUID, FACT_SOURCE
 from kingbus_node.wire.compression import ALLOWED
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error
 
-FACT_SOURCE = "source"
 CLUSTERS = "kingbus_clusters"
 """The variable that tells `passed_through`, and in which a client says what it was told."""
 _UNKNOWN_VERSION = {False: "8.0.0-kingbus", True: "10.11.0-MariaDB-kingbus"}
