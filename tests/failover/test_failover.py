@@ -88,6 +88,7 @@ def test_a_source_that_another_server_reaches_is_not_replaced_by_itself(begin: C
     stage.line(source).admits = b"kingbus_probe"
     stage.line(source).cut_now()
     wait_told(stage, "reaches it: mend the network")
+    wait_until(lambda: stage.view().get("open", True) is None, 60, "it to be called neither open nor closed")
     assert source.value("SELECT @@read_only") == 0
     stage.line(source).admits = b""
     stage.wait_protected()

@@ -202,9 +202,11 @@ def report_primary(answer: object) -> Report:
     """``GET /v1/source/primary`` for people."""
     made = Report()
     reasons = [text(reason) for reason in items(field(answer, "protected", "reasons"))]
+    is_open = field(answer, "open")
+    door = "which can't be looked at" if is_open is None else "open" if is_open else "closed to clients"
     made.pairs(
         {
-            "Source": f"{text(field(answer, 'server'))}, {'open' if field(answer, 'open') else 'closed to clients'}",
+            "Source": f"{text(field(answer, 'server'))}, {door}",
             "Protected": text(field(answer, "protected", "state")),
             **{f"Reason {number}": reason for number, reason in enumerate(reasons, 1)},
             **({"Promotion": text(field(answer, "promotion"))} if field(answer, "promotion") else {}),

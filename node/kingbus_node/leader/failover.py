@@ -107,9 +107,10 @@ class Failover:
         doing = None if wanted is None else self._progress(wanted.number).now or "it begins"
         look = self._servers.look(source)
         is_named = is_primary(self._servers.config, state.facts, str(source))
+        is_away = self._servers.seen.get(source, Seen()).failed
         return Primary(
             server=str(source),
-            open=is_named and (look is None or look.door is Door.OPEN),
+            open=None if is_away else is_named and (look is None or look.door is Door.OPEN),
             protected=self.protection(),
             candidates=self._servers.candidates(),
             promotion=None if wanted is None else f"{wanted.to} takes the place of {wanted.former}: {doing}",

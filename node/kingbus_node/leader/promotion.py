@@ -86,10 +86,12 @@ class Promoted:
 
 @dataclass(frozen=True, slots=True)
 class Primary:
-    """``GET /v1/source/primary``. ``open``: clients can write to it. ``promotion``: what is being done."""
+    """``GET /v1/source/primary``. ``open``: clients can write to it; null: it can't be looked at. ``promotion``: what
+    is being done.
+    """
 
     server: str
-    open: bool
+    open: bool | None
     protected: Protection
     candidates: Sequence[Candidate]
     promotion: str | None = None
