@@ -209,8 +209,10 @@ def test_the_last_moment_is_not_that_at_which_the_cluster_caught_up(pool: Pool, 
     chain = Chain.start(pool, Flavor.MARIADB, settings={"archive": store.settings(gate.port, url="s3://binlogs/late")})
     chain.wait_node()
     wait_stored(chain.node)
+    before = archived(chain.node)["parcels"]
     chain.node.order("POST", "/v1/source/stop")
-    time.sleep(3)  # for the order to be carried out, and stored
+    wait_until(lambda: archived(chain.node)["parcels"] != before, 60, "the order to be stored")
+    wait_until(lambda: "'state': 'stopped'" in str(chain.node.status()["source"]), 60, "it to be carried out")
     gate.fate = lambda _: Fate.FULL
     chain.workload.small(1)
     committed = time.time()
@@ -218,7 +220,7 @@ def test_the_last_moment_is_not_that_at_which_the_cluster_caught_up(pool: Pool, 
     chain.node.order("POST", "/v1/source/start")
     chain.wait_node()
     wait_until(lambda: "'lag_seconds': 0.0," in str(chain.node.status()["source"]), 60, "the node to be level")
-    time.sleep(3)  # what the status says of the archive is a second or two old
+    time.sleep(3)  # for the moment to move on, which it must not
     until = archived(chain.node)["recoverable"]
     assert isinstance(until, float)
     assert committed - 30 < until < committed
