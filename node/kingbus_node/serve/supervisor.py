@@ -39,7 +39,7 @@ from kingbus_node.serve.connections import (
     process_to_json,
     replica_to_json,
 )
-from kingbus_node.serve.keys import RsaPair, ensure_keys
+from kingbus_node.serve.keys import ensure_keys
 from kingbus_node.serve.session import too_many_connections
 from kingbus_node.serve.settings import ServeOptions, WorkerSettings
 from kingbus_node.serve.sql.view import (
@@ -148,7 +148,6 @@ class Supervisor:
         ensure_keys(options.keys_dir, certificate=options.tls_certificate is None)
         if not load_users(options.users_file)[0]:
             logger.warning("nobody can log in: serve.users_file %s names no user", options.users_file)
-        RsaPair(options.keys_dir)
         tls_context(options)
         self._listener = _listen(options.host, options.port)
         self._port = int(self._listener.getsockname()[1])
