@@ -7,7 +7,8 @@
 3. An archive that grows has a cluster. That is remembered: the same one at rest could not be told from one that is
    lost.
 4. Of the nodes that are told the same, the store chooses one: each creates an object of the same name before it begins.
-   That holds without an end, for a cluster that stores nothing may be one that can't reach the store.
+   That holds until binlogs go on in the archive, however long: a cluster that stores none may wait for its voters, or
+   be unable to reach the store. So the name tells where they end, and not which entries of its own a cluster has added.
 """
 
 from __future__ import annotations
@@ -124,7 +125,7 @@ class Bootstrap:
         time.sleep(max(0.0, watched - time.monotonic()))
         self._at_rest(parcels, newest)
         parcels_of(config.archive, parcels.parts[-1].name, latest=True)  # another node may have been told the same
-        self._claim(parcels, newest)
+        self._claim(parcels, end)
         born = cluster.begin_with(staged, cluster_id, time.monotonic() + PATIENCE)
         for warning in warnings:
             logger.warning("%s", warning)
@@ -144,9 +145,10 @@ class Bootstrap:
             )
         return newest
 
-    def _claim(self, parcels: Parcels, newest: About) -> None:
+    def _claim(self, parcels: Parcels, end: LogState) -> None:
         """See rule 4. The same disk may come again: after a crash, or an answer that was lost."""
-        bucket, name = parcels.bucket, f"{parcels.parts[-1].name}/claim-{newest.last}"
+        position = 0 if end.file is None else end.file.end_pos
+        bucket, name = parcels.bucket, f"{parcels.parts[0].name}/claim-{end.file_id}-{position}"
         disk = f"disk {self._cluster.disk} ".encode()
         if bucket.create(name, disk + f"of {self._cluster.name}".encode()):
             return

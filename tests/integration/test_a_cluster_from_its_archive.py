@@ -135,6 +135,7 @@ def test_a_source_that_was_replaced_in_the_last_seconds_is_not_opened(
     wait_told("'protected'")
     assert primaries() == [old]
 
+    old.sql("CREATE DATABASE archived")  # the claim holds until binlogs go on
     wait_stored(node)
     to_store.target_port = 1
     to_store.cut_now()

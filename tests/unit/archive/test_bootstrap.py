@@ -104,6 +104,10 @@ def test_the_new_cluster_may_be_lost_after_its_first_parcel(lost: Lost, monkeypa
     assert first is not None
     assert first.snapshot == lost.log.state.to_json(), "it goes on where the old one ends"
     with lost.node("third") as (node, log, _):
+        with pytest.raises(Declined, match="was begun with this archive already"):  # or it waits for its voters
+            node.begin(Birth(from_archive=True))
+        (claim,) = lost.bucket.glob("a/claim-*")
+        claim.unlink()
         node.begin(Birth(from_archive=True))
         assert str(log.state.executed) == executed(20)
 
@@ -214,7 +218,7 @@ def test_of_two_nodes_that_are_told_one_begins_though_it_stores_nothing(lost: Lo
         (born,) = (cluster for cluster in (one, other) if cluster.cluster_id)
         assert f"disk {born.disk} of node-1" in str(refusal)
     with lost.node("third") as (node, log, _):
-        with pytest.raises(Declined, match=r"delete a/claim-\d+ in file://"):
+        with pytest.raises(Declined, match=r"delete a/claim-2-\d+ in file://"):
             node.begin(ORDER)
         assert log.last_index == 0
         (claim,) = lost.bucket.glob("a/claim-*")
