@@ -53,6 +53,8 @@ _WATCHED: Final = 120.0
 """Seconds for which an archive is watched at most, however long its interval is."""
 _CLAIM: Final = 200
 """Bytes of a claim that are read."""
+_SETTLED: Final = 3.0
+"""Seconds until a claim is read: some stores take both of two that come at the same instant, and keep the later."""
 _ALONE: Final = (
     "without raft.listen this node has begun a cluster by itself: set raft.listen (127.0.0.1:7401 will do for a node "
     "that stays alone), and start it with an empty disk"
@@ -150,8 +152,8 @@ class Bootstrap:
         position = 0 if end.file is None else end.file.end_pos
         bucket, name = parcels.bucket, f"{parcels.parts[0].name}/claim-{end.file_id}-{position}"
         disk = f"disk {self._cluster.disk} ".encode()
-        if bucket.create(name, disk + f"of {self._cluster.name}".encode()):
-            return
+        bucket.create(name, disk + f"of {self._cluster.name}".encode())
+        time.sleep(_SETTLED)
         if not (found := bucket.read(name, _CLAIM)).startswith(disk):
             raise Declined(
                 HTTPStatus.CONFLICT,

@@ -17,6 +17,7 @@ from unit.store.samples import executed, started, write
 from kingbus_node import bootstrap
 from kingbus_node.admin.bodies import Birth
 from kingbus_node.archive import writing
+from kingbus_node.archive.bucket import Bucket
 from kingbus_node.archive.choosing import parcels_of
 from kingbus_node.archive.parcel import Keys
 from kingbus_node.archive.parcels import Part
@@ -70,6 +71,7 @@ class Lost:
 def lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Lost]:
     monkeypatch.setattr(writing, "MOST", 1000)
     monkeypatch.setattr(bootstrap, "CLAIM_SECONDS", 0)
+    monkeypatch.setattr(bootstrap, "_SETTLED", 0)
     made = Lost(tmp_path)
     yield made
     made.log.close()
@@ -224,3 +226,15 @@ def test_of_two_nodes_that_are_told_one_begins_though_it_stores_nothing(lost: Lo
         (claim,) = lost.bucket.glob("a/claim-*")
         claim.unlink()
         assert node.begin(ORDER).cluster_id == "new"
+
+
+def test_a_claim_that_the_store_has_taken_and_then_replaced_does_not_count(
+    lost: Lost, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def takes_both(_: Bucket, name: str, __: bytes) -> bool:
+        (lost.bucket / name).write_text("disk 7 of node-2")
+        return True
+
+    monkeypatch.setattr(Bucket, "create", takes_both)
+    with lost.node() as (node, _, _), pytest.raises(Declined, match="disk 7 of node-2"):
+        node.begin(ORDER)
