@@ -212,10 +212,12 @@ def _facts(config: Config, end: LogState, cluster: str, parcels: Parcels) -> dic
 
 
 def _moment(parcels: Parcels, end: LogState) -> float:
-    """When the old cluster had all of this, in Unix seconds; by the last event where nobody has noted it."""
+    """How far the source had been read, in Unix seconds: by its last event, for the cluster may have been cut off from
+    it, or behind, when the last entry came. But no later than that, whatever the event says.
+    """
     about = parcels.about(end.index)
     noted = [] if about is None else [at for index, at in about.times if index <= end.index]
-    return max(noted, default=0) / 1000 or end.timestamp
+    return min(filter(None, (max(noted, default=0) / 1000, end.timestamp)), default=0)
 
 
 def _warnings(config: Config, state: LogState, moment: float) -> list[str]:

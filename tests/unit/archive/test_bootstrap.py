@@ -11,8 +11,8 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
-from unit.archive.test_archive import parcels_in, stored
-from unit.store.samples import executed, started, write
+from unit.archive.test_archive import parcels_in, stored, writer_of
+from unit.store.samples import NOOP, executed, started, write
 
 from kingbus_node import bootstrap
 from kingbus_node.admin.bodies import Birth
@@ -238,3 +238,11 @@ def test_a_claim_that_the_store_has_taken_and_then_replaced_does_not_count(
     monkeypatch.setattr(Bucket, "create", takes_both)
     with lost.node() as (node, _, _), pytest.raises(Declined, match="disk 7 of node-2"):
         node.begin(ORDER)
+
+
+def test_it_reaches_as_far_as_the_source_was_read_however_late_an_entry_came(lost: Lost) -> None:
+    writer = writer_of(lost.log.directory, parcels_in(lost.bucket, keys=Keys()))
+    write(lost.log, lost.source.transaction(), NOOP, term=8)
+    assert writer.step()
+    with lost.node() as (node, _, _):
+        assert "reaches up to 2023-11-14 22:13:41 UTC" in node.begin(ORDER).warnings[0]
