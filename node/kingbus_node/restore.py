@@ -14,8 +14,9 @@ from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from typing import Final
 
-from kingbus_node.archive.checking import folded, history_of, noted
+from kingbus_node.archive.checking import folded, history_of, noted, when
 from kingbus_node.archive.ending import End, Finder, RestoreError, Until
 from kingbus_node.archive.parcel import About, ParcelError, headers_in
 from kingbus_node.archive.parcels import Parcels, unlisted
@@ -35,6 +36,9 @@ from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import LogState
 
 __all__ = ["Restore", "RestoreError", "Until"]
+
+_BEHIND: Final = 10_000
+"""Milliseconds from the time of an event to its arrival, from which on that says little of how far it gets."""
 
 
 class Restore:
@@ -79,10 +83,11 @@ class Restore:
         """The last entry that has something for a replica."""
         return self._last
 
-    def reaches(self) -> int:
-        """When the cluster had that, in Unix milliseconds; 0: not known. StoreError."""
+    def reaches(self) -> str:
+        """When the cluster had that; if it may have been behind its source, first when that wrote it. StoreError."""
         about = self._parcels.about(self._last)
-        return 0 if about is None else noted(about, self._last)
+        came, written = 0 if about is None else noted(about, self._last), 1000 * self.state.timestamp
+        return when(came) if came - written < _BEHIND else f"{when(written)} (the cluster got that at {when(came)})"
 
     def readers(self) -> list[ReplicaReport]:
         """The servers that read, or did."""

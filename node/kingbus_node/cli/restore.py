@@ -72,7 +72,6 @@ def restore(
         raise click.UsageError("expected one end: --until, --until-gtid or --before-gtid")
     with needs_node_extra():
         from kingbus_node import logs
-        from kingbus_node.archive.checking import when
         from kingbus_node.archive.choosing import parcels_of
         from kingbus_node.config import Address, ConfigError, load_reading
         from kingbus_node.restore import Restore, Until
@@ -104,7 +103,7 @@ def restore(
                 stack.callback(found.close)
                 statements = _serve(found, config.serve, address, Path(place), once=sql is not None)
                 if found.end is None:
-                    reaches = f"The archive reaches until {when(found.reaches())}, and all of it is served."
+                    reaches = f"The archive reaches until {found.reaches()}, and all of it is served."
                     if wanted is not None:
                         reaches += " Nothing was written since, or it is not stored yet: see kingbus archive status."
                         statements += f"  SELECT '{reaches}' AS 'Note';\n"  # for who sees only the server

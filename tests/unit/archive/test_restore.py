@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 from unit.store.samples import CANCEL, NOOP, examples, write
 
 from kingbus_node.archive.bucket import Bucket
-from kingbus_node.archive.checking import Check
+from kingbus_node.archive.checking import Check, when
 from kingbus_node.archive.choosing import parcels_of
 from kingbus_node.archive.ending import Finder, RestoreError, Until
 from kingbus_node.archive.parcel import About, Keys
@@ -164,6 +164,9 @@ def archived(flavor: Flavor, plan: list[str]) -> Iterator[tuple[ArchiveSettings,
             case "unnoted" | "slow clock":
                 index, at = noted.pop()
                 noted.append((index, 0 if what == "unnoted" else at - 86_400_000))
+            case "late":  # the cluster was a day behind its source
+                index, at = noted.pop()
+                noted.append((index, at + 86_400_000))
             case "anew":  # from the first transaction on
                 anew = Meta(json={"anew": source.file_id + 1, "purged": expected(source, 1)})
                 noted.append((write(log, Entry(Kind.STATE, meta=anew), source.file()), source.now // 1000))
@@ -356,3 +359,12 @@ def test_before_a_switch_by_force_nothing_is_given_up(flavor: Flavor, behind: li
         for moment, given_up in ((at + MINUTE // 2, ""), (at + 10 * MINUTE, lost)):
             with closing(Restore(parcels_of(settings), folder / "restore", 1 << 30, Until(moment=moment))) as found:
                 assert accepted_missing(found.state.facts) == given_up
+
+
+@pytest.mark.parametrize("came", [[], ["late"]])
+def test_the_archive_reaches_no_further_for_a_cluster_that_was_behind(came: list[str]) -> None:
+    with archived(Flavor.MYSQL, ["one", *came]) as (settings, source, folder):
+        with closing(Restore(parcels_of(settings), folder / "restore", 1 << 30, Until())) as found:
+            told = found.reaches()
+        written = source.now // 1000  # the events of a batch have the time at which the next one begins
+        assert told.startswith(when(written if came else source.told[-1][1] // 1000))
