@@ -103,7 +103,10 @@ class Check:
                     yield from _restorable(since, _before(about, entries, index))
                     yield "Break: by order, the cluster went on with a source that did not fit what it had"
                 since = None if breaks else since or _before(about, entries, index)
-            before, until = state, _Point(state.executed, noted(about, about.last))
+            events = [one.index for one in headers_in(entries) if one.kind == Kind.DATA and one.index <= about.last]
+            if events or before is None or until is None:
+                until = _Point(None, noted(about, max(events, default=about.first)))
+            before, until = state, until._replace(executed=state.executed)
             self.read, self.last = self.read + about.size, about.last
         yield from _restorable(since, until)
         if before is None and until is not None:

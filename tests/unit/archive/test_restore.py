@@ -187,6 +187,8 @@ def archived(flavor: Flavor, plan: list[str]) -> Iterator[tuple[ArchiveSettings,
                 noted.append((write(log, Entry(Kind.STATE, meta=forced), source.file()), source.now // 1000 - 20_000))
             case "quiet":
                 write(log, NOOP)
+            case "elected":  # long after the last transaction
+                noted.append((write(log, NOOP), source.now // 1000 + 10**7))
             case "store":
                 writer = Writer(folder / "log", watermark, parcels, _Known(watermark, noted), 0)
                 while writer.step():
@@ -368,3 +370,10 @@ def test_the_archive_reaches_no_further_for_a_cluster_that_was_behind(came: list
             told = found.reaches()
         written = source.now // 1000  # the events of a batch have the time at which the next one begins
         assert told.startswith(when(written if came else source.told[-1][1] // 1000))
+
+
+@pytest.mark.parametrize("apart", [[], ["store"]])
+def test_a_range_ends_when_its_last_binlog_came_and_not_with_a_later_election(apart: list[str]) -> None:
+    with archived(Flavor.MARIADB, ["one", *apart, "elected"]) as (settings, source, _):
+        (told,) = Check().run(parcels_of(settings))
+        assert told.endswith(f"up to 0-1-1 ({when(source.told[0][1] // 1000)})")
