@@ -154,8 +154,8 @@ class SourceStatus:
 
     `file`, `position`: in the source's names, how far was received. `lag_seconds`: age of the newest event while there
     is more to receive, 0 when all is here, seconds since the source was last heard of while it is not connected, None
-    if it never was. `clock`: the time that the source's clock shows, None until it was asked. The counters are totals
-    since the reader was made.
+    if that is not known. `clock`: the time that the source's clock shows, None until it was asked. The counters are
+    totals since the reader was made.
     """
 
     state: SourceState
@@ -352,6 +352,8 @@ class SourceReader:
             return None
         if not connected:
             return time.monotonic() - heard
+        if self._batcher is None or not self._batcher.steady:
+            return None  # it is silent while it looks for the place, with hours to come
         if not self._tally.timestamp:
             return 0.0
         now = time.monotonic()

@@ -295,6 +295,20 @@ def test_a_source_that_is_silent_counts_as_gone(setup: Setup) -> None:
     eventually(holds_all(setup), "the log to hold the files")
 
 
+def test_a_source_that_has_not_said_where_it_is_may_be_far_ahead(setup: Setup) -> None:
+    """It is silent while it looks for the place in its binlogs."""
+    first = setup.started()
+    eventually(holds_all(setup), "the log to hold the files")
+    assert first.stop(60)
+    setup.source.heartbeat = None
+    reader = setup.started()
+    eventually(is_connected(reader), "a connection")
+    assert reader.status().lag_seconds != 0
+    setup.source.heartbeat = 0.05
+    setup.source.cut()
+    eventually(lambda: reader.status().lag_seconds == 0, "a heartbeat to tell that all is here")
+
+
 def test_heartbeats_keep_an_idle_connection(setup: Setup) -> None:
     setup.heartbeat = 1.0  # so short that the silence would be noticed, and so long that no thread oversleeps it
     reader = setup.started()
