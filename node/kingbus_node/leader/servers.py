@@ -54,7 +54,7 @@ class Servers:
         self._watching: Watching | None = None
         self._marks: tuple[tuple[float, ExecutedSet], ...] = ()  # replaced as a whole: others read it meanwhile
         self._noting = threading.Lock()
-        self._acted = 0.0  # when a server was last changed
+        self._acted: dict[Address, float] = {}  # when each was last changed
 
     @property
     def state(self) -> LogState:
@@ -107,12 +107,17 @@ class Servers:
 
     @contextlib.contextmanager
     def changing(self, endpoint: Address) -> Iterator[ManagedServer]:
-        """As `connect`, for changes: what was seen before is old then."""
+        """As `connect`, for changes: what was seen of it before is old then. Not so of the others: one that can't be
+        changed is tried again all the time.
+        """
         try:
             with self.connect(endpoint) as server:
                 yield server
         finally:
-            self._acted = time.monotonic()
+            self._acted[endpoint] = time.monotonic()
+
+    def _is_old(self, endpoint: Address, seen: Seen) -> bool:
+        return seen.at < self._acted.get(endpoint, 0.0)
 
     def known(self, name: str) -> Address:
         """The one that people call so; ``Declined`` if there is none."""
@@ -131,9 +136,9 @@ class Servers:
         return endpoint
 
     def look(self, endpoint: Address) -> Look | None:
-        """How a server is since something was last changed."""
+        """How a server is since it was last changed."""
         seen = self.seen.get(endpoint)
-        return None if seen is None or seen.at < self._acted else seen.present
+        return None if seen is None or self._is_old(endpoint, seen) else seen.present
 
     def own(self, look: Look) -> str:
         """What a server has and the log has not."""
@@ -190,7 +195,7 @@ class Servers:
         for endpoint, one in seen.items():
             if endpoint != source:
                 reasons = list(troubles_of_candidate(endpoint, one, state, old, self.config.serve.server_id))
-                if one.present is not None and one.at < self._acted:
+                if one.present is not None and self._is_old(endpoint, one):
                     reasons = ["was not looked at since it was changed: ask again"]
                 same = one.look is not None and identities.count(one.look.identity) > 1
                 if same or (one.look is not None and one.look.identity == known_identity(state)):
@@ -200,11 +205,11 @@ class Servers:
         return found
 
     def await_looks(self) -> None:
-        """For some seconds, until all servers that answer were looked at since something was changed."""
+        """For some seconds, until all servers that answer were looked at since they were changed."""
         ends = time.monotonic() + _LOOKS
         while time.monotonic() < ends:
-            seen = self.seen.values()  # none for a moment, when it has become clear who is to be looked at
-            if seen and all(one.failed or (one.error is None and one.at >= self._acted) for one in seen):
+            seen = self.seen.items()  # none for a moment, when it has become clear who is to be looked at
+            if seen and all(one.failed or (one.error is None and not self._is_old(at, one)) for at, one in seen):
                 return
             time.sleep(_GLANCE)
 

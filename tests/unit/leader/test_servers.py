@@ -1,0 +1,30 @@
+"""What the leader knows of the source's servers while it changes some of them."""
+
+from __future__ import annotations
+
+import time
+from unittest.mock import Mock
+
+import pytest
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.config import Address
+from kingbus_node.leader.servers import Servers
+from kingbus_node.leader.watching import Seen
+from kingbus_node.source.errors import Disconnected
+from kingbus_node.source.managed import Door, Look
+
+SOURCE, OTHER = Address("db1", 3306), Address("db2", 3306)
+
+
+def test_a_server_that_is_tried_again_and_again_does_not_hide_the_source(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Else the log would go on calling it protected, whatever is seen of it."""
+    look = Look(Flavor.MYSQL, "9.7.4", "1", "uuid:1", Door.OPEN, GtidSet())
+    monkeypatch.setattr(Servers, "seen", dict.fromkeys((SOURCE, OTHER), Seen(look, None, time.monotonic() - 1)))
+    monkeypatch.setattr(Servers, "connect", Mock(side_effect=Disconnected("it does not answer")))
+    servers = Servers(Mock(), Mock(), Mock(), Mock())
+    with pytest.raises(Disconnected), servers.changing(OTHER):
+        pass
+    assert servers.look(OTHER) is None
+    assert servers.look(SOURCE) is look
