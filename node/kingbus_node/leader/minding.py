@@ -108,7 +108,7 @@ class Minding:
         accepted = accepted_missing(self._servers.state.facts)
         if held is None or accepted:  # somebody has taken it as it is
             return ""
-        return look.lacking(held)
+        return look.lost(held)
 
     def mind_others(self, reign: Reign) -> None:
         """Nobody writes to another server, nor reads what only that has."""

@@ -154,7 +154,7 @@ class Promoting:
                 lacks = f" lacks {lacking}, and" if (lacking := look.lacking(held)) else ":"
                 raise Declined(HTTPStatus.CONFLICT, f"{wanted.to}{lacks} {why}")
             back = None if gone is None else self._servers.look(gone)
-            if back is not None and not back.lacking(held):
+            if back is not None and not back.lost(held):
                 patience = _READY
             if patience is not None and time.monotonic() - begun > patience:
                 text = f"{wanted.to} is too far behind to take over at once: it lacks {look.lacking(held)}"

@@ -163,6 +163,12 @@ class Look:
         known = [gtid for gtid in newest if self.executed.newest(gtid.domain) or self.applied.newest(gtid.domain)]
         return ",".join(str(gtid) for gtid in known or newest if not self._has(gtid))
 
+    def lost(self, ours: ExecutedSet) -> str:
+        """What a source has not of `ours`, as text. A commit that waits for its acknowledgement, or for that of another
+        one in its group, is not applied yet, and is not lost.
+        """
+        return self.lacking(ours - self.committing if isinstance(ours, GtidSet) else ours)
+
     def _has(self, gtid: MariadbGtid) -> bool:
         applied = self.applied.newest(gtid.domain)
         return self._wrote(gtid) or (applied is not None and applied.sequence >= gtid.sequence)
