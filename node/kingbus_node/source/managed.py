@@ -275,7 +275,8 @@ class ManagedServer(ABC):
             connection.answer_within(ANSWER)
             connection.allow_several()
             flavor, version = flavor_of(connection.greeting)
-            connection.query(f"SET SESSION lock_wait_timeout = {COMMITS}")
+            # Not the server's defaults: in a transaction no door can be moved, and some modes have another syntax.
+            connection.query(f"SET SESSION autocommit = 1, sql_mode = '', lock_wait_timeout = {COMMITS}")
             number = int(connection.query("SELECT CONNECTION_ID()")[0][0] or 0)
             accounts = frozenset((read_user(settings), read_user(administrator)))
             who = Who(number, accounts, uuid, settings.server_id)
