@@ -43,3 +43,16 @@ def test_a_server_is_closed_and_opened_whatever_its_sessions_begin_with(
             client.cursor().execute("SELECT 1")
         ours.open()
         assert ours.look().door is Door.OPEN
+
+
+def test_a_mariadb_whose_table_of_events_is_damaged_is_closed_and_opened(pool: Pool, tmp_path: Path) -> None:
+    """Its scheduler is off, and can't be set to anything."""
+    server = pool.server(RELEASES[Flavor.MARIADB])
+    server.sql(*accounts(Flavor.MARIADB), "ALTER TABLE mysql.event DROP COLUMN body_utf8")
+    server.stop()
+    server.start()
+    with managed(server, tmp_path) as ours:
+        ours.refuse_writes()
+        assert ours.look().door is Door.READABLE
+        ours.open(events=True)
+        assert ours.look().door is Door.OPEN

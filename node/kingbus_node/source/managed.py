@@ -53,6 +53,8 @@ _GONE: Final = "1094, 1095"
 _MOMENT: Final = 0.2
 _SYNTAX: Final = 1064
 """ER_PARSE_ERROR"""
+_NO_EVENTS: Final = 1408
+"""ER_STARTUP: a MariaDB's scheduler can't be set, for its table of events is damaged."""
 _WRONG_VALUE: Final = 1231
 """ER_WRONG_VALUE_FOR_VAR"""
 _LATE: Final = "too late: another node may lead by now"
@@ -510,14 +512,20 @@ class ManagedServer(ABC):
 
     def open(self, until: float | None = None, *, events: bool = False) -> None:
         """Let everybody in, and write. `events`: they shall run."""
-        running = {"event_scheduler": "1"} if events and self._has_scheduler() else {}
-        self._set(until, {**running, **self._writable, **self._unshut})
+        door = {**self._writable, **self._unshut}
+        running = {"event_scheduler": "1"} if events and self._scheduler() != "DISABLED" else {}
+        try:
+            self._set(until, {**running, **door})
+        except QueryError as error:
+            if error.code != _NO_EVENTS:
+                raise
+            self._set(until, door)
         if until is not None and self._door(self._named("VARIABLES")) is not Door.OPEN:
             raise LateError("too late to open it: another node may lead by now")
 
-    def _has_scheduler(self) -> bool:
-        """One that was started as DISABLED can be turned neither on nor off."""
-        return self._named("VARIABLES").get("event_scheduler") != "DISABLED"
+    def _scheduler(self) -> str | None:
+        """ON or OFF; or DISABLED, which can be turned neither on nor off."""
+        return self._named("VARIABLES").get("event_scheduler")
 
     def demand_acknowledgements(self, until: float | None = None) -> None:
         """From now on each commit waits until it is acknowledged, without end: a replica's, too, which then applies
@@ -815,7 +823,7 @@ class _Mariadb(ManagedServer):
 
     def refuse_writes(self, until: float | None = None) -> None:
         super().refuse_writes(until)
-        if self._has_scheduler():
+        if self._scheduler() == "ON":
             self._set(until, {"event_scheduler": "0"})  # read-only does not keep root's events from writing
 
     def demand_nothing(self, until: float | None = None) -> None:
