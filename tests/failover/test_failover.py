@@ -542,3 +542,21 @@ def test_a_source_whose_events_are_locked_is_looked_at(begin: Callable[..., Stag
         dump.cursor().execute("LOCK TABLES mysql.event WRITE")
         source.sql("SET GLOBAL innodb_flush_log_at_trx_commit = 2")
         wait_told(stage, "may lose rows in a crash")
+
+
+def test_a_server_that_is_lost_before_it_is_opened_is_replaced_by_itself(
+    begin: Callable[..., Stage], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    """The log names it already, so its promotion can't be taken back."""
+    pause = tmp_path / "pause"
+    monkeypatch.setenv("PYTHONPATH", str(UNGUARDED))
+    monkeypatch.setenv("FAILOVER_PAUSE", str(pause))
+    stage = begin(Flavor.MYSQL, mode="automatic")
+    source, other = stage.servers
+    leader = stage.cluster.wait_leader()
+    pause.touch()
+    order_until(lambda: not pause.exists(), stage, leader, other, "the leader to be about to open it")
+    other.kill()
+    leader.kill()
+    assert stage.wait_source() is source
+    assert source.value("SELECT @@read_only") == 0

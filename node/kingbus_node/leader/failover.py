@@ -289,8 +289,10 @@ class Failover:
             yield self._carry_out
         else:
             yield from (self._minding.mind_source, self._minding.mind_others, self._minding.note_protection)
-            if self._servers.config.source.failover.mode == "automatic":
-                yield self._minding.mind_loss
+        wanted = Promotion.of(self._servers.state.facts)
+        is_named = wanted is None or wanted.to == str(self._servers.source())  # it may be lost before it is opened
+        if is_named and self._servers.config.source.failover.mode == "automatic":
+            yield self._minding.mind_loss
 
     def _forget(self, reign: Reign) -> None:
         """People look after the servers now: what a leader was doing there means nothing any more."""

@@ -1,6 +1,6 @@
 """What the leader does for the source's servers unasked, while none is being promoted: each has the door that it should
 have, the log knows what can be seen of them only for a while, and a source that is gone for everybody is replaced.
-`leader.failover` has the rules.
+The last also while it waits to be opened. `leader.failover` has the rules.
 """
 
 from __future__ import annotations
