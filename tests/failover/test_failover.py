@@ -369,7 +369,13 @@ def test_a_server_that_is_no_part_of_this_stays_as_it_is(begin: Callable[..., St
     assert stranger.sql("SELECT @@read_only, @@init_connect, @@rpl_semi_sync_master_enabled") == [(0, "", 0)]
 
 
-def test_events_run_where_the_source_is(begin: Callable[..., Stage]) -> None:
+def test_events_run_where_the_source_is_though_the_leader_is_lost_before_it_enables_them(
+    begin: Callable[..., Stage], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    pause = tmp_path / "pause"
+    monkeypatch.setenv("PYTHONPATH", str(UNGUARDED))
+    monkeypatch.setenv("FAILOVER_PAUSE", str(pause))
+    monkeypatch.setenv("FAILOVER_PAUSE_AT", "ALTER DEFINER")
     stage = begin(Flavor.MARIADB)
     source, other = stage.servers
     source.sql(
@@ -378,7 +384,10 @@ def test_events_run_where_the_source_is(begin: Callable[..., Stage]) -> None:
         "CREATE EVENT ledger.beat ON SCHEDULE EVERY 1 SECOND DO INSERT INTO ledger.beats VALUES (NOW(6))",
     )
     wait_until(lambda: source.value("SELECT COUNT(*) FROM ledger.beats"), 60, "the event to run")
-    promoted(stage)
+    leader = stage.cluster.wait_leader()
+    pause.touch()
+    order_until(lambda: not pause.exists(), stage, leader, other, "the leader to be about to enable it")
+    leader.kill()
     before = other.value("SELECT COUNT(*) FROM ledger.beats")
     wait_until(lambda: other.value("SELECT COUNT(*) FROM ledger.beats") != before, 60, "the event to run there")
     assert source.value("SELECT @@event_scheduler") == "OFF"
@@ -505,6 +514,8 @@ def test_a_source_that_filters_its_binlog_is_not_protected(begin: Callable[..., 
     source.options["binlog-ignore-db"] = "shop"
     source.start()
     wait_told(stage, "leaves writes out of its binlog (binlog_ignore_db = shop)")
+    with pytest.raises(Refusal, match=r"what it has left out is on no other server\. With --accept-loss"):
+        stage.promote()
 
 
 def test_two_orders_at_once_are_answered_and_leave_no_server_out(begin: Callable[..., Stage]) -> None:

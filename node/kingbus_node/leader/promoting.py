@@ -230,7 +230,7 @@ class Promoting:
             with progress.step(f"{target} is opened", str(target)):
                 server.open(self._servers.until(), events=self._servers.state.facts.get(FACT_EVENTS) is True)
             progress.opened = time.monotonic()
-            self._servers.note(reign, {FACT_OPENED: {"server": str(target)}}, over=wanted)
+            self._servers.note(reign, {FACT_OPENED: {"server": str(target)}})
             try:
                 if events := server.enable_events(listed(self._servers.state, FACT_RESTING)):
                     logger.info("promotion: events run at %s now: %s", target, ", ".join(events))
@@ -238,6 +238,7 @@ class Promoting:
                 text = f"events of the former source do not run at {target} yet: {error}"
                 logger.warning("promotion: %s", text)
                 progress.warnings.append(text)
+            self._servers.note(reign, {}, over=wanted)  # not before: the next leader would not enable the events
 
     def _await_acknowledged(self, reign: Reign, target: Address, server: ManagedServer) -> None:
         ends, asked = time.monotonic() + _ACKNOWLEDGED, False

@@ -27,7 +27,7 @@ from kingbus_node.leader.protection import (
 from kingbus_node.leader.reading import LeaderWork
 from kingbus_node.leader.watching import Seen, Watching
 from kingbus_node.raft.errors import DeadlineError
-from kingbus_node.source.managed import Look, ManagedServer, Upstream
+from kingbus_node.source.managed import FILTERED, Look, ManagedServer, Upstream
 from kingbus_node.source.reader import SourceState
 from kingbus_node.source.resume import ReadableLog, known_identity, never_logged
 from kingbus_node.source.settings import first_endpoint, managed
@@ -227,7 +227,10 @@ class Servers:
 
     def loss(self, source: Address) -> str | None:
         """What may be missing if this source is lost now; None: nothing whose commit a client has seen."""
-        if self.seen.get(source, Seen()).present is not None or self.is_protected():
+        look = self.seen.get(source, Seen()).present
+        if look is not None and any(one.startswith(FILTERED) for one in look.lapses):
+            return f"{source} {FILTERED}: what it has left out is on no other server"
+        if look is not None or self.is_protected():
             return None  # it is there, and closed first; or all that it has confirmed is here
         return self.lost(source)
 

@@ -67,6 +67,8 @@ _FILTERS: Final = (
     *("Ignore_Server_Ids", "Do_Domain_Ids", "Ignore_Domain_Ids"),
 )
 _BINLOG_FILTERS: Final = ("Binlog_Do_DB", "Binlog_Ignore_DB")
+FILTERED: Final = "leaves writes out of its binlog"
+"""So begins the one of `Look.lapses` that does not go away when the server is closed."""
 _SEMI_SYNC: Final = "rpl_semi_sync_source_"
 _FLUSH: Final = "innodb_flush_log_at_trx_commit"
 _BEFORE: Final = {"SET_ANY_DEFINER": "SET_USER_ID"}
@@ -384,7 +386,7 @@ class ManagedServer(ABC):
                 raise
             rows = self._statements.table("SHOW BINARY LOG STATUS")  # since MySQL 8.4
         told = [f"{name.lower()} = {row[name]}" for row in rows for name in _BINLOG_FILTERS if row[name]]
-        return (f"leaves writes out of its binlog ({', '.join(told)}): take that out, and restart it",) if told else ()
+        return (f"{FILTERED} ({', '.join(told)}): take that out, and restart it",) if told else ()
 
     def _named(self, what: str) -> dict[str, str]:
         """Global variables, or states, by lower-case names, in the newer words."""
