@@ -2,31 +2,34 @@
 
 A handler runs between any two instructions of the main thread, so it must not take a lock that this thread may hold.
 ``threading.Event.set`` does: called in a handler while the main thread is within ``wait`` of the same event, it waits
-for ever. ``queue.SimpleQueue.put`` is made to be called there (its documentation: "reentrant").
+for ever. So may ``queue.SimpleQueue.get``, whatever its timeout, if the signal comes just before it blocks. So the
+handler only sets a flag, and the wait looks at that.
 """
 
 from __future__ import annotations
 
 import contextlib
 import os
-import queue
 import signal
+import time
 from collections.abc import Iterator
 from types import FrameType
+from typing import Final
+
+_LOOK: Final = 0.05
 
 
 class Ending:
     """Whether the process was told to end. Main thread only."""
 
     def __init__(self) -> None:
-        self._signals: queue.SimpleQueue[int] = queue.SimpleQueue()
         self._told = False
 
     def wait(self, seconds: float) -> bool:
         """Waits that long at most. Whether the process has been told to end."""
-        if not self._told:
-            with contextlib.suppress(queue.Empty):
-                self._signals.get(timeout=seconds)
+        ends = time.monotonic() + seconds
+        while not self._told and (left := ends - time.monotonic()) > 0:
+            time.sleep(min(left, _LOOK))
         return self._told
 
     def receive(self, number: int, _frame: FrameType | None) -> None:
@@ -34,7 +37,6 @@ class Ending:
         if self._told:
             os._exit(128 + number)
         self._told = True
-        self._signals.put(number)
 
 
 @contextlib.contextmanager
