@@ -48,7 +48,11 @@ programs: venv # what some tests run and nobody sells ready: built with Go once 
 
 # Whoever chooses tests has what they need already, or needs none of it.
 .PHONY: test
-test: venv servers $(if $(ARGS),,programs) ## every test; ARGS="tests/unit -k gtid" chooses, WORKERS=0 runs one at a time
+test: venv servers $(if $(ARGS),,programs) ## the tests, of the slowest a slice; ARGS="tests/unit -k gtid" chooses, WORKERS=0 runs one at a time
+	$(PY) -m pytest -n $(WORKERS) --dist worksteal $(or $(ARGS),--slice)
+
+.PHONY: test-all
+test-all: venv servers programs ## with all that is marked `long`: about 80 minutes on two cores
 	$(PY) -m pytest -n $(WORKERS) --dist worksteal $(ARGS)
 
 .PHONY: crds

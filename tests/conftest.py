@@ -1,4 +1,4 @@
-"""What all tests share: the fixtures for real servers, and how long property tests look for a counterexample."""
+"""What all tests share: fixtures for real servers, how long property tests look, and what `make test` leaves out."""
 
 from __future__ import annotations
 
@@ -14,3 +14,20 @@ settings.register_profile(
 )
 settings.register_profile("fuzz", settings.get_profile("kingbus"), max_examples=20_000, derandomize=False)
 settings.load_profile("kingbus")
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--slice", action="store_true", help="leave out what is marked `long`, as `make test` does")
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """`long(but="mysql")` keeps the case of that name, which has to exist."""
+    if not config.getoption("--slice"):
+        return
+    marks = {item: mark for item in items if (mark := item.get_closest_marker("long")) is not None}
+    kept = {f"{item.nodeid.partition('[')[0]}[{mark.kwargs['but']}]" for item, mark in marks.items() if mark.kwargs}
+    if unknown := kept - {item.nodeid for item in marks}:
+        raise pytest.UsageError(f"long(but=…) names cases that do not exist: {', '.join(sorted(unknown))}")
+    left_out = marks.keys() - {item for item in marks if item.nodeid in kept}
+    config.hook.pytest_deselected(items=list(left_out))
+    items[:] = [item for item in items if item not in left_out]

@@ -108,6 +108,7 @@ def show(chain: Chain, replica: Server) -> list[dict[str, object]]:
 @pytest.mark.parametrize(
     "mode", [pytest.param(mode, id=mode.name, marks=() if mode.quick else pytest.mark.thorough) for mode in MODES]
 )
+@pytest.mark.long(but="mysql-9.7-semi-sync")
 def test_a_replica_converges(mode: Mode, release: str, chain: Chain, works: Note) -> None:
     replica = chain.pool.server(release, mode.options)
     upstream = replace(mode.user or chain.upstream, port=chain.node.port)

@@ -58,6 +58,7 @@ def source_name(chain: Chain) -> str:
 
 @every_release
 @every_reader
+@pytest.mark.long(but="python-mariadb-10.11")
 def test_it_reads_by_file_and_position_while_the_source_writes(
     reader: str, release: str, chains: Chains, tmp_path: Path, works: Note
 ) -> None:

@@ -116,6 +116,7 @@ def wait_told(stage: Stage, text: str) -> None:
     wait_until(lambda: text in str(stage.view()["protected"]), 90, text, found=lambda: str(stage.view()))
 
 
+@pytest.mark.long(but="mysql")
 def test_a_commit_that_waits_when_the_leader_dies_is_acknowledged_by_the_next_one(
     begin: Callable[..., Stage], flavor: Flavor
 ) -> None:
@@ -183,6 +184,7 @@ def refusal(stage: Stage) -> str:
     return ""
 
 
+@pytest.mark.long(but="mysql")
 def test_what_only_the_former_source_has_is_listed_and_it_stays_closed(
     begin: Callable[..., Stage], flavor: Flavor
 ) -> None:
@@ -217,6 +219,7 @@ def test_a_leader_that_wakes_up_late_opens_nothing(
     assert not late_leader(begin, monkeypatch, tmp_path)
 
 
+@pytest.mark.long
 def test_without_an_end_to_its_statement_it_would(
     begin: Callable[..., Stage], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -287,6 +290,7 @@ def watch(server: Server, opened: threading.Event) -> None:
 
 
 @pytest.mark.parametrize("guard", ["begins closed", "closed before SIGTERM", "together", "nobody else may read"])
+@pytest.mark.long(but="closed before SIGTERM")
 def test_each_guard_is_needed(begin: Callable[..., Stage], monkeypatch: pytest.MonkeyPatch, guard: str) -> None:
     """Without it clients have evidence of commits that are missing afterwards: the ledger finds what it has to."""
     flavor = Flavor.MARIADB if guard == "together" else Flavor.MYSQL
@@ -421,6 +425,7 @@ def test_that_a_mariadb_begins_closed_is_noted_before_it_is_opened(
     assert begin(Flavor.MARIADB).view()["protected"] == {"state": "protected", "reasons": []}
 
 
+@pytest.mark.long(but="mariadb")
 def test_an_event_that_was_disabled_stays_so(begin: Callable[..., Stage], flavor: Flavor) -> None:
     """A replica gives it the same status as those that run."""
     stage = begin(flavor)
@@ -507,6 +512,7 @@ def test_a_server_is_not_made_a_replica_of_whom_another_one_replicates_from(begi
     assert source.port not in [row["Master_Port"] for row in third.table("SHOW SLAVE STATUS")]
 
 
+@pytest.mark.long(but="mysql")
 def test_a_source_that_filters_its_binlog_is_not_protected(begin: Callable[..., Stage], flavor: Flavor) -> None:
     stage = begin(flavor)
     source = stage.servers[0]
@@ -528,6 +534,7 @@ def test_two_orders_at_once_are_answered_and_leave_no_server_out(begin: Callable
     wait_until(lambda: all(map(status, others)), 60, "the others to replicate", found=lambda: str(stage.view()))
 
 
+@pytest.mark.long(but="mariadb")
 def test_a_server_whose_scheduler_is_disabled_becomes_the_source_and_ends_to_be(
     begin: Callable[..., Stage], flavor: Flavor
 ) -> None:

@@ -81,6 +81,7 @@ def tell(chain: Chain, forger: Forger, lie: Lie) -> None:
 @pytest.mark.parametrize(
     ("flavor", "lies"), [(Flavor.MYSQL, LIES[::2]), (Flavor.MARIADB, LIES[1::2])], ids=list(Flavor)
 )
+@pytest.mark.long(but="mariadb")
 def test_lies_are_noticed_and_change_nothing(pool: Pool, flavor: Flavor, lies: Sequence[Lie]) -> None:
     """One half each; `make hostile` tells everybody all."""
     chain, forger = deceived(pool, flavor)

@@ -95,6 +95,7 @@ def bother(chain: Chain, harm: Harm, seed: int = 0) -> float:
 @pytest.mark.parametrize(
     ("flavor", "harms"), [(Flavor.MYSQL, HARMS[::2]), (Flavor.MARIADB, HARMS[1::2])], ids=list(Flavor)
 )
+@pytest.mark.long(but="mysql")
 def test_others_are_served_all_the_while(pool: Pool, flavor: Flavor, harms: Sequence[Harm], tmp_path: Path) -> None:
     """One half each; `make hostile` does everybody all."""
     chain = bothered(pool, flavor, tmp_path)

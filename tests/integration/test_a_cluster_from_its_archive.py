@@ -7,6 +7,7 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
+import pytest
 from click.testing import CliRunner
 from servers.archives import LITTLE, kingbus, wait_stored
 from servers.chain import SOURCE, Chain
@@ -57,6 +58,7 @@ def is_put_off(replica: Server, node: NodeProcess) -> bool:
     return node.log.read_text().count("cannot tell yet whether it will have") > 1
 
 
+@pytest.mark.long(but="mariadb")
 def test_replicas_that_are_ahead_of_the_archive_go_on(pool: Pool, store: ObjectStore, flavor: Flavor) -> None:
     source = pool.server(SOURCE[flavor])
     workload = Workload(source).create()

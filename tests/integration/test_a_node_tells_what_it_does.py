@@ -10,6 +10,7 @@ from collections.abc import Callable
 from contextlib import closing
 
 import pymysql
+import pytest
 from pymysql.cursors import DictCursor
 from servers.chain import Chain
 
@@ -60,6 +61,7 @@ def ask(chain: Chain, statement: str) -> list[dict[str, object]]:
         return list(cursor.fetchall())
 
 
+@pytest.mark.long(but="mariadb")
 def test_the_replica_is_listed_and_comes_to_lag_zero(chain: Chain) -> None:
     replica = chain.replica()
     chain.workload.everything()
@@ -74,6 +76,7 @@ def test_the_replica_is_listed_and_comes_to_lag_zero(chain: Chain) -> None:
     assert (one["file"], one["position"]) == (text(last[0]), last[1])
 
 
+@pytest.mark.long(but="mysql")
 def test_status_and_files_are_those_of_the_source(chain: Chain) -> None:
     chain.workload.everything()
     chain.workload.flush_logs()
@@ -96,6 +99,7 @@ def test_status_and_files_are_those_of_the_source(chain: Chain) -> None:
     assert [file["closed"] for file in files] == [True] * (len(files) - 1) + [False]
 
 
+@pytest.mark.long(but="mysql")
 def test_a_killed_replica_comes_back_and_misses_nothing(chain: Chain) -> None:
     replica = chain.replica()
     chain.converge(replica)
@@ -106,6 +110,7 @@ def test_a_killed_replica_comes_back_and_misses_nothing(chain: Chain) -> None:
     chain.converge(replica)
 
 
+@pytest.mark.long(but="mariadb")
 def test_metrics_count_what_came_and_what_went(chain: Chain) -> None:
     replica = chain.replica()
     chain.workload.everything()

@@ -83,6 +83,7 @@ def test_a_store_that_writes_over_objects_is_refused(store: ObjectStore, gate: G
         bucket.probe()
 
 
+@pytest.mark.long(but="mysql")
 def test_only_who_needs_the_store_waits_for_it(pool: Pool, store: ObjectStore, gate: Gate, flavor: Flavor) -> None:
     archive = store.settings(gate.port, url=f"s3://binlogs/away-{flavor}")
     chain = with_history(pool, flavor, archive, semi_sync.OPTIONS[flavor])
@@ -111,6 +112,7 @@ def test_only_who_needs_the_store_waits_for_it(pool: Pool, store: ObjectStore, g
 
 
 @pytest.mark.parametrize("where", ["oldest", "amid"])
+@pytest.mark.long(but="oldest")
 def test_a_hole_raises_the_boundary_and_is_in_no_stream(pool: Pool, store: ObjectStore, where: str) -> None:
     archive = store.settings(url=f"s3://binlogs/hole-{where}", interval="100ms")
     chain = with_history(pool, Flavor.MYSQL, archive)
@@ -228,6 +230,7 @@ def test_the_last_moment_is_not_that_at_which_the_cluster_caught_up(pool: Pool, 
     wait_stored(chain.node)
 
 
+@pytest.mark.long
 def test_a_store_that_never_answers_is_told(pool: Pool, tmp_path: Path) -> None:
     (folder := tmp_path / "shared").mkdir()
     archive: dict[str, object] = {"url": f"file://{folder}", "interval": "200ms"}
@@ -244,6 +247,7 @@ def test_a_store_that_never_answers_is_told(pool: Pool, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("way", ["copy", "snapshot"])
+@pytest.mark.long(but="snapshot")
 def test_a_new_disk_knows_all_binlogs_while_the_store_is_away(
     pool: Pool, store: ObjectStore, gate: Gate, way: str
 ) -> None:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
 from servers.differential import check
 from servers.fixtures import Pool
 
 from kingbus_node.demo.servers import Flavor
 
 
+@pytest.mark.long(but="mariadb")
 def test_whoever_asks_the_answers_are_those_of_the_source(pool: Pool, flavor: Flavor) -> None:
     check(pool, flavor, 4, lambda _: None, chapters=1, requests=40)

@@ -14,6 +14,7 @@ from kingbus_node.demo.waiting import wait_until
 
 
 @pytest.mark.parametrize("flavor", Flavor)
+@pytest.mark.long(but="mysql")
 def test_what_has_left_the_disk_is_served_from_the_store(pool: Pool, store: ObjectStore, flavor: Flavor) -> None:
     settings = {"archive": store.settings(url=f"s3://binlogs/served-{flavor}"), "storage": LITTLE}
     chain = Chain.start(pool, flavor, settings=settings)

@@ -7,6 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 from servers.chain import Chain
 from servers.files import first_difference
 from servers.raw import environment
@@ -35,6 +36,7 @@ def events_of(chain: Chain, file: str, *more: str) -> list[dict[str, object]]:
     return [json.loads(line) for line in lines]
 
 
+@pytest.mark.long(but="mariadb")
 def test_exported_files_are_the_sources_own_byte_for_byte(chain: Chain, tmp_path: Path) -> None:
     workload = chain.workload
     workload.everything()
@@ -59,6 +61,7 @@ def test_exported_files_are_the_sources_own_byte_for_byte(chain: Chain, tmp_path
     assert read.returncode == 0, read.stderr.decode()
 
 
+@pytest.mark.long(but="mysql")
 def test_events_are_decoded_with_their_rows(chain: Chain) -> None:
     chain.workload.flush_logs()
     for statement in (
@@ -87,6 +90,7 @@ def test_events_are_decoded_with_their_rows(chain: Chain) -> None:
         assert any("GTID_NEXT" in line for line in table)
 
 
+@pytest.mark.long(but="mariadb")
 def test_columns_have_their_names_where_the_source_tells_them(shared: Chain) -> None:
     source = shared.source
     source.sql("SET GLOBAL binlog_row_metadata = 'FULL'")

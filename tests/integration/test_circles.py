@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 import urllib.error
 
+import pytest
 from servers.chain import Chain
 
 from kingbus_node.demo.instance import Server
@@ -44,6 +45,7 @@ def wait_has_all(node: NodeProcess, source: Server) -> None:
     wait_until(lambda: node.executed() == wanted, 60, f"{node!r} to have it all", found=node.executed)
 
 
+@pytest.mark.long(but="mysql")
 def test_a_chain_of_clusters_works_and_a_circle_is_refused(chain: Chain) -> None:
     first = chain.node
     second = behind(chain, first, 4321)
@@ -62,6 +64,7 @@ def test_a_chain_of_clusters_works_and_a_circle_is_refused(chain: Chain) -> None
     wait_has_all(third, chain.source)
 
 
+@pytest.mark.long(but="mariadb")
 def test_two_that_close_a_circle_at_once_find_out(chain: Chain) -> None:
     first, second = chain.node, chain.pool.node(chain.source, {"source": {"server_id": 4321}})
     chain.workload.small(3)

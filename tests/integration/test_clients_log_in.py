@@ -163,6 +163,7 @@ def test_the_binlog_tool_fetches_over_tls(setting: Setting, user: str, tmp_path:
         ("both", ", SOURCE_SSL=1, SOURCE_SSL_VERIFY_SERVER_CERT=1, SOURCE_SSL_CA='{ca}'"),
     ],
 )
+@pytest.mark.long(but="both-")
 def test_a_mysql_replica_logs_in_and_catches_up(settings: dict[Flavor, Setting], user: str, options: str) -> None:
     setting = settings[Flavor.MYSQL]
     replica = setting.pool.server("mysql-9.7")

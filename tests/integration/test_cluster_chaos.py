@@ -33,6 +33,7 @@ def stage(pool: Pool, flavor: Flavor) -> Iterator[Stage]:
 
 
 @pytest.mark.timeout(900)
+@pytest.mark.long(but="mariadb")
 def test_whatever_happens_nothing_is_lost_and_nothing_comes_twice(stage: Stage) -> None:
     for number, faults in enumerate(ROUNDS, 1):
         result = play(stage, faults, number, random.Random(number))

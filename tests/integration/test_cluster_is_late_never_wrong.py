@@ -54,6 +54,7 @@ def receives(replica: Server) -> bool:
     return now is not None and now.io_running == "Yes"
 
 
+@pytest.mark.long(but="mariadb")
 def test_a_node_alone_is_not_ready_closes_its_dumps_and_serves_again(shared: Ensemble) -> None:
     node = shared.follower
     replica = shared.replica(node)
@@ -97,6 +98,7 @@ def test_replicas_of_a_node_whose_core_hangs_are_sent_away_by_its_workers(shared
     shared.converge(replica)
 
 
+@pytest.mark.long(but="mysql")
 def test_a_node_that_comes_back_serves_when_it_has_caught_up(shared: Ensemble) -> None:
     """Its replica is ahead of it, and has to be kept waiting instead of being told that it is wrong."""
     node = shared.follower

@@ -45,6 +45,7 @@ def test_the_leader_is_killed(shared: Ensemble, replicas: list[Server]) -> None:
     shared.converge(*replicas)
 
 
+@pytest.mark.long(but="mariadb")
 def test_a_follower_is_killed(shared: Ensemble, replicas: list[Server]) -> None:
     with shared.workload.in_background():
         for round_ in range(2):
@@ -55,6 +56,7 @@ def test_a_follower_is_killed(shared: Ensemble, replicas: list[Server]) -> None:
     shared.converge(*replicas)
 
 
+@pytest.mark.long(but="mysql")
 def test_all_nodes_are_killed_at_once(shared: Ensemble, replicas: list[Server]) -> None:
     with shared.workload.in_background():
         for round_ in range(2):
@@ -66,6 +68,7 @@ def test_all_nodes_are_killed_at_once(shared: Ensemble, replicas: list[Server]) 
 
 
 @pytest.mark.parametrize("all_processes", [True, False], ids=["all-processes", "core-only"])
+@pytest.mark.long(but="mysql-core-only")
 def test_a_leader_hangs_and_comes_back(all_processes: bool, shared: Ensemble, replicas: list[Server]) -> None:
     with shared.workload.in_background():
         leader = shared.leader
@@ -83,6 +86,7 @@ def test_a_leader_hangs_and_comes_back(all_processes: bool, shared: Ensemble, re
     shared.converge(*replicas)
 
 
+@pytest.mark.long(but="mariadb")
 def test_the_leader_is_told_to_end(shared: Ensemble, replicas: list[Server]) -> None:
     """It hands over and ends with code 0."""
     with shared.workload.in_background():
@@ -95,6 +99,7 @@ def test_the_leader_is_told_to_end(shared: Ensemble, replicas: list[Server]) -> 
     shared.converge(*replicas)
 
 
+@pytest.mark.long(but="mariadb")
 def test_leadership_is_handed_over_and_replicas_notice_nothing(shared: Ensemble, replicas: list[Server]) -> None:
     shared.converge(*replicas)
 
@@ -122,6 +127,7 @@ def connections(node: NodeProcess) -> list[object]:
     return sorted(replica["connection"] for replica in replicas)
 
 
+@pytest.mark.long(but="mariadb")
 def test_a_replica_moves_from_node_to_node_in_the_middle_of_its_work(shared: Ensemble, replicas: list[Server]) -> None:
     replica = replicas[0]
     with shared.workload.in_background():

@@ -290,6 +290,7 @@ def shown(node: Node) -> bytes | None:
 
 
 @pytest.mark.parametrize("fault", ["another host", "another CA", "no certificate"])
+@pytest.mark.long(but="another host")
 def test_a_certificate_that_does_not_cover_the_address_is_refused(
     lab: Lab, tmp_path: Path, fault: str, caplog: pytest.LogCaptureFixture
 ) -> None:

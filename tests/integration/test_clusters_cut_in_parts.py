@@ -56,6 +56,7 @@ def is_late_and_says_so(node: NodeProcess) -> None:
 @pytest.mark.parametrize(
     "cut", ["the leader in a minority, cut off", "the leader hears nobody", "all cut off from all"]
 )
+@pytest.mark.long(but="the leader in a minority, cut off")
 def test_who_has_lost_touch_is_late_and_says_so(stage: Stage, cut: str) -> None:
     scene = Scene.now(stage, random.Random(cut))
     with FAULTS[cut].play(scene):

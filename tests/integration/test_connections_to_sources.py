@@ -34,6 +34,7 @@ def flavor_of(release: str) -> Flavor:
         ("mariadb-11.8", "zlib", "disabled"),
     ],
 )
+@pytest.mark.long(but="mysql-9.7-zstd-required")
 def test_a_compressed_stream_is_stored_as_it_was(
     release: str, algorithm: str, tls: str, pool: Pool, tmp_path: Path, reads: Reads
 ) -> None:
@@ -57,6 +58,7 @@ def test_a_compressed_stream_is_stored_as_it_was(
 
 
 @pytest.mark.parametrize("algorithm", ["zstd", "zlib"])
+@pytest.mark.long(but="zstd")
 def test_a_compressed_stream_cut_anywhere_leaves_no_gap(algorithm: str, pool: Pool, tmp_path: Path) -> None:
     source = pool.server("mysql-9.7")
     work = Workload(source).create()

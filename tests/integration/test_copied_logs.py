@@ -89,6 +89,7 @@ def copies(caplog: pytest.LogCaptureFixture) -> int:
 
 
 @pytest.mark.parametrize("purged", [0, 5])
+@pytest.mark.long(but="0")
 def test_a_wiped_node_copies_the_log(lab: Lab, caplog: pytest.LogCaptureFixture, purged: int) -> None:
     caplog.set_level("INFO")
     story = Story(lab)

@@ -7,6 +7,7 @@ import math
 from collections.abc import Iterator
 from random import Random
 
+import pytest
 from servers.chain import SOURCE, Chain
 from servers.files import assert_files_equal
 from servers.fixtures import Pool
@@ -29,6 +30,7 @@ def random_cuts(seed: int, count: int, most: int) -> Iterator[int]:
     return (HANDSHAKE + int(math.exp(random.uniform(math.log(100), math.log(most)))) for _ in range(count))
 
 
+@pytest.mark.long(but="mysql")
 def test_a_source_connection_cut_anywhere_loses_and_repeats_nothing(pool: Pool, flavor: Flavor) -> None:
     source = pool.server(SOURCE[flavor])
     proxy = pool.proxy(source.port)
@@ -54,6 +56,7 @@ def test_a_source_connection_cut_anywhere_loses_and_repeats_nothing(pool: Pool, 
     assert_files_equal(chain)
 
 
+@pytest.mark.long(but="mariadb")
 def test_a_source_connection_cut_inside_one_huge_transaction_passes_in_the_end(pool: Pool, flavor: Flavor) -> None:
     """Fragments of the transaction are in the node's log already when the connection ends, again and again."""
     source = pool.server(SOURCE[flavor])
@@ -71,6 +74,7 @@ def test_a_source_connection_cut_inside_one_huge_transaction_passes_in_the_end(p
     assert_files_equal(chain)
 
 
+@pytest.mark.long(but="mariadb")
 def test_a_replica_connection_cut_anywhere_loses_and_repeats_nothing(chain: Chain) -> None:
     proxy = chain.pool.proxy(chain.node.port)
     replica = chain.pool.server(SOURCE[chain.source.flavor])

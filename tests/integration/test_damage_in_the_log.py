@@ -85,6 +85,7 @@ def verified(node: NodeProcess) -> list[object]:
 
 @pytest.mark.parametrize("flavor", list(Flavor), ids=str)
 @pytest.mark.parametrize("checksum", ["NONE", "CRC32"])
+@pytest.mark.long(but="NONE-mysql")
 def test_a_node_that_nobody_can_mend_serves_nothing_false(pool: Pool, checksum: str, flavor: Flavor) -> None:
     ensemble = start(pool, checksum, size=1, flavor=flavor)
     (node,) = ensemble.cluster.nodes
@@ -104,6 +105,7 @@ def test_a_node_that_nobody_can_mend_serves_nothing_false(pool: Pool, checksum: 
 
 
 @pytest.mark.parametrize("checksum", ["NONE", "CRC32"])
+@pytest.mark.long(but="CRC32")
 def test_a_node_mends_itself_and_replicas_notice_nothing(pool: Pool, checksum: str) -> None:
     ensemble = start(pool, checksum)
     leader = ensemble.leader

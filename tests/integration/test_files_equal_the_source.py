@@ -15,6 +15,7 @@ from kingbus_node.demo.servers import Flavor
 from kingbus_node.demo.waiting import wait_until
 
 
+@pytest.mark.long(but="mysql")
 def test_all_files_of_a_varied_history(chain: Chain) -> None:
     """Every kind of data, files that end by rotation, by a stop and by a crash, events of more than one packet."""
     workload, source = chain.workload, chain.source
@@ -34,6 +35,7 @@ def test_all_files_of_a_varied_history(chain: Chain) -> None:
 
 
 @pytest.mark.parametrize("checksum", ["CRC32", "NONE"])
+@pytest.mark.long(but="mariadb-CRC32")
 def test_files_whose_checksums_change_between_them(checksum: str, pool: Pool, flavor: Flavor) -> None:
     chain = Chain.start(pool, flavor, options={"binlog-checksum": checksum})
     for algorithm in ("NONE", "CRC32", "NONE", "CRC32"):
@@ -45,6 +47,7 @@ def test_files_whose_checksums_change_between_them(checksum: str, pool: Pool, fl
     chain.converge(chain.replica())
 
 
+@pytest.mark.long(but="mariadb")
 def test_a_node_with_small_segments_and_many_small_files(pool: Pool, flavor: Flavor) -> None:
     chain = Chain.start(
         pool, flavor, options={"max-binlog-size": 4096}, settings={"storage": {"segment_bytes": "64KiB"}}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 
+import pytest
 from servers.chain import Chain
 from servers.raw import Dump, dump, file_command
 from servers.switching import promote, purge, successor, word
@@ -18,6 +19,7 @@ from kingbus_node.source import names
 EOF = b"\xfe"
 
 
+@pytest.mark.long(but="mysql")
 def test_nobody_crosses_by_position_what_a_new_source_had_purged(chain: Chain) -> None:
     """Replicas, copies by mysqlbinlog and other clusters count bytes: none of them would miss anything."""
     second = successor(chain)

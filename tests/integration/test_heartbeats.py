@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 
+import pytest
 from servers.chain import Chain
 
 from kingbus_node.demo.instance import Server, text
@@ -20,6 +21,7 @@ def received(replica: Server) -> int:
     return int(text(replica.value(f"SELECT COUNT_RECEIVED_HEARTBEATS FROM {table}")))
 
 
+@pytest.mark.long(but="mysql")
 def test_an_idle_replica_gets_heartbeats_and_stays_connected(chain: Chain) -> None:
     options = {"performance-schema": "ON"} if chain.source.flavor is Flavor.MYSQL else {}
     replica = chain.replica(options=options)
@@ -30,6 +32,7 @@ def test_an_idle_replica_gets_heartbeats_and_stays_connected(chain: Chain) -> No
     chain.converge(replica)
 
 
+@pytest.mark.long(but="mariadb")
 def test_a_source_that_hangs_is_left_and_found_again(chain: Chain) -> None:
     """Stopped as by a debugger: its connections stay open, and nothing comes."""
     chain.workload.small()

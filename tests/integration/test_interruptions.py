@@ -6,12 +6,14 @@ replica, which refuses a transaction that it has already or that does not fit it
 
 from __future__ import annotations
 
+import pytest
 from servers.chain import Chain
 from servers.files import assert_files_equal
 
 ROUNDS = 3
 
 
+@pytest.mark.long(but="mariadb")
 def test_the_source_restarts(chain: Chain) -> None:
     replica = chain.replica()
     with chain.workload.in_background():
@@ -23,6 +25,7 @@ def test_the_source_restarts(chain: Chain) -> None:
     assert_files_equal(chain)
 
 
+@pytest.mark.long(but="mysql")
 def test_the_source_is_killed(chain: Chain) -> None:
     """Its current file then ends anywhere, without a ROTATE or STOP event."""
     replica = chain.replica()
@@ -35,6 +38,7 @@ def test_the_source_is_killed(chain: Chain) -> None:
     assert_files_equal(chain)
 
 
+@pytest.mark.long(but="mysql")
 def test_the_node_restarts(chain: Chain) -> None:
     replica = chain.replica()
     with chain.workload.in_background():
@@ -47,6 +51,7 @@ def test_the_node_restarts(chain: Chain) -> None:
     assert_files_equal(chain)
 
 
+@pytest.mark.long(but="mysql")
 def test_the_node_is_killed(chain: Chain) -> None:
     replica = chain.replica()
     with chain.workload.in_background():
@@ -60,6 +65,7 @@ def test_the_node_is_killed(chain: Chain) -> None:
     assert_files_equal(chain)
 
 
+@pytest.mark.long(but="mariadb")
 def test_the_node_is_killed_in_the_middle_of_a_huge_transaction(chain: Chain) -> None:
     replica = chain.replica()
     chain.workload.blobs((64 * 2**20,))
@@ -72,6 +78,7 @@ def test_the_node_is_killed_in_the_middle_of_a_huge_transaction(chain: Chain) ->
     assert_files_equal(chain)
 
 
+@pytest.mark.long(but="mariadb")
 def test_both_are_killed_at_once(chain: Chain) -> None:
     replica = chain.replica()
     with chain.workload.in_background():
@@ -85,6 +92,7 @@ def test_both_are_killed_at_once(chain: Chain) -> None:
     assert_files_equal(chain)
 
 
+@pytest.mark.long(but="mariadb")
 def test_the_source_is_away_for_a_while_and_replicas_go_on_with_what_there_is(chain: Chain) -> None:
     chain.workload.everything()
     chain.wait_node()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from servers.fixtures import Pool
 from servers.switches import Switches
 
@@ -10,6 +11,7 @@ from kingbus_node.demo.servers import Flavor
 SEED = 4
 
 
+@pytest.mark.long
 def test_no_replica_notices_that_the_source_changes_again_and_again(pool: Pool, flavor: Flavor) -> None:
     done: list[str] = []
     try:

@@ -43,6 +43,7 @@ def test_it_is_a_source_and_a_replica(release: str, pool: Pool) -> None:
 
 
 @pytest.mark.timeout(900)
+@pytest.mark.long
 def test_a_source_is_upgraded_where_it_is_and_then_replaced_by_a_newer_replica(
     pool: Pool, tmp_path: Path, reads: Reads
 ) -> None:

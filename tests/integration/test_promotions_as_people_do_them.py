@@ -63,6 +63,7 @@ def restart(*replicas: Server) -> None:
         replica.sql(f"STOP {word(replica)}", f"START {word(replica)}")
 
 
+@pytest.mark.long(but="mariadb")
 def test_a_replica_that_does_not_log_what_it_replicates_is_no_source_yet(pool: Pool, flavor: Flavor) -> None:
     chain = start(pool, flavor)
     second = pool.server(SOURCE[flavor], {LOGS[flavor]: "OFF"})
@@ -80,6 +81,7 @@ def test_a_replica_that_does_not_log_what_it_replicates_is_no_source_yet(pool: P
         assert "has purged binary logs that are needed here" in refused(chain, second, *words)
 
 
+@pytest.mark.long(but="mysql")
 def test_a_replica_of_the_cluster_is_no_source_for_it(pool: Pool, flavor: Flavor) -> None:
     chain = start(pool, flavor)
     own, other = chain.replica(), chain.replica()
@@ -93,6 +95,7 @@ def test_a_replica_of_the_cluster_is_no_source_for_it(pool: Pool, flavor: Flavor
     chain.converge(other)
 
 
+@pytest.mark.long(but="mariadb")
 def test_who_reads_under_the_server_id_of_the_next_source_forbids_no_failover(pool: Pool, flavor: Flavor) -> None:
     """Every reader may say any: the events name those that are in use."""
     chain = start(pool, flavor)
@@ -143,6 +146,7 @@ def test_replicas_in_strict_mode_go_on_after_a_forced_switch(pool: Pool) -> None
 
 
 @pytest.mark.parametrize("when", ["before", "after"])
+@pytest.mark.long(but="after")
 def test_a_server_that_counts_from_one_again_brings_no_old_rows_back(pool: Pool, when: str) -> None:
     """RESET MASTER is a part of many a promotion. What it writes then has the names of what is in the log already."""
     chain = start(pool, Flavor.MARIADB)
@@ -176,6 +180,7 @@ def test_a_server_that_counts_from_one_again_brings_no_old_rows_back(pool: Pool,
 
 
 @pytest.mark.parametrize("early", [False, True])
+@pytest.mark.long(but="mysql-True")
 def test_what_is_given_back_comes_to_nobody_twice(pool: Pool, flavor: Flavor, early: bool) -> None:
     """A source that lacks the newest is given them back: after it was taken without them, or written to before."""
     chain = start(pool, flavor)

@@ -43,6 +43,7 @@ def test_a_source_without_gtids_is_refused_until_it_has_them(pool: Pool, reads: 
     reads(source, "gtid_mode not ON: refused until it is")
 
 
+@pytest.mark.long(but="mariadb")
 def test_a_wrong_password_is_refused_until_it_is_right(pool: Pool, flavor: Flavor, reads: Reads) -> None:
     source = pool.server(SOURCE[flavor])
     source.sql("ALTER USER repl@'%' IDENTIFIED BY 'another'")
@@ -75,12 +76,14 @@ def test_a_source_without_a_binlog_is_refused(pool: Pool, flavor: Flavor) -> Non
     wait_refused(node, "expected log_bin to be ON")
 
 
+@pytest.mark.long(but="mysql")
 def test_a_source_of_another_flavor_than_configured_is_refused(pool: Pool, flavor: Flavor) -> None:
     other = Flavor.MARIADB if flavor is Flavor.MYSQL else Flavor.MYSQL
     node = pool.node(pool.server(SOURCE[flavor]), {"source": {"flavor": str(other)}}, ready=False)
     wait_refused(node, f"but source.flavor is {other}")
 
 
+@pytest.mark.long(but="mysql")
 def test_statement_format_is_warned_about_and_followed(pool: Pool, flavor: Flavor) -> None:
     chain = Chain.start(pool, flavor, options={"binlog-format": "MIXED"})
     assert "binlog_format = MIXED, expected ROW" in chain.node.log.read_text()
@@ -88,6 +91,7 @@ def test_statement_format_is_warned_about_and_followed(pool: Pool, flavor: Flavo
     chain.converge(chain.replica())
 
 
+@pytest.mark.long(but="mariadb")
 def test_a_source_that_purged_what_the_node_needs_is_refused(chain: Chain) -> None:
     chain.workload.everything()
     chain.wait_node()
@@ -107,6 +111,7 @@ def test_a_source_that_purged_what_the_node_needs_is_refused(chain: Chain) -> No
 
 
 @pytest.mark.parametrize("rounds", [1, 3], ids=["has less", "has more"])
+@pytest.mark.long(but="mysql-has less")
 def test_a_source_that_was_reset_is_refused(rounds: int, chain: Chain) -> None:
     """It has other transactions under the same numbers: none of them may reach a replica."""
     chain.workload.everything()
@@ -123,6 +128,7 @@ def test_a_source_that_was_reset_is_refused(rounds: int, chain: Chain) -> None:
     assert chain.node.executed() == before
 
 
+@pytest.mark.long(but="mariadb")
 def test_a_replica_that_needs_what_the_node_never_had_gets_error_1236(pool: Pool, flavor: Flavor) -> None:
     source = pool.server(SOURCE[flavor])
     workload = Workload(source).create()

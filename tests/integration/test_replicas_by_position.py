@@ -7,6 +7,7 @@ import urllib.request
 from contextlib import closing
 from pathlib import Path
 
+import pytest
 from servers.chain import Chain
 from servers.raw import dump, fetch_files, file_command
 from servers.repeating import repeating
@@ -45,6 +46,7 @@ def stands_at(replica: Server) -> tuple[str, int]:
     return now.source_file, now.read_position
 
 
+@pytest.mark.long(but="mariadb")
 def test_a_replica_by_position_is_carried_over_what_the_new_source_leaves_out(chain: Chain, tmp_path: Path) -> None:
     second = successor(chain)
     replicas = [chain.replica(FilePosition(), release) for release in chain.releases]
@@ -89,6 +91,7 @@ def test_a_replica_by_position_is_carried_over_what_the_new_source_leaves_out(ch
     assert b"No replica of this server can be at position" in refused.payload
 
 
+@pytest.mark.long(but="mysql")
 def test_a_replica_that_is_cut_off_where_a_file_ends_goes_on_in_the_next_one(chain: Chain) -> None:
     """The new source calls its files by other names than the node: its ROTATE must not lead into an old one."""
     second = successor(chain)
@@ -130,6 +133,7 @@ def test_a_replica_of_the_new_source_moves_to_the_node_by_the_name_that_is_liste
     moved.converge(stranger)
 
 
+@pytest.mark.long(but="mariadb")
 def test_replicas_by_position_live_through_switch_after_switch(chain: Chain) -> None:
     """Three servers take turns under load; one of the replicas connects anew all the while."""
     servers = [chain.source, successor(chain), successor(chain)]

@@ -35,6 +35,7 @@ def test_live_replicas_get_every_kind_of_data(start: FilePosition | None, shared
 
 
 @either_start
+@pytest.mark.long(but="mariadb-file")
 def test_replicas_started_after_load_converge(start: FilePosition | None, shared: Chain) -> None:
     shared.workload.everything()
     shared.wait_node()
@@ -45,6 +46,7 @@ def test_replicas_started_after_load_converge(start: FilePosition | None, shared
 
 
 @either_start
+@pytest.mark.long(but="mysql-gtid")
 def test_replicas_started_during_load_converge(start: FilePosition | None, shared: Chain) -> None:
     with shared.workload.in_background():
         shared.workload.random_transactions(seed=1, count=100)
@@ -55,6 +57,7 @@ def test_replicas_started_during_load_converge(start: FilePosition | None, share
         replica.stop()
 
 
+@pytest.mark.long(but="mysql")
 def test_a_replica_stopped_and_started_goes_on_where_it_was(shared: Chain) -> None:
     replica = shared.replica()
     word = _word(replica)
@@ -66,6 +69,7 @@ def test_a_replica_stopped_and_started_goes_on_where_it_was(shared: Chain) -> No
     replica.stop()
 
 
+@pytest.mark.long(but="mariadb")
 def test_a_replica_moves_between_source_and_node_by_gtid_and_by_file(shared: Chain) -> None:
     """File names and positions are the source's own, so either address may be asked for what the other sent last."""
     source, node = shared.source, shared.node
@@ -87,6 +91,7 @@ def test_a_replica_moves_between_source_and_node_by_gtid_and_by_file(shared: Cha
     replica.stop()
 
 
+@pytest.mark.long(but="mariadb")
 def test_events_around_the_packet_limit_arrive(chain: Chain) -> None:
     """Events whose packet is just below, exactly at and just above one full packet, and two."""
     replica = chain.replica()
@@ -95,6 +100,7 @@ def test_events_around_the_packet_limit_arrive(chain: Chain) -> None:
     chain.converge(replica)
 
 
+@pytest.mark.long(but="mysql")
 def test_huge_blobs_arrive_and_memory_stays_bounded(chain: Chain) -> None:
     """15.9 MiB, exactly 16,777,215 bytes, 17 and 64 MiB, to a live replica and to one that comes later."""
     live = chain.replica()
@@ -118,6 +124,7 @@ def test_a_source_that_compresses_all_transactions_is_followed(pool: Pool, reads
     reads(chain.source, "compressed transactions (binlog_transaction_compression)")
 
 
+@pytest.mark.long(but="mysql")
 def test_a_replica_applies_in_parallel_what_the_source_wrote_in_groups(chain: Chain) -> None:
     parallel = {"replica-parallel-workers": 4} if chain.source.flavor is Flavor.MYSQL else {"slave-parallel-threads": 4}
     replica = chain.replica(options=parallel)

@@ -138,10 +138,12 @@ def wait_told(log: Path, what: str) -> None:
     wait_until(lambda: what in log.read_text(), 60, repr(what), found=log.read_text)
 
 
+@pytest.mark.long(but="mariadb")
 def test_from_a_dump(accident: Accident, loaded: Server) -> None:
     accident.replay(loaded)
 
 
+@pytest.mark.long(but="mysql")
 def test_the_recipe_fails_for_who_does_not_fit(pool: Pool, flavor: Flavor) -> None:
     source, server = pool.server(SOURCE[flavor]), pool.server(SOURCE[flavor])
     source.sql("CREATE DATABASE purged")
@@ -216,6 +218,7 @@ def test_the_statements_are_for_their_owner_alone(mariadb: Accident, tmp_path: P
 
 
 @pytest.mark.parametrize(("flavor", "backup"), [*((one, "cold") for one in Flavor), (Flavor.MYSQL, "clone")])
+@pytest.mark.long(but="mysql-clone")
 def test_from_a_copy(accident: Accident, pool: Pool, backup: str) -> None:
     server = accident.server(pool.folder)
     files, position = blocks(PAGE, "### From a cold copy")
@@ -226,6 +229,7 @@ def test_from_a_copy(accident: Accident, pool: Pool, backup: str) -> None:
     accident.replay(server)
 
 
+@pytest.mark.long(but="mariadb")
 def test_the_drop_table_is_left_out_and_what_was_purged_is_not(accident: Accident, loaded: Server) -> None:
     (recipe,) = blocks(PAGE, "### With MySQL" if accident.flavor is Flavor.MYSQL else "### With MariaDB")
     accident.type(re.sub(r"[-\w:]+4712", accident.drop, recipe), loaded)
@@ -241,6 +245,7 @@ def test_the_drop_table_is_left_out_and_what_was_purged_is_not(accident: Acciden
     ],
     ids=["sound", "damaged", "newer"],
 )
+@pytest.mark.long(but="newer")
 def test_the_drill_finds_out_whether_a_backup_fits(mysql: Accident, pool: Pool, damage: str, expected: str) -> None:
     job = yaml.safe_load((ROOT / "deploy/restore/drill.yaml").read_text())["spec"]["jobTemplate"]
     pod = job["spec"]["template"]["spec"]
@@ -266,6 +271,7 @@ def test_the_section_archive_is_all_that_a_machine_needs(mariadb: Accident, tmp_
         connect(port, user=user, password=password).close()
 
 
+@pytest.mark.long(but="mariadb")
 def test_the_server_id_of_the_source_is_refused_and_no_restart_gets_past_the_end(
     accident: Accident, pool: Pool
 ) -> None:
@@ -345,6 +351,7 @@ def test_a_store_that_is_away_is_told_of_and_waited_for(pool: Pool, store: Objec
         wait_applied(server, executed(chain.source))
 
 
+@pytest.mark.long(but="mysql")
 def test_long_statements_and_set_timestamp_move_no_end(pool: Pool, store: ObjectStore, flavor: Flavor) -> None:
     Restores(pool, store, flavor, seed=1).run(6, print)
 
@@ -359,6 +366,7 @@ def test_a_backup_that_does_not_name_an_older_domain_is_refused(pool: Pool) -> N
     assert "does not name domain 7" in refusal(pool.folder, server)
 
 
+@pytest.mark.long(but="mysql")
 def test_what_a_switch_by_force_has_given_up_is_not_applied(pool: Pool, flavor: Flavor) -> None:
     old, new, server = (pool.server(SOURCE[flavor]) for _ in range(3))
     node, (dump, load) = archiving(pool, old), blocks(PAGE, DUMP[flavor])
@@ -392,6 +400,7 @@ def test_what_a_switch_by_force_has_given_up_is_not_applied(pool: Pool, flavor: 
     assert table_sums(server) == table_sums(new)
 
 
+@pytest.mark.long(but="mariadb")
 def test_accounts_of_a_dump_may_have_been_changed_since(pool: Pool, flavor: Flavor) -> None:
     source, server = (pool.server(SOURCE[flavor]) for _ in range(2))
     node, (dump, load) = archiving(pool, source), blocks(PAGE, DUMP[flavor])

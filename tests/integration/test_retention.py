@@ -84,6 +84,7 @@ def test_a_purge_at_the_node_is_the_same_as_at_the_source(chain: Chain) -> None:
     assert logs(chain.node) == files[-2:]
 
 
+@pytest.mark.long(but="mysql")
 def test_who_is_away_is_remembered_and_named_before_a_purge_cuts_him_off(chain: Chain) -> None:
     replica = chain.replica()
     chain.converge(replica)
@@ -125,6 +126,7 @@ def test_a_purge_before_now_leaves_the_file_that_is_written(chain: Chain) -> Non
     assert caught.value.args[0] == 1373
 
 
+@pytest.mark.long(but="mariadb")
 def test_the_oldest_binlogs_go_by_themselves_and_connected_replicas_go_on(pool: Pool, flavor: Flavor) -> None:
     """Much is written, little is kept; the replica, which keeps up, never misses anything."""
     keep = {"max_bytes": 1 << 20, "max_age": None}

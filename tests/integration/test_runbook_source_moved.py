@@ -11,6 +11,7 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
+import pytest
 from servers.chain import SOURCE, Chain
 from servers.documents import blocks
 from servers.fixtures import Pool
@@ -99,6 +100,7 @@ def backup(source: Server) -> bytes:
     return subprocess.run(command, stdout=subprocess.PIPE, check=True, timeout=240).stdout
 
 
+@pytest.mark.long(but="mariadb")
 def test_whatever_has_happened_to_the_source_one_command_goes_on(pool: Pool, flavor: Flavor) -> None:
     chain = Chain.start(pool, flavor)
     runbook = Runbook(chain, chain.replica())

@@ -71,6 +71,7 @@ def test_no_line_is_typed_after_one_that_failed(tmp_path: Path) -> None:
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("shell", Flavor, ids=str, indirect=True)
+@pytest.mark.long(but="mariadb")
 def test_a_cluster_lives_through_all_runbooks(shell: Shell, pool: Pool) -> None:
     db1, db2, db3 = shell.source, *(pool.server(SOURCE[shell.source.flavor]) for _ in range(2))
     me = Operator(shell, db1=db1, db2=db2, db3=db3)

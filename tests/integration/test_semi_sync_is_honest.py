@@ -28,6 +28,7 @@ def synchronous(pool: Pool, flavor: Flavor) -> Chain:
     return chain
 
 
+@pytest.mark.long(but="mysql")
 def test_every_commit_is_acknowledged(synchronous: Chain, reads: Reads) -> None:
     before = variable(synchronous.source, "no_tx")
     synchronous.workload.everything()
@@ -51,6 +52,7 @@ def test_what_a_client_saw_committed_survives_the_loss_of_source_and_node(synchr
         wait_for_node(synchronous.source)
 
 
+@pytest.mark.long(but="mariadb")
 def test_commits_wait_until_the_node_has_them(synchronous: Chain) -> None:
     """Several: while a second one waits, MariaDB does not answer SHOW BINARY LOGS and the like."""
     source = synchronous.source
@@ -73,6 +75,7 @@ def test_commits_wait_until_the_node_has_them(synchronous: Chain) -> None:
     synchronous.wait_node()
 
 
+@pytest.mark.long(but="mariadb")
 def test_a_leader_that_hangs_holds_up_no_source(pool: Pool, flavor: Flavor) -> None:
     """Its connection stays, while the next leader comes. Clients log in and commit."""
     settings: Settings = {"source": {"semi_sync": True}}
@@ -91,6 +94,7 @@ def test_a_leader_that_hangs_holds_up_no_source(pool: Pool, flavor: Flavor) -> N
     ensemble.settle()
 
 
+@pytest.mark.long(but="mysql")
 def test_a_source_that_waits_for_nobody_any_more_is_told(synchronous: Chain) -> None:
     """It has given up, or wants more replicas than there are: what it commits may be on its own disk only."""
     source, word = synchronous.source, "source" if synchronous.source.flavor is Flavor.MYSQL else "master"

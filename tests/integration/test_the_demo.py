@@ -57,6 +57,7 @@ def test_it_ends_with_equal_tables_and_code_0(flavor: Flavor, tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.long(but="15")
 def test_an_interrupted_demo_leaves_nothing_behind(number: signal.Signals, tmp_path: Path) -> None:
     with start(Flavor.MARIADB, tmp_path, "--seconds", "60") as demo:
         assert demo.stdout is not None

@@ -74,6 +74,7 @@ def test_all_kinds_of_events_are_stored_as_they_are(
         reads(source, "GTIDs with tags")
 
 
+@pytest.mark.long(but="mariadb-10.11")
 def test_every_event_is_found_at_its_position(source: Server, ingest: Ingest) -> None:
     """Also those of a newer MariaDB, which leaves log_pos at 0 within transactions; an entry holds many of these."""
     work = Workload(source).create()
@@ -91,6 +92,7 @@ def test_every_event_is_found_at_its_position(source: Server, ingest: Ingest) ->
 
 
 @pytest.mark.parametrize("semi_sync", [False, True], ids=["asynchronous", "semi-sync"])
+@pytest.mark.long(but="mysql-9.7-asynchronous")
 def test_events_around_the_packet_limit_are_stored_as_they_are(source: Server, ingest: Ingest, semi_sync: bool) -> None:
     work = Workload(source).create()
     with ingest.running(semi_sync=semi_sync, tls={"mode": "disabled"}) as running:
@@ -102,6 +104,7 @@ def test_events_around_the_packet_limit_are_stored_as_they_are(source: Server, i
         running.assert_holds_the_source_files()
 
 
+@pytest.mark.long(but="mysql-9.7")
 def test_restarts_and_crashes_of_the_source_leave_no_gap(source: Server, ingest: Ingest, reads: Reads) -> None:
     work = Workload(source).create()
     with ingest.running() as running:
@@ -118,6 +121,7 @@ def test_restarts_and_crashes_of_the_source_leave_no_gap(source: Server, ingest:
     reads(source, "stopped, and crashed: its file ends without a ROTATE")
 
 
+@pytest.mark.long(but="mysql-9.7")
 def test_a_source_killed_under_load_leaves_no_gap(source: Server, ingest: Ingest) -> None:
     work = Workload(source).create()
     with ingest.running() as running:
@@ -131,6 +135,7 @@ def test_a_source_killed_under_load_leaves_no_gap(source: Server, ingest: Ingest
         running.assert_holds_the_source_files()
 
 
+@pytest.mark.long(but="mariadb-10.11")
 def test_cuts_anywhere_leave_no_gap(source: Server, pool: Pool, tmp_path: Path) -> None:
     work = Workload(source).create()
     work.everything()
@@ -151,6 +156,7 @@ def test_cuts_anywhere_leave_no_gap(source: Server, pool: Pool, tmp_path: Path) 
         assert running.status().reconnects >= 5
 
 
+@pytest.mark.long(but="mariadb-10.11")
 def test_a_reader_that_comes_back_later_leaves_no_gap(source: Server, ingest: Ingest) -> None:
     work = Workload(source).create()
     for round_ in range(3):
@@ -335,6 +341,7 @@ def sizes_at(source: Server) -> dict[str, int]:
     return {str(row["Log_name"]): int(str(row["File_size"])) for row in source.table("SHOW BINARY LOGS")}
 
 
+@pytest.mark.long
 def test_a_transaction_of_a_gigabyte_passes_in_bounded_memory(pool: Pool, tmp_path: Path) -> None:
     source = pool.server("mysql-9.7", {"innodb-redo-log-capacity": "2G", "binlog-cache-size": "16M"})
     source.sql("CREATE DATABASE w", "CREATE TABLE w.t (id INT PRIMARY KEY, b LONGBLOB) ROW_FORMAT = DYNAMIC")

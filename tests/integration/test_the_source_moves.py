@@ -84,6 +84,7 @@ def last_of(gtids: str) -> int:
     return int(gtids.replace(":", "-").split("-")[-1])
 
 
+@pytest.mark.long(but="mariadb")
 def test_the_source_is_switched_to_a_promoted_replica_and_replicas_notice_nothing(chain: Chain, reads: Reads) -> None:
     replica = chain.replica()
     chain.workload.small()
@@ -186,6 +187,7 @@ def test_no_switch_passes_over_transactions_without_a_gtid(pool: Pool) -> None:
     chain.wait_node()
 
 
+@pytest.mark.long(but="mysql")
 def test_endpoints_that_say_nothing_do_not_keep_a_switch_from_the_next_one(chain: Chain) -> None:
     chain.workload.small(3)
     chain.wait_node()
@@ -204,6 +206,7 @@ def replica_connections(node: NodeProcess) -> list[object]:
     return [one["connection"] for one in replicas]
 
 
+@pytest.mark.long(but="mariadb")
 def test_a_switch_to_a_server_that_lacks_something_is_refused_with_exactly_that_unless_forced(
     chain: Chain, reads: Reads
 ) -> None:
@@ -236,6 +239,7 @@ def test_a_switch_to_a_server_that_lacks_something_is_refused_with_exactly_that_
     reads(second, "lacks something at a switch: refused with exactly that, read from by force")
 
 
+@pytest.mark.long(but="mysql")
 def test_a_switch_to_a_server_that_has_purged_what_comes_next_is_refused_even_by_force(chain: Chain) -> None:
     """Replicas would miss it silently. With the word for that they are told."""
     replica = chain.replica()
@@ -292,6 +296,7 @@ def wait_refused(replica: Server, missing: str) -> None:
     wait_until(told_so, 90, "the replica to be told what it lacks", found=lambda: str(status(replica)))
 
 
+@pytest.mark.long(but="mariadb")
 def test_old_transactions_of_a_new_source_that_nobody_can_read_are_taken_with_a_word(
     chain: Chain, reads: Reads
 ) -> None:
@@ -336,6 +341,7 @@ def missing(chain: Chain, first: int, last: int) -> str:
     return f"domain 0: after {gtid}-{first - 1}, up to {gtid}-{last}"
 
 
+@pytest.mark.long(but="mariadb")
 def test_purged_transactions_are_named_everywhere_until_another_endpoint_has_them(
     pool: Pool, flavor: Flavor, reads: Reads
 ) -> None:
@@ -379,6 +385,7 @@ def test_purged_transactions_are_named_everywhere_until_another_endpoint_has_the
     reads(source, "purged what is needed: refused with the missing set, goes on by itself when an endpoint has it")
 
 
+@pytest.mark.long(but="mysql")
 def test_the_next_endpoint_is_read_from_once_it_has_everything(pool: Pool, flavor: Flavor, reads: Reads) -> None:
     source = pool.server(SOURCE[flavor])
     workload = Workload(source).create()
@@ -414,6 +421,7 @@ def has_received(replica: Server, source: Server) -> bool:
     return now is not None and (now.source_file, now.read_position) == (text(name), int(text(size)))
 
 
+@pytest.mark.long(but="mysql")
 def test_other_settings_of_the_link_take_effect_while_the_cluster_runs(chain: Chain, reads: Reads) -> None:
     """As the operator tells them: the connection is made anew, nothing is lost and nobody restarts."""
 
@@ -479,6 +487,7 @@ def test_a_name_that_moves_is_followed_to_a_server_that_has_everything(
     reads(second, "a name that moves to another server")
 
 
+@pytest.mark.long(but="mariadb")
 def test_a_source_without_checksums_is_read_on_and_switched_to(pool: Pool, flavor: Flavor) -> None:
     """It changes the head of a file on the way to a reader that begins behind it, and leaves the old checksum there."""
     chain = Chain.start(pool, flavor, options={"binlog-checksum": "NONE"})

@@ -45,6 +45,7 @@ def accept(replica: Server, gtids: str) -> None:
         replica.sql("STOP SLAVE", f"SET GLOBAL gtid_slave_pos = '{gtids}'", "START SLAVE")
 
 
+@pytest.mark.long(but="mysql")
 def test_a_switch_to_a_wrong_server_is_taken_back(chain: Chain) -> None:
     right, wrong = chain.source, chain.pool.server(SOURCE[chain.source.flavor])
     careful, careless, counting = chain.replica(), chain.replica(), chain.replica(FilePosition())

@@ -48,6 +48,7 @@ def test_a_disk_that_comes_into_another_cluster_does_not_lead_there(lab: Lab) ->
 
 
 @pytest.mark.parametrize(("host", "goes_on"), [("127.0.1.1", True), ("127.0.0.1", False)])
+@pytest.mark.long(but="127.0.1.1-True")
 def test_a_copy_in_another_namespace_goes_on_by_itself_while_the_original_is_well(
     lab: Lab, host: str, goes_on: bool
 ) -> None:

@@ -32,11 +32,13 @@ def check(chain: Chain, reads: Reads, mode: str) -> None:
     reads(chain.source, mode)
 
 
+@pytest.mark.long(but="mysql")
 def test_a_source_whose_files_are_elsewhere_and_have_another_name(pool: Pool, flavor: Flavor, reads: Reads) -> None:
     options: Options = {"log-bin": "../db-1_binary-log-with-quite-a-long-name"}
     check(Chain.start(pool, flavor, options=options), reads, "log_bin elsewhere, under another name")
 
 
+@pytest.mark.long(but="mariadb")
 def test_a_source_that_is_itself_a_replica(pool: Pool, flavor: Flavor, reads: Reads) -> None:
     """Its binlog holds transactions of several servers, with their server ids and UUIDs."""
     origin = pool.server(SOURCE[flavor])
@@ -54,6 +56,7 @@ def test_a_source_that_is_itself_a_replica(pool: Pool, flavor: Flavor, reads: Re
     reads(source, "itself a replica")
 
 
+@pytest.mark.long(but="mariadb")
 def test_a_node_is_the_source_of_another_node(chain: Chain) -> None:
     """The files of the second are those of the first, and so of the source."""
     endpoint = f"127.0.0.1:{chain.node.port}"
@@ -69,6 +72,7 @@ def test_a_node_is_the_source_of_another_node(chain: Chain) -> None:
     assert_files_equal(second)
 
 
+@pytest.mark.long(but="mysql")
 def test_a_replica_that_wants_semi_sync_gets_it(pool: Pool, flavor: Flavor) -> None:
     """It may acknowledge what it has; nothing waits for it, for what it gets is committed already."""
     options: dict[Flavor, Options] = {
@@ -81,6 +85,7 @@ def test_a_replica_that_wants_semi_sync_gets_it(pool: Pool, flavor: Flavor) -> N
     chain.converge(replica)
 
 
+@pytest.mark.long(but="mysql")
 def test_an_xa_transaction_that_was_prepared_before_a_crash_is_committed_after_it(chain: Chain, reads: Reads) -> None:
     replica = chain.replica()
     chain.source.sql("CREATE TABLE w.branches (name VARCHAR(20) PRIMARY KEY)")
@@ -101,6 +106,7 @@ def test_an_xa_transaction_that_was_prepared_before_a_crash_is_committed_after_i
 
 
 @pytest.mark.parametrize("size", [4096, 1 << 20])
+@pytest.mark.long(but="mariadb-1048576")
 def test_a_source_whose_files_are_small(size: int, pool: Pool, flavor: Flavor, reads: Reads) -> None:
     """Most transactions then end a file; a large one ends its file long after the limit."""
     check(Chain.start(pool, flavor, options={"max-binlog-size": size}), reads, "small files, many rotations")
@@ -147,6 +153,7 @@ def with_keyring(programs: Path, folder: Path) -> Server:
 
 
 @pytest.mark.parametrize("release", ["mariadb-10.11", "mariadb-11.8"])
+@pytest.mark.long(but="mariadb-10.11")
 def test_a_mariadb_source_whose_binlog_is_encrypted_at_rest(
     release: str, pool: Pool, tmp_path: Path, reads: Reads
 ) -> None:

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable
 from contextlib import closing
 from urllib.parse import urlencode
 
+import pytest
 from servers.chain import Chain
 from servers.raw import environment
 from servers.switching import successor, switched
@@ -57,6 +58,7 @@ def transactions(sql: Callable[[str], Iterable[Row]]) -> dict[str, Place]:
     return found
 
 
+@pytest.mark.long(but="mariadb")
 def test_a_moment_and_a_gtid_are_found_where_the_source_has_them(chain: Chain) -> None:
     source, begun = chain.source, int(time.time()) + 1000
     for file in range(3):
@@ -111,6 +113,7 @@ def test_a_moment_and_a_gtid_are_found_where_the_source_has_them(chain: Chain) -
     assert utc(begun - 10**6) in why
 
 
+@pytest.mark.long(but="mariadb")
 def test_each_kind_of_transaction_is_found(chain: Chain) -> None:
     """DDL, XA, tags, domains, transactions of many fragments; files of which the older ones are purged."""
     workload = chain.workload
@@ -132,6 +135,7 @@ def test_each_kind_of_transaction_is_found(chain: Chain) -> None:
     assert asked(chain, gtid=newest) == (places[newest], newest)
 
 
+@pytest.mark.long(but="mysql")
 def test_after_a_change_of_the_source_files_hold_what_is_in_them(chain: Chain) -> None:
     """The first one of the new source begins with what earlier files hold: that is left out."""
     second = successor(chain)

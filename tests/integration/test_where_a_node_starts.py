@@ -16,6 +16,7 @@ from kingbus_node.demo.waiting import wait_until
 
 
 @pytest.mark.parametrize("start", ["earliest", "current", "a GTID set"])
+@pytest.mark.long(but="mysql-earliest")
 def test_a_replica_that_has_what_came_before_converges(start: str, pool: Pool, flavor: Flavor, reads: Reads) -> None:
     """The source has purged its first files; the replica had followed the source itself until the node began."""
     source = pool.server(SOURCE[flavor])

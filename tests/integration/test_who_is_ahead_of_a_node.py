@@ -81,6 +81,7 @@ def ask_from_next(port: int, source: Server) -> Dump:
     return dump(port, file_command("", 4), [*capable, state])
 
 
+@pytest.mark.long(but="mysql")
 def test_what_the_source_has_lost_is_refused_for_good_by_every_node(site: Site) -> None:
     site.level()
     natively = ask_from_next(site.source.port, site.source).end
@@ -91,6 +92,7 @@ def test_what_the_source_has_lost_is_refused_for_good_by_every_node(site: Site) 
         assert answer.payload == natively.payload, f"{node.name} answers {answer.payload!r}"
 
 
+@pytest.mark.long(but="mariadb")
 def test_a_node_that_is_behind_refuses_nobody_for_good(site: Site) -> None:
     """Replicas of the source are pointed at a follower that has not yet got what they have."""
     source = site.source

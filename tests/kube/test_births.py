@@ -65,6 +65,7 @@ def test_a_cluster_begins_on_one_disk_and_the_others_join(namespace: Namespace) 
 @pytest.mark.parametrize(
     ("old", "lost", "new"), [(3, (0,), 1), (3, (), 1), (1, (), 3), (5, (), 3), (5, (1, 4), 3), (3, (0,), 5)]
 )
+@pytest.mark.long(but="1-lost2-3")
 def test_made_again_over_kept_volumes_it_is_the_same_cluster(
     namespace: Namespace, old: int, lost: tuple[int, ...], new: int
 ) -> None:

@@ -185,6 +185,7 @@ def test_another_release_waits_for_approval_and_a_change_of_the_spec_does_not(na
 
 @pytest.mark.parametrize("pinned", [None, "registry.example.com/kingbus:0.2.0"])
 @pytest.mark.parametrize("deleted", [False, True])
+@pytest.mark.long(but="False-registry.example.com/kingbus:0.2.0")
 def test_pods_stay_as_they_are_while_an_update_waits(
     namespace: Namespace, monkeypatch: pytest.MonkeyPatch, deleted: bool, pinned: str | None
 ) -> None:

@@ -31,6 +31,7 @@ async def claim(it: Scene, name: str, labels: object = None) -> None:
 
 @pytest.mark.parametrize("name", ["data-orders-3", "data-orders-01", "data-orders-20261224"])
 @pytest.mark.parametrize("from_backup", [False, True])
+@pytest.mark.long(but="True-data-orders-3")
 def test_what_the_cluster_does_not_use_is_not_its_own(namespace: Namespace, name: str, from_backup: bool) -> None:
     async def story() -> None:
         async with scene(namespace, body=DELETING) as it:
