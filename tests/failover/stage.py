@@ -59,6 +59,11 @@ class Stage:
         stage = cls(folder, ours, lines, cluster, *ways, settings)
         for server in ours[1:]:
             stage.make_replica(server)
+
+        def are_readable() -> bool:  # one that is closed still is able, and then not while its door is being moved
+            return str(stage.view()).count("'door': 'readable'") == servers - 1
+
+        wait_until(are_readable, 90, "the others to be readable", interval=0.1, found=lambda: str(stage.view()))
         stage.wait_protected()
         return stage
 

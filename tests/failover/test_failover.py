@@ -324,8 +324,12 @@ def lose_without(guard: str, stage: Stage, source: Server, ledger: Ledger) -> No
         source.stop()
     promoted(stage)
     if guard == "nobody else may read":
-        assert acknowledges(source, REPLICATION_USER, REPLICATION_PASSWORD)
-        wait_until(lambda: ledger.missing(stage.wait_source()), 60, "clients to be told of what is lost")
+
+        def is_lost() -> bool:  # again and again: what waits first may be in the log, with only its answer cut off
+            assert acknowledges(source, REPLICATION_USER, REPLICATION_PASSWORD)
+            return bool(ledger.missing(stage.wait_source()))
+
+        wait_until(is_lost, 60, "clients to be told of what is lost", interval=0.5)
     stage.heal()
     wait_writing(ledger)
     time.sleep(1)
@@ -422,7 +426,8 @@ def test_that_a_mariadb_begins_closed_is_noted_before_it_is_opened(
 ) -> None:
     monkeypatch.setenv("PYTHONPATH", str(UNGUARDED))
     monkeypatch.setenv("FAILOVER_UNGUARDED", "looks")
-    assert begin(Flavor.MARIADB).view()["protected"] == {"state": "protected", "reasons": []}
+    stage = begin(Flavor.MARIADB)
+    wait_until(lambda: stage.view()["protected"] == {"state": "protected", "reasons": []}, 60, "it to be protected")
 
 
 @pytest.mark.long(but="mariadb")
