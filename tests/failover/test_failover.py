@@ -227,11 +227,19 @@ def test_without_an_end_to_its_statement_it_would(
     assert late_leader(begin, monkeypatch, tmp_path)
 
 
-def late_leader(begin: Callable[..., Stage], monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> bool:
-    """Whether there are two open servers for a moment."""
-    pause = tmp_path / "pause"
+def pausing(monkeypatch: pytest.MonkeyPatch, folder: Path, at: str | None = None) -> Path:
+    """A file: once it is there, a node takes it away and stops before it opens a server, or says `at` to one."""
+    pause = folder / "pause"
     monkeypatch.setenv("PYTHONPATH", str(UNGUARDED))
     monkeypatch.setenv("FAILOVER_PAUSE", str(pause))
+    if at is not None:
+        monkeypatch.setenv("FAILOVER_PAUSE_AT", at)
+    return pause
+
+
+def late_leader(begin: Callable[..., Stage], monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> bool:
+    """Whether there are two open servers for a moment."""
+    pause = pausing(monkeypatch, tmp_path)
     stage = begin(Flavor.MYSQL, servers=3)
     _, second, third = stage.servers
     leader = stage.cluster.wait_leader()
@@ -380,10 +388,7 @@ def test_a_server_that_is_no_part_of_this_stays_as_it_is(begin: Callable[..., St
 def test_events_run_where_the_source_is_though_the_leader_is_lost_before_it_enables_them(
     begin: Callable[..., Stage], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    pause = tmp_path / "pause"
-    monkeypatch.setenv("PYTHONPATH", str(UNGUARDED))
-    monkeypatch.setenv("FAILOVER_PAUSE", str(pause))
-    monkeypatch.setenv("FAILOVER_PAUSE_AT", "ALTER DEFINER")
+    pause = pausing(monkeypatch, tmp_path, "ALTER DEFINER")
     stage = begin(Flavor.MARIADB)
     source, other = stage.servers
     source.sql(
@@ -470,10 +475,7 @@ def test_a_server_that_the_log_names_is_opened_though_a_later_order_is_refused(
     begin: Callable[..., Stage], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """The leader is lost while that server is a replica still, and somebody repeats his order."""
-    pause = tmp_path / "pause"
-    monkeypatch.setenv("PYTHONPATH", str(UNGUARDED))
-    monkeypatch.setenv("FAILOVER_PAUSE", str(pause))
-    monkeypatch.setenv("FAILOVER_PAUSE_AT", "RESET SLAVE")
+    pause = pausing(monkeypatch, tmp_path, "RESET SLAVE")
     stage = begin(Flavor.MARIADB)
     source, other = stage.servers
     leader = stage.cluster.wait_leader()
@@ -571,9 +573,7 @@ def test_a_server_that_is_lost_before_it_is_opened_is_replaced_by_itself(
     begin: Callable[..., Stage], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """The log names it already, so its promotion can't be taken back."""
-    pause = tmp_path / "pause"
-    monkeypatch.setenv("PYTHONPATH", str(UNGUARDED))
-    monkeypatch.setenv("FAILOVER_PAUSE", str(pause))
+    pause = pausing(monkeypatch, tmp_path)
     stage = begin(Flavor.MYSQL, mode="automatic")
     source, other = stage.servers
     leader = stage.cluster.wait_leader()
