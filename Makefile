@@ -179,6 +179,10 @@ demo: venv ## a real source, three nodes and a real replica on this machine, the
 bench-quick: venv servers ## scanner, ingest and serving speed, each beside the same read straight from the source
 	$(PY) -m bench.quick $(ARGS)
 
+.PHONY: bench-live
+bench-live: venv ## semi-sync commits and lag to live readers, beside MySQL alone (ARGS="--must-reach", ARGS="--help")
+	PYTHONPATH=tests $(PY) -m bench.live $(ARGS)
+
 .PHONY: bench-raft
 bench-raft: venv servers ## consensus of three nodes and catching up with a real source, beside the same without Raft (ARGS="--megabytes 256")
 	$(PY) -m bench.raft $(ARGS)

@@ -1,0 +1,71 @@
+"""The set-ups that the benchmark compares."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Final
+
+from kingbus_node.binlog.constants import Flavor
+
+
+class Table(StrEnum):
+    """A kind of measurement, printed as one table."""
+
+    COMMITS = "commits"
+    LAG = "lag"
+    GTID_SET = "gtid-set"
+
+
+@dataclass(frozen=True, slots=True)
+class Setup:
+    """A source and whatever replicates from it."""
+
+    nodes: int = 0
+    """Kingbus nodes. With 0, a real replica acknowledges commits, or the source itself serves the readers."""
+    flavor: Flavor = Flavor.MYSQL
+    tls: bool = False
+    """Use TLS from the source to the leader, between nodes, and to readers."""
+    sync_relay_log: bool = False
+    """Make the real replica sync its relay log after every event."""
+    uuids: int = 1
+    """Server UUIDs in the source's executed GTID set."""
+
+
+@dataclass(frozen=True, slots=True)
+class Case:
+    """A set-up, its baseline, and the loads under which they are compared."""
+
+    table: Table
+    name: str
+    subject: Setup
+    baseline: Setup
+    connections: tuple[int, ...]
+    """One row is measured for each: the number of readers in the lag table, of sysbench clients in the others."""
+    rate: int = 0
+    """Commits per second to generate; 0 is unlimited."""
+
+
+THREE_NODES: Final = "3-nodes"
+ONE_NODE: Final = "1-node"
+MANY_READERS: Final = "1000-readers"
+LAG_RATE: Final = 500
+
+_CLIENTS: Final = (1, 8, 64)
+_READERS: Final = (1, 16, 100)
+_MARIADB: Final = Flavor.MARIADB
+
+# Cases with the same baseline are adjacent, so that its servers start only once.
+CASES: Final = (
+    Case(Table.COMMITS, THREE_NODES, Setup(nodes=3), Setup(), _CLIENTS),
+    Case(Table.COMMITS, ONE_NODE, Setup(nodes=1), Setup(), _CLIENTS),
+    Case(Table.COMMITS, "5-nodes", Setup(nodes=5), Setup(), _CLIENTS),
+    Case(Table.COMMITS, "tls", Setup(nodes=3, tls=True), Setup(), _CLIENTS),
+    Case(Table.COMMITS, "sync-relay-log", Setup(sync_relay_log=True), Setup(), _CLIENTS),
+    Case(Table.COMMITS, "mariadb", Setup(nodes=3, flavor=_MARIADB), Setup(flavor=_MARIADB), _CLIENTS),
+    Case(Table.LAG, ONE_NODE, Setup(nodes=1), Setup(), _READERS, LAG_RATE),
+    Case(Table.LAG, MANY_READERS, Setup(nodes=1), Setup(), (1000,), 100),
+    Case(Table.LAG, "tls", Setup(nodes=1, tls=True), Setup(tls=True), _READERS, LAG_RATE),
+    Case(Table.LAG, "mariadb", Setup(nodes=1, flavor=_MARIADB), Setup(flavor=_MARIADB), _READERS, LAG_RATE),
+    Case(Table.GTID_SET, "5000-uuids", Setup(nodes=3, uuids=5000), Setup(nodes=3), (1,)),
+)

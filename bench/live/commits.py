@@ -1,0 +1,30 @@
+"""Measuring commits while the source waits for semi-sync."""
+
+from __future__ import annotations
+
+from bench.live import semi_sync
+from bench.live.deployment import Deployment
+from bench.live.results import Measurement
+from bench.live.usage import cpu_seconds
+
+
+def measure_commits(deployment: Deployment, *, clients: int, seconds: int) -> Measurement:
+    """Commit as fast as possible. Raise BenchmarkError if any commit was not acknowledged."""
+    source = deployment.source
+    deployment.reset()
+    leader_pids = deployment.leader_pids()
+    groups = (deployment.measured_pids(), [source.pid], leader_pids)
+    counters = semi_sync.Counters.read(source)
+    before = [cpu_seconds(pids) for pids in groups]
+    report = deployment.sysbench.run(source.port, clients=clients, seconds=seconds)
+    cpu, source_cpu, leader_cpu = (cpu_seconds(pids) - start for pids, start in zip(groups, before, strict=True))
+    semi_sync.verify(counters, semi_sync.Counters.read(source), commits=report.commits, clients=clients)
+    return Measurement(
+        commits=report.commits,
+        seconds=report.seconds,
+        p50_ms=report.latency_ms(50),
+        p99_ms=report.latency_ms(99),
+        cpu_seconds=cpu,
+        source_cpu_seconds=source_cpu,
+        leader_cpu_seconds=leader_cpu if leader_pids else None,
+    )
