@@ -1,8 +1,8 @@
 """A connection's socket: packets in, buffers out, plain or TLS.
 
-A channel is used by one thread, except for `abort`, which any thread may call to make that thread's next (or current)
-call fail. Reading takes exactly the bytes that the next packet needs, never more: what follows an SSLRequest belongs to
-TLS.
+A channel is used by one thread at a time, except for `abort`, which any thread may call to make that thread's next (or
+current) call fail. Reading takes exactly the bytes that the next packet needs, never more: what follows an SSLRequest
+belongs to TLS.
 """
 
 from __future__ import annotations
@@ -59,6 +59,7 @@ class Channel:
         self._compression: Compression | None = None
         self._inflated = memoryview(b"")  # of a piece, what has not been read yet
         self._torn = False  # a send has failed: what is sent behind the part of it that went out would be taken for it
+        self._unsent = b""  # left over by `send_nowait`, already compressed
         self._aborted = False
         self.sequence = 0
         self.sent_bytes = 0
@@ -82,6 +83,15 @@ class Channel:
         """Seconds without progress after which reading and sending raise `PeerTimeoutError`."""
         self._timeout = timeout
         self._socket.settimeout(timeout)
+
+    def set_blocking(self, blocking: bool) -> None:
+        """Switch between the channel's timeout and the non-blocking mode that `send_nowait` needs."""
+        self._socket.settimeout(self._timeout if blocking else 0)
+
+    @property
+    def compression(self) -> Compression | None:
+        """The state of the compressed protocol; None without it."""
+        return self._compression
 
     def set_deadline(self, seconds: float | None) -> None:
         """From now on everything together may take this long (a login); None: no limit any more."""
@@ -121,6 +131,8 @@ class Channel:
         self._torn = True
         if self._compression is not None:
             buffers = self._compression.deflate(buffers)
+        if self._unsent:
+            buffers, self._unsent = [self._unsent, *buffers], b""
         try:
             if self._tls is not None:
                 self._send_tls(buffers)
@@ -131,6 +143,32 @@ class Channel:
         except (OSError, ValueError) as problem:
             raise DisconnectedError(str(problem)) from problem
         self._torn = False
+
+    def send_nowait(self, data: bytes | bytearray) -> bool:
+        """Send as much as the socket takes, after ``set_blocking(False)``. Return whether that was everything.
+
+        Otherwise the rest is kept, and the next call must be `send_rest` or `send`, which also raise any error.
+        """
+        if self._compression is not None:
+            data = b"".join(self._compression.deflate((data,)))
+        sent = 0
+        try:
+            sent = self._socket.send(data)
+            while sent < len(data):  # TLS takes one record at a time
+                sent += self._socket.send(data[sent : sent + _CHUNK])
+        except (OSError, ValueError):
+            if self._tls is not None:
+                forget_tls_errors()  # this thread writes to other connections too
+            self._unsent = bytes(data[sent:])
+            return False
+        finally:
+            self.sent_bytes += sent
+        return True
+
+    def send_rest(self) -> None:
+        """Send what `send_nowait` left over, blocking. Raises like `send`."""
+        if self._unsent:
+            self.send(())
 
     def _send_plain(self, buffers: Sequence[Buffer]) -> None:
         pending = [view for view in (memoryview(buffer) for buffer in buffers) if view.nbytes]

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from kingbus_node.serve.progress_table import ProgressTable
 from kingbus_node.serve.sql.view import (
     ConnectedReplica,
     Process,
@@ -65,6 +66,8 @@ class ReplicaReport:
     last_seen: float = 0.0
     error: str = ""
     forgotten: bool = False
+    current_index: int = 0
+    """Like `index`, which is up to a second old, but read just now; 0 if unknown. For connected replicas only."""
 
     @property
     def identity(self) -> str:
@@ -266,10 +269,10 @@ class ConnectionTable:
                 found.add(connection.worker)
         return found
 
-    def reports(self) -> list[ReplicaReport]:
-        """All dumps, the oldest connection first."""
+    def reports(self, progress: Sequence[ProgressTable] = ()) -> list[ReplicaReport]:
+        """Return all dumps, the oldest connection first. `progress`: the workers' tables, for `current_index`."""
         return [
-            _report(connection, connection.dump, self._left)
+            _report(connection, connection.dump, self._left, progress[connection.worker] if progress else None)
             for connection in self._connections.values()
             if connection.dump is not None
         ]
@@ -292,10 +295,12 @@ class ConnectionTable:
         ]
 
 
-def _report(connection: _Connection, dump: Message, left: Mapping[str, ReplicaReport]) -> ReplicaReport:
+def _report(
+    connection: _Connection, dump: Message, left: Mapping[str, ReplicaReport], table: ProgressTable | None = None
+) -> ReplicaReport:
     progress = connection.progress
     before = left.get(identity_of(text_of(dump, "uuid"), number_of(dump, "server_id")))
-    started = dump.get("started")
+    started, slot = dump.get("started"), dump.get("slot")
     return ReplicaReport(
         connection_id=connection.id,
         server_id=number_of(dump, "server_id"),
@@ -321,6 +326,7 @@ def _report(connection: _Connection, dump: Message, left: Mapping[str, ReplicaRe
         by_gtid=bool(dump.get("by_gtid", True)),
         started=float(started) if isinstance(started, int | float) else connection.since,
         sent_before=0 if before is None else before.sent_before + before.sent_bytes,
+        current_index=table[slot] if table is not None and isinstance(slot, int) else 0,
     )
 
 

@@ -51,6 +51,7 @@ class WorkerSettings:
     """What a worker gets on its standard input: the options, and the descriptors that it has inherited.
 
     started: since when the node serves, in seconds of the machine's monotonic clock, which its processes share.
+    progress_fd: of the worker's `ProgressTable`.
     """
 
     options: ServeOptions
@@ -58,6 +59,7 @@ class WorkerSettings:
     wake_fd: int
     port: int
     started: float
+    progress_fd: int | None = None
 
     def encode(self) -> bytes:
         """As JSON. There are names of secret files in it, no secrets."""
@@ -72,4 +74,4 @@ class WorkerSettings:
             if options[name] is not None:
                 options[name] = Path(options[name])
         options["compression_algorithms"] = tuple(options["compression_algorithms"])
-        return cls(ServeOptions(**options), value["control_fd"], value["wake_fd"], value["port"], value["started"])
+        return cls(**{**value, "options": ServeOptions(**options)})

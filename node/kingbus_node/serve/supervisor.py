@@ -40,6 +40,8 @@ from kingbus_node.serve.connections import (
     replica_to_json,
 )
 from kingbus_node.serve.keys import ensure_keys
+from kingbus_node.serve.latency import LatencyHistogram
+from kingbus_node.serve.progress_table import ProgressTable
 from kingbus_node.serve.session import too_many_connections
 from kingbus_node.serve.settings import ServeOptions, WorkerSettings
 from kingbus_node.serve.sql.view import (
@@ -87,6 +89,7 @@ class _Worker:
     slot: int
     wake_fd: int
     backoff: Backoff
+    progress: ProgressTable
     process: subprocess.Popen[bytes] | None = None
     control: ControlSocket | None = None
     ready: bool = False
@@ -125,6 +128,7 @@ class Supervisor:
         self._selector = selectors.DefaultSelector()
         self._workers: list[_Worker] = []
         self._table = ConnectionTable()
+        self._send_latency = LatencyHistogram()
         self._lock = threading.Lock()
         self._poke = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._orders: deque[Callable[[], object]] = deque()
@@ -153,7 +157,8 @@ class Supervisor:
         self._port = int(self._listener.getsockname()[1])
         for slot in range(options.workers):
             fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-            self._workers.append(_Worker(slot, fd, Backoff(_FIRST_RESTART, _SLOWEST_RESTART)))
+            progress = ProgressTable.create(2 * options.max_connections)
+            self._workers.append(_Worker(slot, fd, Backoff(_FIRST_RESTART, _SLOWEST_RESTART), progress))
         self._wake_fds = tuple(worker.wake_fd for worker in self._workers)
         self._selector.register(self._poke, selectors.EVENT_READ, None)
         self._thread.start()
@@ -168,13 +173,16 @@ class Supervisor:
         """The log has grown: let the dumps look. Cheap, never blocks."""
         with self._wake_lock:  # against stop, after which the descriptors may be somebody else's
             for fd in self._wake_fds:
-                with contextlib.suppress(BlockingIOError):  # the counter is full of wake-ups already
-                    os.eventfd_write(fd, 1)
+                os.eventfd_write(fd, 1)  # the counter holds 2**64 - 2 wake-ups, so this cannot block or fail
 
     def replicas(self) -> list[ReplicaReport]:
-        """The dumps of all workers, about a second old."""
+        """The dumps of all workers, about a second old except for `current_index`."""
         with self._lock:
-            return self._table.reports()
+            return self._table.reports([worker.progress for worker in self._workers])
+
+    def send_latency(self) -> LatencyHistogram:
+        """Return the sum of `LiveLoop.take_latency` over all workers, past ones included; about a second old."""
+        return self._send_latency
 
     def remembered(self, *, forgotten: bool = False) -> list[ReplicaReport]:
         """The replicas that are not connected now, as they were when they left."""
@@ -249,7 +257,7 @@ class Supervisor:
             self._listener.close()
         with self._wake_lock:
             fds, self._wake_fds = self._wake_fds, ()
-        for fd in (*fds, self._poke):
+        for fd in (*fds, self._poke, *(worker.progress.fd for worker in self._workers)):
             os.close(fd)
 
     def _order(self, order: Callable[[], object]) -> None:
@@ -405,12 +413,17 @@ class Supervisor:
                 undo.callback(ours.close)
                 with theirs:
                     settings = WorkerSettings(
-                        self._options, theirs.fileno(), worker.wake_fd, self.address[1], self._started
+                        self._options,
+                        theirs.fileno(),
+                        worker.wake_fd,
+                        self.address[1],
+                        self._started,
+                        worker.progress.fd,
                     )
                     process = subprocess.Popen(
                         [sys.executable, "-m", "kingbus_node.serve.worker"],
                         stdin=subprocess.PIPE,
-                        pass_fds=(theirs.fileno(), worker.wake_fd),
+                        pass_fds=(theirs.fileno(), worker.wake_fd, worker.progress.fd),
                     )
             except OSError as problem:
                 logger.error("a serve process could not be started: %s", problem)
@@ -446,6 +459,8 @@ class Supervisor:
         match text_of(message, "op"):
             case "alive":
                 pass
+            case "latency":
+                self._send_latency += LatencyHistogram.from_message(message)  # a new object, so readers need no lock
             case "ready":
                 worker.ready = True
                 self._send(worker, {"op": "serving"})

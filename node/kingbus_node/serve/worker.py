@@ -2,7 +2,8 @@
 
 Started as ``python -m kingbus_node.serve.worker`` with `WorkerSettings` as JSON on standard input. The main thread
 listens to the core: connections come as descriptors over the control socket, and an eventfd says that the log has
-grown. When the core goes away, so does the worker, at once.
+grown. The main thread then sends the new events to all dumps that have caught up (`dump.live`). When the core goes
+away, so does the worker, at once.
 
 A node that has lost the quorum may be late without knowing it. So a worker serves on a lease, which the core prolongs
 in the watermark file as long as the node is level with a quorum. When it has run out, streams end with
@@ -13,6 +14,7 @@ or is stopped.
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import logging
 import math
@@ -44,6 +46,7 @@ from kingbus_node.serve.dump.stream import (
 )
 from kingbus_node.serve.facts import SessionFacts
 from kingbus_node.serve.keys import SERVER_CERTIFICATE, SERVER_KEY, RsaPair
+from kingbus_node.serve.progress_table import ProgressTable, private_cell
 from kingbus_node.serve.session import Session, Shared, Timeouts
 from kingbus_node.serve.settings import ServeOptions, WorkerSettings
 from kingbus_node.serve.sql.logview import LogView
@@ -55,8 +58,9 @@ from kingbus_node.serve.sql.view import (
 )
 from kingbus_node.serve.tls import TlsContext
 from kingbus_node.serve.users import Users
-from kingbus_node.store.errors import CorruptLogError, LaterError
+from kingbus_node.store.errors import CorruptLogError, LaterError, StoreError
 from kingbus_node.store.reader import LogReader
+from kingbus_node.store.state import LogState
 from kingbus_node.util.control import (
     ControlClosedError,
     ControlSocket,
@@ -87,7 +91,8 @@ _LOOK_MS: Final = 1000  # how late a signal to this process alone is noticed
 _MAX_GTID_REPORT: Final = 32 * 1024
 _STACK_BYTES: Final = 1 << 20
 
-_Places = dict[int, tuple[str, int, int, int]]  # by connection: file, position, index, acknowledgements
+# By connection: file, position, index, acknowledgements, index of the reported GTID set.
+_Places = dict[int, tuple[str, int, int, int, int]]
 
 
 def tls_context(options: ServeOptions) -> TlsContext:
@@ -110,6 +115,8 @@ class Worker:
         options = settings.options
         self._control = ControlSocket(socket.socket(fileno=settings.control_fd))
         self._wake_fd = settings.wake_fd
+        self._progress = None if settings.progress_fd is None else ProgressTable(settings.progress_fd)
+        self._progress_slots: dict[int, int] = {}  # by connection
         self._send_lock = threading.Lock()
         elsewhere = None if options.archived is None else _Archived(options.archived, self)
         self._reader = LogReader(options.log_dir, heal=self._mended, elsewhere=elsewhere)
@@ -348,6 +355,10 @@ class Worker:
 
     def _dump_begins(self, dump: Dump) -> None:
         facts, registration = dump.facts, dump.facts.registration
+        slot = None
+        if self._progress is not None and (slot := self._progress.allocate()) is not None:
+            self._progress_slots[dump.id] = slot
+            dump.index_cell = self._progress.cell(slot)
         self._try_tell(
             {
                 "op": "dump",
@@ -361,12 +372,16 @@ class Worker:
                 "started": dump.started,
                 "once": dump.request.non_block,
                 "by_gtid": dump.by_gtid,
+                "slot": slot,
             }
         )
 
     def _dump_ends(self, dump: Dump) -> None:
         """In the dump's thread, as its last word. Which GTIDs that is, is for one thread to find out: `_report`'s."""
         self._try_tell(_progress(dump))
+        if self._progress is not None and (slot := self._progress_slots.pop(dump.id, None)) is not None:
+            dump.index_cell = private_cell(dump.index)
+            self._progress.release(slot)
 
     def _report_always(self) -> None:
         """In a thread of its own: what a replica has got is read from the log, which takes time; wake-ups must not."""
@@ -381,10 +396,29 @@ class Worker:
         """
         while self._unserved:
             self._try_tell({"op": "closed", "id": self._unserved.popleft()})
+        self._report_latency()
+        dumps = self._registry.dumps()
+        if not dumps:
+            return {}
+        state = None
+        with contextlib.suppress(StoreError, OSError):  # `gtid_sent` meets the same error for each dump
+            state = self._reader.state()
+        with self._registry.reported.pin(state):
+            return self._report_dumps(dumps, known, state)
+
+    def _report_latency(self) -> None:
+        latency = self._registry.live.take_latency()
+        if any(latency.counts):
+            self._try_tell({"op": "latency", **latency.to_message()})
+
+    def _report_dumps(self, dumps: Sequence[Dump], known: _Places, state: LogState | None) -> _Places:
+        end = self._reader.visible_index if state is None else state.index
+        self._registry.live.advance()  # every dump in the shared loop is now at `end` or past it
         now: _Places = {}
         failure: Exception | None = None
-        for dump in self._registry.dumps():
-            where = now[dump.id] = (dump.file, dump.position, dump.index, dump.acknowledged.count)
+        for dump in dumps:
+            index = dump.index
+            where = now[dump.id] = (dump.file, dump.position, index, dump.acknowledged.count, min(index, end))
             if known.get(dump.id) == where:
                 continue
             gtid_sent = ""

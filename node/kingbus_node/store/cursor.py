@@ -150,6 +150,12 @@ class Cursor:
         self._segment = self._ahead = self._big = None
         self._buffer = self._side = np.empty(0, np.uint8)
 
+    def seek(self, index: int) -> None:
+        """Move to the start of entry `index` and release the segment and the buffers until the next `read`."""
+        self._next, self._skip = index, 0
+        self._segment = self._ahead = self._big = None
+        self._buffer = self._side = np.empty(0, np.uint8)
+
     def relax(self) -> None:
         """Gives the buffers back until the next `read`; the last block is gone with them."""
         if len(self._buffer) > _KEPT:

@@ -29,12 +29,14 @@ from kingbus_node.store.errors import (
     PositionLeftOutError,
     PositionPastEndError,
     PurgedError,
+    StoreError,
     UnknownFileError,
 )
 from kingbus_node.store.healing import Heal, healing, hopeless
 from kingbus_node.store.index import Records
 from kingbus_node.store.segments import Elsewhere, Segment, Segments, fold_stored
 from kingbus_node.store.state import LogState
+from kingbus_node.store.tail import Tail
 from kingbus_node.store.watermark import Watermark
 
 _NUMBER = re.compile(r"\d{1,18}\Z")
@@ -332,6 +334,17 @@ class LogReader:
         self._check_open()
         self._segments.check_held(index, self._watermark.first_index)
         return Cursor(self._segments, self._watermark, index, payload_start, self.heal)
+
+    def tail(self, index: int, position: int) -> Tail:
+        """Return a `Tail` before entry `index`, which is at `position` of its source file."""
+        self._check_open()
+        changes = self._watermark.changes
+        segment = None
+        if index > self._watermark.first_index:
+            with suppress(StoreError, OSError):  # without the segment, `Tail.read` leaves the entries to a cursor
+                # Entry `index` may not be committed yet, and a segment that begins with it may still be replaced.
+                segment = self._segments.find(index - 1)
+        return Tail(self._directory, self._watermark, changes, segment, index, position)
 
     # Inside
 

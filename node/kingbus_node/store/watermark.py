@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import mmap
 import os
+import time
 from pathlib import Path
 
 from kingbus_node.store.durable import FileHandle, write_at
@@ -21,6 +22,9 @@ WATERMARK_NAME = "watermark"
 SIZE = 4096
 _MAGIC = int.from_bytes(b"KBWATER\x01", "little")
 _WORD_MAGIC, _WORD_VISIBLE, _WORD_FIRST, _WORD_COMMIT, _WORD_CONTACT, _WORD_CHANGES = range(6)
+# A ring of (first entry, time.monotonic_ns) for recent publications, in the second half of the file.
+_WORD_PUBLICATIONS = 256
+_PUBLICATIONS = 128
 
 
 class Watermark:
@@ -76,8 +80,19 @@ class Watermark:
 
     def publish(self, visible_index: int, commit_index: int) -> None:
         """Lets readers see more. Only the writer calls it."""
-        self._words[_WORD_COMMIT] = commit_index
-        self._words[_WORD_VISIBLE] = visible_index
+        words = self._words
+        first = words[_WORD_VISIBLE] + 1
+        if visible_index >= first:
+            slot = _WORD_PUBLICATIONS + 2 * (first % _PUBLICATIONS)
+            words[slot], words[slot + 1] = first, time.monotonic_ns()
+        words[_WORD_COMMIT] = commit_index
+        words[_WORD_VISIBLE] = visible_index
+
+    def seconds_visible(self, index: int) -> float | None:
+        """Return the seconds since entry `index` became visible; None unless it began a recent `publish`."""
+        slot = _WORD_PUBLICATIONS + 2 * (index % _PUBLICATIONS)
+        published = self._words[slot + 1]
+        return (time.monotonic_ns() - published) / 1e9 if self._words[slot] == index else None
 
     def publish_first(self, first_index: int) -> None:
         """Tells readers what is about to be dropped."""

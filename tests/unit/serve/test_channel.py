@@ -287,3 +287,34 @@ def test_a_peer_that_is_gone_without_a_word_is_noticed_in_time() -> None:
                 for option in (socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL, socket.TCP_KEEPCNT)
             )
     assert idle + interval * probes <= 120
+
+
+@pytest.mark.parametrize("tls", [False, True])
+@pytest.mark.parametrize("compress", [False, True])
+def test_short_write_of_send_nowait_is_finished_by_send_rest(
+    context: ssl.SSLContext, tls: bool, compress: bool
+) -> None:
+    with connected() as (channel, peer), contextlib.ExitStack() as stack:
+        reader = peer
+        if tls:
+            handshake = threading.Thread(target=channel.start_tls, args=(context,))
+            handshake.start()
+            reader = stack.enter_context(client_context().wrap_socket(peer))
+            handshake.join(10)
+        if compress:
+            channel.start_compression(Compression())
+        channel._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 65536)
+        channel.set_blocking(False)
+        blocks = [os.urandom(50_000)]
+        while channel.send_nowait(bytearray(blocks[-1])):
+            blocks.append(os.urandom(50_000))
+        channel.set_blocking(True)
+        sender = threading.Thread(target=channel.send_rest)
+        sender.start()
+        if compress:
+            twin = Compression()
+            blocks = [piece for block in blocks for piece in twin.deflate([block])]
+        expected = b"".join(blocks)
+        assert read_exactly(reader, len(expected)) == expected
+        sender.join(10)
+        assert channel.sent_bytes == len(expected)

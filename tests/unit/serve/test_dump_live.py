@@ -20,6 +20,7 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.serve.channel import DisconnectedError
 from kingbus_node.serve.dump.artificial import Artificial
+from kingbus_node.serve.dump.live import LiveLoop
 from kingbus_node.serve.dump.registry import (
     StopReason,
 )
@@ -289,6 +290,7 @@ def test_a_shutdown_is_an_eof(log: Growing) -> None:
 def test_a_stop_that_comes_just_before_the_dump_rests_is_not_slept_through(
     log: Growing, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(LiveLoop, "join", lambda *_: False)  # the race is in the dump's own thread
     clear = Wakeup.clear
 
     def clear_late(wakeup: Wakeup) -> None:

@@ -13,6 +13,7 @@ from kingbus_node.serve.dump.blockview import (
     BlockView,
     Bools,
 )
+from kingbus_node.serve.dump.live_block import LiveBlock
 from kingbus_node.wire.errors import MySQLError
 
 
@@ -54,6 +55,23 @@ class Filter(Protocol):
 
         With a creation time, a replica takes the source for restarted and drops its temporary tables; it must not when
         it has transactions from behind that event already.
+        """
+        ...
+
+    @property
+    def shareable(self) -> bool:
+        """Whether the dump may join the shared send loop: the filter is not skipping and has no event to insert."""
+        ...
+
+    @property
+    def omits_annotations(self) -> bool:
+        """Whether ANNOTATE_ROWS events are left out."""
+        ...
+
+    def admit(self, block: LiveBlock) -> bool:
+        """Account for a block of the shared send loop and return True if it needs no `plan`.
+
+        Called only while `shareable`. After False the filter is unchanged, and `plan` is shown the same events.
         """
         ...
 

@@ -36,6 +36,7 @@ from kingbus_node.serve.dump.blockview import (
     Ints,
 )
 from kingbus_node.serve.dump.filters import Choice
+from kingbus_node.serve.dump.live_block import LiveBlock
 from kingbus_node.serve.dump.old_replicas import (
     MariadbCapability,
     OldReplica,
@@ -176,6 +177,23 @@ class MariadbFilter:
     @property
     def clears_created(self) -> bool:
         return not self._start.reached
+
+    @property
+    def shareable(self) -> bool:
+        return self._old is None and self._until is None and not self._skipping and not self._due
+
+    @property
+    def omits_annotations(self) -> bool:
+        return self._omits_annotations
+
+    def admit(self, block: LiveBlock) -> bool:
+        if waiting := self._start.gtids:
+            if any(gtid.domain in waiting for gtid in block.mariadb_gtids):
+                return False
+            for gtid in block.mariadb_gtids:
+                self._passed.update(*gtid)
+            self._end = block.end_pos
+        return True
 
     def start_file(self) -> None:
         """Nothing: the events at the edges of a file are in no group."""

@@ -26,6 +26,7 @@ from kingbus_node.serve.dump.blockview import (
     Bools,
 )
 from kingbus_node.serve.dump.filters import Choice
+from kingbus_node.serve.dump.live_block import LiveBlock
 from kingbus_node.serve.dump.refusals import anonymous_transaction
 
 
@@ -48,6 +49,23 @@ class MysqlFilter:
     @property
     def clears_created(self) -> bool:
         return self._clears_created
+
+    @property
+    def shareable(self) -> bool:
+        return self._told and not self._skipping
+
+    @property
+    def omits_annotations(self) -> bool:
+        return False
+
+    def admit(self, block: LiveBlock) -> bool:
+        if block.has_anonymous_gtid:
+            return False
+        if self._held:
+            for gtid in block.mysql_gtids:
+                if self._held.has(gtid.uuid, gtid.number, gtid.tag):
+                    return False
+        return True
 
     def start_file(self) -> None:
         self._skipping = False

@@ -13,9 +13,12 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 
 from kingbus_node.serve.channel import Channel
+from kingbus_node.serve.dump.live import LiveLoop
 from kingbus_node.serve.dump.semisync import Acknowledgements
+from kingbus_node.serve.dump.sent_gtids import ReportedState
 from kingbus_node.serve.dump.turns import Turns
 from kingbus_node.serve.facts import SessionFacts
+from kingbus_node.serve.progress_table import private_cell
 from kingbus_node.util.wakeup import Wakeup
 from kingbus_node.wire.commands import DumpKind, DumpRequest
 
@@ -39,9 +42,10 @@ class StopReason(StrEnum):
 class Dump:
     """One stream. The dump's thread writes the progress fields, others only read them, and `request_stop`.
 
-    file, position: of the last event sent. index: log index of the entry that it was in. timestamp: the last event's,
+    file, position: of the last event sent. timestamp: the last event's,
     Unix seconds, 0 before the first. started: Unix seconds. gtid_sent: prints the GTID set that the replica has now,
-    when asked. semi_sync: the replica acknowledges what it has; acknowledged: how far it has, then.
+    when asked. semi_sync: the replica acknowledges what it has; acknowledged: how far it has, then. live: the
+    dump is in the shared send loop, which writes the progress fields in place of the dump's thread.
     """
 
     facts: SessionFacts
@@ -51,17 +55,28 @@ class Dump:
     wakeup: Wakeup = field(default_factory=Wakeup)
     file: str = ""
     position: int = 0
-    index: int = 0
+    index_cell: memoryview = field(default_factory=private_cell)
+    """Holds `index`. In a serve process it is a cell of the `ProgressTable`."""
     timestamp: int = 0
     gtid_sent: Callable[[], str] = str
     stop: StopReason | None = None
     semi_sync: bool = False
+    live: bool = False
     acknowledged: Acknowledgements = field(default_factory=Acknowledgements)
 
     @property
     def id(self) -> int:
         """The connection's id."""
         return self.facts.connection_id
+
+    @property
+    def index(self) -> int:
+        """The log index of the last entry that was sent."""
+        return self.index_cell[0]
+
+    @index.setter
+    def index(self, index: int) -> None:
+        self.index_cell[0] = index
 
     @property
     def by_gtid(self) -> bool:
@@ -93,6 +108,8 @@ class Registry:
         self, on_add: Callable[[Dump], None] | None = None, on_remove: Callable[[Dump], None] | None = None
     ) -> None:
         self.turns = Turns()
+        self.live = LiveLoop()
+        self.reported = ReportedState()
         self._dumps: dict[int, Dump] = {}
         self._lock = threading.Lock()
         self._on_add = on_add
@@ -132,9 +149,11 @@ class Registry:
             return list(self._dumps.values())
 
     def wake_all(self) -> None:
-        """The log has grown: every stream looks."""
+        """The log has grown: send to the dumps in the shared loop, in this thread, and wake all others."""
+        self.live.advance()
         for dump in self.dumps():
-            dump.wakeup.set()
+            if not dump.live:
+                dump.wakeup.set()
 
     def stop_all(self, reason: StopReason, *, closing: bool = False) -> None:
         """Stop every stream; with `closing` also those that register from now on."""

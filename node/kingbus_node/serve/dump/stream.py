@@ -19,6 +19,8 @@ The order of the stream, as captured from MySQL 9.7.4 and MariaDB 10.11.19:
 7. Where something is missing between two files (a new source had purged it, and somebody accepted that) only those go
    on who are known to have it. Who counts bytes is not: he is told what he lacks, and where to go on when he has it.
 8. Every byte is checked before it goes out, by the checksum of its entry (`store/cursor.py`).
+9. Near the end of the log a dump hands its socket to the worker's shared send loop (`live`), and its thread sleeps
+   until a heartbeat is due, the client sends something, the dump is stopped or the loop drops it.
 
 Only committed whole transactions are in the log as `LogReader` shows it, so nothing here can send half of one. A dump
 holds one block in memory, whatever the size of an event, and a client that does not read only stops its own thread.
@@ -27,6 +29,7 @@ A replica that wants to acknowledge what it has may do so (`semisync`): nothing 
 
 from __future__ import annotations
 
+import math
 import select
 import time
 from contextlib import nullcontext
@@ -51,6 +54,8 @@ from kingbus_node.serve.dump.lateness import (
     AskedSource,
     Lateness,
 )
+from kingbus_node.serve.dump.live import Member
+from kingbus_node.serve.dump.live_block import StreamFormat
 from kingbus_node.serve.dump.mariadb_filter import MariadbFilter
 from kingbus_node.serve.dump.mariadb_start import start_by_gtid_position
 from kingbus_node.serve.dump.misplaced import misplaced_position
@@ -85,12 +90,12 @@ from kingbus_node.serve.dump.semisync import (
     ENDS_TRANSACTION,
     SemiSyncOutgoing,
 )
+from kingbus_node.serve.dump.sent_gtids import SentGtids
 from kingbus_node.serve.dump.start import (
     MaybeLateError,
     Start,
     start_at_position,
 )
-from kingbus_node.serve.dump.turns import Turns
 from kingbus_node.serve.facts import SessionFacts
 from kingbus_node.serve.sql.logview import (
     CLUSTERS,
@@ -105,10 +110,9 @@ from kingbus_node.store.errors import (
     PositionInsideEventError,
     PositionLeftOutError,
     PurgedError,
-    StoreError,
 )
 from kingbus_node.store.reader import LogReader
-from kingbus_node.store.state import FACT_ANEW, LogState, accepted_purged
+from kingbus_node.store.state import FACT_ANEW, accepted_purged
 from kingbus_node.wire.commands import DumpFlag, DumpKind, DumpRequest
 from kingbus_node.wire.errors import MySQLError, shutting_down, unknown_command
 
@@ -119,6 +123,8 @@ _PURGES_IN_A_ROW: Final = 5
 _HEARING: Final = 1.0  # seconds
 _SHORTEST_PERIOD: Final = 0.001  # seconds; so it is for a replica (SOURCE_HEARTBEAT_PERIOD)
 _LONGEST_POLL_MS: Final = 2**31 - 1  # heartbeat periods may be longer, of up to 4294967 s
+_INPUT_INTERVAL: Final = 0.2  # seconds between reads of a live dump's acknowledgements, which only the status uses
+_MAX_SHARED_LEVEL: Final = 6  # of zstd; higher levels are slow enough to delay the other dumps of the shared loop
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,7 +162,7 @@ def run_dump(
     dump = Dump(facts, channel, request, time.time())
     registry.add(dump)
     try:
-        _Stream(dump, reader, settings, source, registry.turns).run()
+        _Stream(dump, reader, settings, source, registry).run()
     except LaterError:
         raise shutting_down() from None
     except CorruptLogError as damage:
@@ -169,7 +175,7 @@ class _Stream:
     """One dump. Used by one thread."""
 
     def __init__(
-        self, dump: Dump, reader: LogReader, settings: DumpSettings, source: AskedSource | None, turns: Turns
+        self, dump: Dump, reader: LogReader, settings: DumpSettings, source: AskedSource | None, registry: Registry
     ) -> None:
         request, facts = dump.request, dump.facts
         flavor = reader.state().flavor
@@ -183,7 +189,7 @@ class _Stream:
         self._reader = reader
         self._settings = settings
         self._source = source
-        self._turns = turns
+        self._registry = registry
         self._catches_up = False
         self._flavor = flavor
         period = max(facts.number("source_heartbeat_period", "master_heartbeat_period") or 0, 0) / 1e9
@@ -199,7 +205,7 @@ class _Stream:
         self._format = b""  # the current file's FORMAT_DESCRIPTION
         self._renamed = False  # the current file's source calls it by another name
         self._unfinished = 0  # bytes of the event that is being sent that are still to come
-        self._folded: LogState | None = None  # of `_gtid_sent`, when it was asked last
+        self._next_input = 0.0  # when a live dump may next be woken by input, by time.monotonic
         self._last_size = 0  # of the last event that was sent
         self._begun_in = 0  # the file
         self._known_gaps: frozenset[int] = frozenset()  # when the dump began: see `_cross`
@@ -310,8 +316,11 @@ class _Stream:
         """Send what comes before the first event that is asked for; returns the place of that."""
         self._filter = start.filter
         self._begun_in = start.file.id
-        self._dump.gtid_sent = self._gtid_sent
-        self._dump.index = start.file.start_index - 1
+        dump = self._dump
+        initial = decode_set(dump.request.gtid_set) if dump.request.kind is DumpKind.GTID else None
+        sent = SentGtids(self._reader, self._registry.reported, initial)
+        dump.index = start.file.start_index - 1
+        dump.gtid_sent = lambda: sent.text(dump.index)
         if start.position == FIRST_POSITION:
             return self._reader.cursor(start.file.start_index)
         head = self._reader.cursor(start.file.start_index)
@@ -390,12 +399,14 @@ class _Stream:
         if block is None:
             cursor.relax()
             self._dump.index = cursor.next_index - 1  # with what holds no events
-            return self._rest()
+            return self._rest(cursor)
         more = self._queue(block)
         self._flush()
         if block.complete:
             record = block.records[-1]
             self._progress(block.last_index, int(record["end_pos"]), int(record["timestamp"]))
+            if more and not self._catches_up:
+                self._go_live(cursor)
         return more
 
     def _read(self, cursor: Cursor) -> Block | None:
@@ -403,7 +414,7 @@ class _Stream:
         would be taken for a part of the event.
         """
         try:
-            with self._turns.take() if self._catches_up else nullcontext():
+            with self._registry.turns.take() if self._catches_up else nullcontext():
                 block = cursor.read(self._settings.block_bytes)
         except Exception:
             if self._unfinished:
@@ -412,7 +423,7 @@ class _Stream:
         self._catches_up = block is not None and len(block.data) >= _BULK
         return block
 
-    def _rest(self) -> bool:
+    def _rest(self, cursor: Cursor) -> bool:
         """The end of the log: tell the client so, wait. False: the stream has ended."""
         event = None if self._filter is None else self._filter.at_end()
         if event is not None:
@@ -420,16 +431,87 @@ class _Stream:
         if self._dump.request.non_block:
             return self._finish()
         self._flush()
+        if self._go_live(cursor):
+            return True
         if not self._period:
             self._wait(None)
             return True
         left = self._last_sent + self._period - time.monotonic()
         if left > 0 and self._wait(left):
             return True
-        if self._last_sent + self._period <= time.monotonic():
+        self._heartbeat_if_due()
+        return True
+
+    def _heartbeat_if_due(self) -> None:
+        if self._period and self._last_sent + self._period <= time.monotonic():
             self._out.event(self._artificial.heartbeat(self._position))
             self._flush()
+
+    def _may_go_live(self) -> bool:
+        compression = self._dump.channel.compression
+        return (
+            not (self._dump.request.non_block or self._settings.ends or self._unfinished)
+            and (self._filter is None or self._filter.shareable)
+            and (compression is None or compression.level <= _MAX_SHARED_LEVEL)
+        )
+
+    def _go_live(self, cursor: Cursor) -> bool:
+        """Let the shared loop send until this thread is needed again. Return False if the dump could not join."""
+        if not self._may_go_live():
+            return False
+        dump, filter_, live = self._dump, self._filter, self._registry.live
+        member = Member(
+            dump,
+            StreamFormat(dump.semi_sync, filter_ is not None and filter_.omits_annotations),
+            None if filter_ is None else filter_.admit,
+            self._artificial.checksum,
+            cursor.next_index,
+            self._position,
+            self._last_sent,
+        )
+        dump.channel.set_blocking(False)
+        try:
+            if not live.join(member, self._reader):
+                return False
+            cursor.seek(cursor.next_index)  # a sleeping cursor must not keep a purged segment open
+            has_input = self._sleep_while_live(member)
+        finally:
+            live.leave(member)
+            dump.channel.set_blocking(True)
+        cursor.seek(member.next_index)
+        dump.channel.send_rest()
+        if (block := member.last_block) is not None:
+            self._last_sent, self._last_size = member.last_sent, block.last_event_size
+            self._progress(member.next_index - 1, block.end_pos, block.timestamp)
+        if has_input:
+            self._next_input = time.monotonic() + _INPUT_INTERVAL
+            self._take_input()
+        if member.next_index > self._reader.visible_index:
+            self._heartbeat_if_due()
         return True
+
+    def _sleep_while_live(self, member: Member) -> bool:
+        """Sleep until the dump is dropped or stopped, a heartbeat is due or there is input. Return True for input."""
+        socket_fd = self._dump.channel.fileno()
+        poll = select.poll()
+        poll.register(self._dump.wakeup.fileno(), select.POLLIN)
+        while self._dump.live and self._dump.stop is None:
+            now = time.monotonic()
+            seconds = member.last_sent + self._period - now if self._period else math.inf
+            if seconds <= 0:
+                break
+            if now < self._next_input:  # a semi-sync replica would wake this thread for every commit
+                poll.register(socket_fd, select.POLLRDHUP)
+                seconds = min(seconds, self._next_input - now)
+            else:
+                poll.register(socket_fd, select.POLLRDHUP | select.POLLIN)
+            ready = poll.poll(math.ceil(min(_LONGEST_POLL_MS, seconds * 1000)))
+            if any(fd == socket_fd for fd, _ in ready):
+                return True
+            if ready:
+                self._dump.wakeup.clear()
+                self._registry.live.advance()  # a commit signalled while joining is no reason to leave
+        return False
 
     def _queue(self, block: Block) -> bool:
         """Add a block to what is to be sent. False: the stream ends with it."""
@@ -568,23 +650,6 @@ class _Stream:
         dump.index, dump.position = index, position
         if timestamp:
             dump.timestamp = timestamp
-
-    def _gtid_sent(self) -> str:
-        """The GTIDs that the replica has by now: what it said, and what the log holds up to here; '' when that cannot
-        be told any more. For one other thread, again and again.
-        """
-        try:
-            state, index = self._reader.state(), self._dump.index
-            if index + 1 < self._reader.first_here:  # who asks must not wait for the archive
-                return ""
-            if index < state.index:
-                state = self._folded = self._reader.state_after(index, self._folded)
-        except StoreError:  # purged while a slow client is still reading it; what else it may be ends the dump itself
-            return ""
-        executed = state.executed
-        if isinstance(executed, GtidSet) and self._dump.request.kind is DumpKind.GTID:
-            executed = executed | decode_set(self._dump.request.gtid_set)
-        return "" if executed is None else str(executed)
 
     # -- waiting and ending --------------------------------------------------------------------------------------------
 

@@ -1,0 +1,215 @@
+"""Fan-out to the dumps that have caught up: each commit is read and verified once, then sent to every socket.
+
+A dump's thread joins the loop and sleeps. While the dump is a member, only the holder of the loop's lock uses its
+channel and its filter. The loop never waits for a socket. It drops a member whose socket is full or whose filter has
+work to do, and drops all members when the log needs a cursor (see `store.tail`). A dropped dump is woken, continues in
+its own thread and joins again when it is near the end of the log.
+
+The loop has no thread of its own: it runs in the thread that learns of a commit, which saves a hand-off.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from itertools import islice
+from typing import TYPE_CHECKING, Final
+
+from kingbus_node.binlog.errors import BinlogError
+from kingbus_node.serve.dump.live_block import LiveBlock, Packets, StreamFormat
+from kingbus_node.serve.latency import LatencyHistogram
+from kingbus_node.store.reader import LogReader
+from kingbus_node.store.tail import MAX_BYTES, MAX_ENTRIES, Tail, TailEntry
+
+if TYPE_CHECKING:
+    from kingbus_node.serve.dump.registry import Dump
+
+logger = logging.getLogger(__name__)
+
+_MAX_COMPRESSED_BLOCK: Final = 32 * 1024  # bytes; compressing more would delay the other members
+
+
+@dataclass(slots=True, eq=False)
+class Member:
+    """A dump's state in the loop. Its thread may read the fields at any time; they are final after `leave`."""
+
+    dump: Dump
+    stream_format: StreamFormat
+    admit: Callable[[LiveBlock], bool] | None
+    """The filter's `admit`; None without a filter."""
+    checksum: bool
+    """The events of the current source file end in a CRC32."""
+    next_index: int
+    """The first entry that has not been handed to the channel."""
+    position: int
+    """The position in the source file before that entry."""
+    last_sent: float
+    """When the channel was last given data, by `time.monotonic`."""
+    last_block: LiveBlock | None = None
+
+
+class LiveLoop:
+    """The shared sender of one serve process. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._latency = LatencyHistogram()
+        self._lock = threading.Lock()
+        self._members: dict[Member, None] = {}  # an ordered set
+        self._tail: Tail | None = None  # open only while there are members
+        # The entries before `_tail.next_index`. Without them a dump could join only at the exact end of the log, which
+        # its slower thread may never reach while commits keep coming.
+        self._recent: deque[TailEntry] = deque()
+        self._recent_bytes = 0
+
+    def join(self, member: Member, reader: LogReader) -> bool:
+        """Take over a dump whose channel is non-blocking and has nothing pending.
+
+        Return False, with nothing sent, if the dump has to read on by itself. After True, call `leave` before using the
+        channel again.
+        """
+        if reader.visible_index - member.next_index >= MAX_ENTRIES:
+            return False
+        # Opening a segment may wait, so it is done outside the lock.
+        tail = reader.tail(member.next_index, member.position) if self._tail is None else None
+        with self._lock:
+            self._tail = self._tail or tail
+            self._advance()
+            if self._tail is None:
+                return False
+            missing = self._tail.next_index - member.next_index
+            if not 0 <= missing <= len(self._recent):
+                self._close_if_empty()
+                return False
+            self._members[member] = None
+            member.dump.live = True
+            if missing:
+                entries = list(islice(self._recent, len(self._recent) - missing, None))
+                self._deliver(entries, self._tail.next_index, [member])
+            return True
+
+    def leave(self, member: Member) -> None:
+        """Give a dump back to its thread. The loop may have dropped it already."""
+        with self._lock:
+            self._members.pop(member, None)
+            member.dump.live = False
+            self._close_if_empty()
+
+    def advance(self) -> None:
+        """Send the members all that has become visible."""
+        with self._lock:
+            self._advance()
+
+    def take_latency(self) -> LatencyHistogram:
+        """Return the samples since the last call: for each block, the time from commit until all members had it."""
+        with self._lock:
+            latency, self._latency = self._latency, LatencyHistogram()
+        return latency
+
+    def _advance(self) -> None:
+        tail = self._tail
+        if tail is None:
+            return
+        first_index = tail.next_index
+        entries = tail.read()
+        if entries is None:
+            self._drop(list(self._members))
+        elif entries:
+            block = self._deliver(entries, tail.next_index, self._members) if self._members else None
+            if block is not None:
+                self._observe(block, tail, first_index)
+            if self._tail is not None:
+                self._remember(entries)
+
+    def _deliver(self, entries: Sequence[TailEntry], next_index: int, members: Iterable[Member]) -> LiveBlock | None:
+        """Send the entries that end before `next_index`. Return their block if a member took all of it."""
+        members = list(members)
+        with_events = [entry for entry in entries if entry.packets]
+        if not with_events:
+            for member in members:
+                member.next_index = next_index
+                member.dump.index = next_index - 1
+            return None
+        try:
+            block = LiveBlock(with_events, checksum=members[0].checksum)
+            dropped = _send(block, next_index, members)
+        except Exception:  # the calling thread serves the whole process; each dump's own thread reports its error
+            logger.warning("the shared send loop failed; the dumps continue in their own threads", exc_info=True)
+            self._drop(members)
+            return None
+        if dropped:
+            self._drop(dropped)
+        return block if len(dropped) < len(members) else None
+
+    def _observe(self, block: LiveBlock, tail: Tail, first_index: int) -> None:
+        try:
+            committed = block.first_commit_time()
+        except BinlogError:  # a metric is no reason to fail
+            return
+        if committed is None:
+            return
+        seconds = time.time() - committed if committed else tail.seconds_visible(first_index)
+        if seconds is not None:
+            self._latency.observe(seconds)
+
+    def _remember(self, entries: Sequence[TailEntry]) -> None:
+        recent = self._recent
+        for entry in entries:
+            recent.append(entry)
+            self._recent_bytes += len(entry.payload)
+        while len(recent) > MAX_ENTRIES or self._recent_bytes > MAX_BYTES:
+            self._recent_bytes -= len(recent.popleft().payload)
+
+    def _drop(self, members: Iterable[Member]) -> None:
+        for member in members:
+            del self._members[member]
+            member.dump.live = False
+            member.dump.wakeup.set()
+        self._close_if_empty()
+
+    def _close_if_empty(self) -> None:
+        if not self._members:
+            self._tail = None
+            self._recent.clear()
+            self._recent_bytes = 0
+
+
+def _send(block: LiveBlock, next_index: int, members: Iterable[Member]) -> list[Member]:
+    """Send a block to each member and return those that have to leave the loop."""
+    dropped: list[Member] = []
+    encoded: dict[StreamFormat, Packets] = {}
+    start_pos, end_pos, timestamp, index = block.start_pos, block.end_pos, block.timestamp, next_index - 1
+    slow_to_compress = block.size > _MAX_COMPRESSED_BLOCK
+    now = time.monotonic()
+    for member in members:
+        dump = member.dump
+        channel = dump.channel
+        packets = encoded.get(member.stream_format)
+        if packets is None:
+            packets = encoded[member.stream_format] = block.encode(member.stream_format)
+        if (
+            dump.stop is not None
+            or member.position != start_pos
+            or (slow_to_compress and channel.compression is not None)
+            or (member.admit is not None and not member.admit(block))  # last: it changes the filter's state
+        ):
+            dropped.append(member)
+            continue
+        channel.sequence = packets.renumber(channel.sequence)
+        complete = channel.send_nowait(packets.data)
+        if packets.requests_ack:
+            channel.restart_pieces()
+        member.next_index = next_index
+        member.position = end_pos
+        member.last_sent = now
+        member.last_block = block
+        if complete:
+            dump.index_cell[0] = index
+            dump.position = end_pos
+            dump.timestamp = timestamp or dump.timestamp
+        else:
+            dropped.append(member)
+    return dropped

@@ -1,0 +1,135 @@
+"""Newly committed events, encoded once for each stream format and renumbered for each replica."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import cached_property
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from kingbus_node.binlog.constants import EventType
+from kingbus_node.binlog.event import Gtid, MariadbGtidEvent
+from kingbus_node.binlog.mariadb import MariadbGtid
+from kingbus_node.binlog.scan import EVENT_AT
+from kingbus_node.serve.dump.semisync import ENDS_TRANSACTION, PREFIX
+from kingbus_node.store.tail import TailEntry
+
+_SEQUENCE_AT: Final = 3
+_STATUS_AT: Final = 4
+_TYPE_AT: Final = EVENT_AT + 4
+_ACK_FLAG_AT: Final = EVENT_AT + 1
+_VECTORIZE_FROM: Final = 24  # packets
+_SEQUENCES: Final = np.arange(1 << 16).astype(np.uint8)  # longer than any block, plus the first sequence number
+_ANONYMOUS_GTID: Final = int(EventType.ANONYMOUS_GTID)
+_MYSQL_GTIDS: Final = frozenset((EventType.GTID, EventType.GTID_TAGGED))
+_MYSQL_BEGINS: Final = _MYSQL_GTIDS | {EventType.ANONYMOUS_GTID}
+
+
+class StreamFormat(NamedTuple):
+    """The options of a dump that change the bytes of its stream."""
+
+    semi_sync: bool = False
+    omit_annotations: bool = False
+
+
+class Packets:
+    """A block in one stream format. `renumber` overwrites the sequence bytes of `data` in place."""
+
+    __slots__ = ("_offsets", "_vectors", "data", "requests_ack")
+
+    def __init__(self, data: bytearray, offsets: Sequence[int], *, requests_ack: bool = False) -> None:
+        self.data = data
+        self.requests_ack = requests_ack
+        self._offsets = offsets
+        self._vectors = None
+        if len(offsets) >= _VECTORIZE_FROM:
+            self._vectors = np.frombuffer(data, np.uint8), np.array(offsets) + _SEQUENCE_AT
+
+    def renumber(self, sequence: int) -> int:
+        """Number the packets from `sequence` on and return the sequence number of the packet after them."""
+        if self._vectors is None:
+            data = self.data
+            for offset in self._offsets:
+                data[offset + _SEQUENCE_AT] = sequence & 0xFF
+                sequence += 1
+        else:
+            array, places = self._vectors
+            array[places] = _SEQUENCES[sequence : sequence + len(places)]
+            sequence += len(places)
+        return 1 if self.requests_ack else sequence & 0xFF
+
+
+class LiveBlock:
+    """The events of consecutive entries: whole transactions of one source file, one packet for each event."""
+
+    def __init__(self, entries: Sequence[TailEntry], *, checksum: bool) -> None:
+        """`entries`: at least one, each with events. `checksum`: the events end in a CRC32."""
+        last = entries[-1]
+        self.start_pos = entries[0].start_pos
+        self.end_pos = last.end_pos
+        self.timestamp = last.timestamp
+        self.last_event_size = len(last.payload) - last.packets[-1] - EVENT_AT
+        self._checksum = checksum
+        offsets: Sequence[int]
+        if len(entries) == 1:
+            data, offsets = last.payload, last.packets
+        else:
+            data = b"".join([entry.payload for entry in entries])
+            offsets, base = [], 0
+            for entry in entries:
+                offsets += [base + offset for offset in entry.packets]
+                base += len(entry.payload)
+        self._data = data
+        self._offsets = offsets
+        self._types = [data[offset + _TYPE_AT] for offset in offsets]
+        self.size = len(data)
+        self.has_anonymous_gtid = _ANONYMOUS_GTID in self._types
+
+    def encode(self, stream_format: StreamFormat) -> Packets:
+        """Return the packets that a dump with this format receives."""
+        semi_sync, omit_annotations = stream_format
+        if not semi_sync and not omit_annotations:
+            return Packets(bytearray(self._data), self._offsets)
+        data, offsets = bytearray(), []
+        for event_type, start, end in zip(self._types, self._offsets, [*self._offsets[1:], self.size], strict=True):
+            if omit_annotations and event_type == EventType.ANNOTATE_ROWS:
+                continue
+            offsets.append(len(data))
+            if semi_sync:
+                data += (end - start - _STATUS_AT + len(PREFIX)).to_bytes(3, "little") + b"\0\0" + PREFIX
+                data += self._data[start + EVENT_AT : end]
+            else:
+                data += self._data[start:end]
+        requests_ack = semi_sync and self._types[-1] in ENDS_TRANSACTION
+        if requests_ack:
+            data[offsets[-1] + _ACK_FLAG_AT] = 1
+        return Packets(data, offsets, requests_ack=requests_ack)
+
+    @cached_property
+    def mysql_gtids(self) -> list[Gtid]:
+        """The GTID events of a MySQL source."""
+        rows = (row for row, event_type in enumerate(self._types) if event_type in _MYSQL_GTIDS)
+        return [Gtid.parse(self._event(row), self._checksum) for row in rows]
+
+    @cached_property
+    def mariadb_gtids(self) -> list[MariadbGtid]:
+        """The GTIDs of a MariaDB source."""
+        rows = (row for row, event_type in enumerate(self._types) if event_type == EventType.MARIADB_GTID)
+        return [MariadbGtidEvent.parse(self._event(row), self._checksum).gtid for row in rows]
+
+    def first_commit_time(self) -> float | None:
+        """Return when the source committed the first transaction, in Unix seconds.
+
+        Return 0 if the source does not log it (MariaDB, MySQL before 8.0), and None if there is no transaction.
+        """
+        for row, event_type in enumerate(self._types):
+            if event_type in _MYSQL_BEGINS:
+                return Gtid.parse(self._event(row), self._checksum).immediate_commit_timestamp / 1e6
+            if event_type == EventType.MARIADB_GTID:
+                return 0.0
+        return None
+
+    def _event(self, row: int) -> bytes:
+        end = self._offsets[row + 1] if row + 1 < len(self._offsets) else self.size
+        return self._data[self._offsets[row] + EVENT_AT : end]

@@ -1,0 +1,75 @@
+"""The GTID sets that replicas have been sent, for status reports.
+
+Folding the log and printing a large set are slow, so dumps at the end of the log share one result.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.store.errors import StoreError
+from kingbus_node.store.reader import LogReader
+from kingbus_node.store.state import LogState
+
+
+class ReportedState:
+    """The log state that the dumps of one report share. For the reporting thread only."""
+
+    def __init__(self) -> None:
+        self.pinned: LogState | None = None
+        self.previous: LogState | None = None
+        """The state of the previous report: a near starting point for a dump that has just fallen behind."""
+        self._printed: tuple[LogState, str] | None = None
+
+    @contextmanager
+    def pin(self, state: LogState | None) -> Iterator[None]:
+        """Report dumps that are at or past `state` as of that state, however the log grows meanwhile."""
+        self.pinned = state
+        try:
+            yield
+        finally:
+            self.pinned, self.previous = None, state
+
+    def executed_text(self, state: LogState) -> str:
+        """Print the executed set of a state that never changes, once for all dumps."""
+        if self._printed is None or self._printed[0] is not state:
+            self._printed = state, str(state.executed)
+        return self._printed[1]
+
+
+class SentGtids:
+    """The GTIDs of one replica: those it connected with and those in the log up to its position."""
+
+    def __init__(self, reader: LogReader, shared: ReportedState, initial: GtidSet | None) -> None:
+        self._reader = reader
+        self._shared = shared
+        self._extra = initial  # shrinks to the GTIDs that the log does not have
+        self._folded: LogState | None = None
+
+    def text(self, index: int) -> str:
+        """Print the set of a replica that was sent the entries up to `index`; '' if the log cannot tell any more."""
+        try:
+            state = latest = self._shared.pinned or self._reader.state()
+            if index + 1 < self._reader.first_here:  # a report must not wait for the archive
+                return ""
+            if index < latest.index:
+                state = self._folded = self._reader.state_after(index, self._nearest_state(index))
+            else:
+                self._folded = None
+        except StoreError:  # purged under a slow replica; any other error ends the dump itself
+            return ""
+        if state.executed is None:
+            return ""
+        if self._extra and isinstance(state.executed, GtidSet):
+            self._extra = self._extra - state.executed
+            if self._extra:
+                return str(state.executed | self._extra)
+        return self._shared.executed_text(state) if state is latest else str(state.executed)
+
+    def _nearest_state(self, index: int) -> LogState | None:
+        previous = self._shared.previous
+        if self._folded is None and previous is not None and previous.index <= index:
+            return previous.copy()
+        return self._folded
