@@ -42,6 +42,7 @@ _TAG = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,31}\Z")
 _INTERVAL = re.compile(r"0*([0-9]{1,19})(?:[ \t\n\v\f\r]*-[ \t\n\v\f\r]*0*([0-9]{1,19}))?\Z")
 
 _U64 = Struct("<Q")
+_ONE_RANGE = Struct("<Q16sQqq")  # an untagged set of one source with one interval
 _UUID_LENGTH = 16
 _TAGGED = 1
 
@@ -77,12 +78,15 @@ class GtidSet:
     Methods that take a source take its uuid as 16 bytes and its tag ("" for none).
     """
 
-    __slots__ = ("_sources",)
+    __slots__ = ("_owned", "_sources")
 
     flavor: Final = Flavor.MYSQL
 
     def __init__(self) -> None:
         self._sources: dict[Source, Intervals] = {}  # no empty Intervals
+        # A copy shares its Intervals with the original, so it costs little however many sources there are. Only those
+        # of these sources may be changed in place.
+        self._owned: set[Source] = set()
 
     # Text
 
@@ -175,9 +179,7 @@ class GtidSet:
             if tagged:
                 out.append(len(tag) << 1)
                 out += tag.encode("ascii")
-            bounds = self._sources[uuid, tag].bounds()
-            out += _U64.pack(len(bounds) // 2)
-            out += bounds.astype("<i8").tobytes()
+            out += self._sources[uuid, tag].encode()
         return bytes(out)
 
     @classmethod
@@ -232,6 +234,11 @@ class GtidSet:
 
     def apply_delta(self, data: Buffer) -> None:
         """Add the GTIDs of `data`, a set in either binary form."""
+        if len(data) == _ONE_RANGE.size:  # nearly every delta at the end of the log
+            entries, uuid, intervals, start, end = _ONE_RANGE.unpack(data)
+            if entries == intervals == 1 and 0 < start < end:
+                self._writable((uuid, "")).add(start, end)
+                return
         self |= GtidSet.decode(data)
 
     # Changing
@@ -248,7 +255,7 @@ class GtidSet:
             return
         if start < 1 or end > MAX_NUMBER + 1:
             raise BinlogError(f"expected GTID numbers in 1 .. 2**63 - 2, found {start} .. {end - 1}")
-        self._sources.setdefault((uuid, normalize_tag(tag)), Intervals()).add(start, end)
+        self._writable((uuid, tag and normalize_tag(tag))).add(start, end)
 
     def add_numbers(self, uuid: bytes, tag: str, numbers: npt.NDArray[np.int64]) -> None:
         """Add GTIDs of one source, numbers in any order, each in 1 .. 2**63 - 2."""
@@ -260,17 +267,26 @@ class GtidSet:
         return self
 
     def _update(self, source: Source, intervals: Intervals) -> None:
-        mine = self._sources.get(source)
-        if mine is None:
-            self._sources[source] = intervals.copy()
+        if source in self._sources:
+            self._writable(source).update(intervals)
         else:
-            mine.update(intervals)
+            self._sources[source] = intervals.copy()
+
+    def _writable(self, source: Source) -> Intervals:
+        """Return the source's numbers, which no other set shares. The caller must add at least one."""
+        if source in self._owned:
+            return self._sources[source]
+        shared = self._sources.get(source)
+        mine = self._sources[source] = Intervals() if shared is None else shared.copy()
+        self._owned.add(source)
+        return mine
 
     # Algebra
 
     def copy(self) -> GtidSet:
         out = GtidSet()
-        out._sources = {source: intervals.copy() for source, intervals in self._sources.items()}
+        out._sources = self._sources.copy()
+        self._owned.clear()
         return out
 
     def __or__(self, other: GtidSet) -> GtidSet:

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
+from struct import pack
 from typing import TypeAlias
 
 import numpy as np
@@ -30,6 +31,8 @@ class Intervals:
         """`intervals`: (start, end) pairs, end excluded, in any order; they may overlap, and be empty."""
         self._bounds: list[int] = []
         self._array: npt.NDArray[np.int64] | None = None
+        if not intervals:
+            return
         bounds = self._bounds
         for start, end in sorted(pair for pair in intervals if pair[0] < pair[1]):
             if bounds and start <= bounds[-1]:
@@ -147,6 +150,11 @@ class Intervals:
 
     def __sub__(self, other: Intervals) -> Intervals:
         return self._combine(other, np.greater)
+
+    def encode(self) -> bytes:
+        """Return MySQL's binary form: the number of intervals, then start and end of each, as 64-bit integers."""
+        bounds = self._bounds
+        return pack(f"<{len(bounds) + 1}q", len(bounds) // 2, *bounds)
 
     def bounds(self) -> npt.NDArray[np.int64]:
         """start, end, start, end, ..., ascending. Not to be changed."""
