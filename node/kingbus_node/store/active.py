@@ -13,6 +13,7 @@ import os
 import threading
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Final
 
 from kingbus_node.binlog.constants import Buffer
 from kingbus_node.store import durable
@@ -20,6 +21,13 @@ from kingbus_node.store.durable import FileHandle, write_at, write_file
 from kingbus_node.store.index import RECORD_SIZE, end_of, read_records, sealed_row
 from kingbus_node.store.recovery import write_again
 from kingbus_node.store.segment import SegmentHeader, index_path, log_path, read_header
+
+PADDING: Final = 256 << 10
+"""The most bytes of zeros behind the last entry."""
+_SMALL_SYNC: Final = 32 << 10
+"""The most bytes that a sync covers for padding to pay: padding writes every byte twice."""
+_PAD_AFTER: Final = 128
+"""Small syncs in a row after which a segment is padded."""
 
 
 class ActiveSegment:
@@ -33,6 +41,10 @@ class ActiveSegment:
         self.log = FileHandle(log_path(directory, first_index), os.O_RDWR)
         self.index = FileHandle(index_path(directory, first_index), os.O_RDWR)
         self.end = self.log.size() if end is None else end
+        self.synced_end = self.end
+        """Where the bytes end that a sync has covered."""
+        self._padded_to = 0  # where the zeros behind the last entry end, if that is beyond `end`
+        self._small_syncs = 0  # in a row
         self._syncing = threading.Lock()
         self._write_again = False  # what is not durable, because a sync of it found no room
         self._failure: OSError | None = None  # of a sync, which must not be tried again
@@ -61,8 +73,27 @@ class ActiveSegment:
         write_at(self.index.fd, [b"".join(map(sealed_row, rows))], position * RECORD_SIZE)
         self.end = end
 
-    def forget_interrupted(self) -> None:
-        """Cuts off what an append wrote before it failed."""
+    def pad(self, limit: int) -> None:
+        """Write zeros ahead of the entries, up to byte `limit`, if this segment is being synced in small steps.
+
+        A sync of a file that has grown also commits the file system's journal, which takes several times as long as
+        overwriting. `fallocate` does not help: the first write to each reserved block changes metadata too.
+        """
+        if self._small_syncs < _PAD_AFTER or self._padded_to - self.end >= _SMALL_SYNC:
+            return
+        start, stop = max(self.end, self._padded_to), min(self.end + PADDING, limit)
+        if start >= stop:
+            return
+        try:
+            self._padded_to = write_at(self.log.fd, [bytes(stop - start)], start)
+        except OSError as error:
+            if error.errno not in durable.NO_SPACE:
+                raise
+            self.trim()  # the remaining space is for entries
+
+    def trim(self) -> None:
+        """Cut off everything behind the last entry: padding, or what an append wrote before it failed."""
+        self._padded_to = self._small_syncs = 0
         if self.log.size() > self.end:
             os.ftruncate(self.log.fd, self.end)
 
@@ -77,7 +108,8 @@ class ActiveSegment:
             except OSError as error:
                 self._failure = error
                 raise
-        self.end = offset
+        self.end = self.synced_end = offset
+        self._padded_to = 0
 
     def make_durable(self, end: int, durable_index: int) -> None:
         """Syncs what lies before byte `end`, of which entries up to `durable_index` are durable already. OSError: with
@@ -98,9 +130,12 @@ class ActiveSegment:
                 else:
                     self._failure = error
                 raise
+            self._small_syncs = self._small_syncs + 1 if end - self.synced_end <= _SMALL_SYNC else 0
+            self.synced_end = end
 
     def seal(self, durable_index: int) -> None:
         """Makes all of it durable, the index included: another segment follows."""
+        self.trim()
         self.make_durable(self.end, durable_index)
         durable.fdatasync(self.index.fd)
 

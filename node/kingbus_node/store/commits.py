@@ -16,7 +16,7 @@ from pathlib import Path
 from kingbus_node.store import durable
 from kingbus_node.store.catalogue import CATALOGUE_NAME, Catalogue, CatalogueReader, FileInfo, files_in
 from kingbus_node.store.durable import FileHandle, write_at
-from kingbus_node.store.entry import Header, Kind
+from kingbus_node.store.entry import Flag, Header, Kind
 from kingbus_node.store.errors import CorruptLogError
 from kingbus_node.store.index import RECORD_SIZE
 from kingbus_node.store.places import Newest
@@ -24,6 +24,8 @@ from kingbus_node.store.segments import Segments, fold_stored, mark_cancelled
 from kingbus_node.store.state import CurrentFile, LogState
 
 logger = logging.getLogger(__name__)
+
+_DATA = int(Kind.DATA)
 
 
 class Commits:
@@ -49,9 +51,14 @@ class Commits:
         """Entries up to `index` are committed. OSError."""
         self._snapshot, file_id = None, self.state.file_id
         while self.state.index < index and (noted := newest.find(self.state.index + 1)) is not None:
-            self._fold(noted.header, partial(self.state.fold, noted.header, noted.meta))
-        for located, segment in self._segments.entries(self.state.index + 1, index):
-            self._fold(located.header, partial(fold_stored, self.state, located, segment))
+            header = noted.header
+            if header.kind == _DATA and not header.flags & Flag.FILE_START:  # changes nothing but the state
+                self.state.fold(header, noted.meta)
+            else:
+                self._fold(header, partial(self.state.fold, header, noted.meta))
+        if self.state.index < index:
+            for located, segment in self._segments.entries(self.state.index + 1, index):
+                self._fold(located.header, partial(fold_stored, self.state, located, segment))
         if self.state.file_id != file_id:
             # Before the mark says that this was committed: when opening, an intact record is believed.
             self._due.append(self._catalogue.sync)

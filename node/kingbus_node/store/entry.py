@@ -20,6 +20,7 @@ import json
 import struct
 from dataclasses import dataclass, field
 from enum import IntEnum
+from operator import lt
 from typing import Final, NamedTuple, TypeAlias
 
 import numpy as np
@@ -39,14 +40,17 @@ CONTINUATION = 0x8000_0000
 OFFSET_MASK = 0x7FFF_FFFF
 MAX_PAYLOAD = 64 << 20
 _BIG_EVENT = 16 << 10  # bytes from which reading an event takes longer than working out its sum
+_FEW_PACKETS = 64  # up to which a loop is faster than numpy
 MAX_META = 64 << 20
 MAX_NAME = 235  # bytes of a file's name: two of them fit a catalogue record
 NO_PACKETS: Packets = np.empty(0, np.uint32)
 
 _HEADER = struct.Struct("<IIIBBHQQIIQQIIIIII")
 _AFTER_CRC = struct.Struct("<IBBHQQIIQQIIIIII")
+_BEFORE_FIELDS = struct.Struct("<II")
 _FIELD = struct.Struct("<BI")
 _U32 = struct.Struct("<I")
+_TABLE = np.dtype("<u4")
 if _HEADER.size != HEADER_SIZE:
     raise AssertionError("the entry header is 80 bytes")
 
@@ -207,12 +211,12 @@ class Header(NamedTuple):
     @property
     def size(self) -> int:
         """Bytes of the whole entry."""
-        return HEADER_SIZE + self.body_len
+        return HEADER_SIZE + self.meta_len + 4 * self.packet_count + self.payload_len
 
     def encode(self) -> bytes:
         """The 80 bytes."""
         rest = _AFTER_CRC.pack(*self)
-        return _U32.pack(MAGIC) + _U32.pack(crc32(rest)) + rest
+        return _BEFORE_FIELDS.pack(MAGIC, crc32(rest)) + rest
 
 
 def parse_header(data: Buffer, offset: int = 0) -> Header | str:
@@ -287,7 +291,7 @@ def prepare(entry: Entry) -> Encoded:
     """
     _check_packets(entry)
     meta = entry.meta.encode()
-    table = np.ascontiguousarray(entry.packets, "<u4").tobytes()
+    table = entry.packets.astype(_TABLE, copy=False).tobytes()
     if len(meta) > MAX_META or len(entry.payload) > MAX_PAYLOAD:
         raise InvalidEntryError(
             f"meta of {len(meta)} bytes, payload {len(entry.payload)}: at most {MAX_META} and {MAX_PAYLOAD} fit"
@@ -316,7 +320,7 @@ def prepare(entry: Entry) -> Encoded:
         unsynced=0,
     )
     before = meta + table
-    return Encoded(header, entry.meta, tuple(part for part in (before, entry.payload) if len(part)))
+    return Encoded(header, entry.meta, tuple(filter(len, (before, entry.payload))))
 
 
 def encode(entry: Entry, index: int, term: int, unsynced: int) -> tuple[Header, bytes]:
@@ -394,12 +398,13 @@ def _check_packets(entry: Entry) -> None:
         if len(payload):
             raise InvalidEntryError(f"a payload of {len(payload)} bytes without packets")
         return
-    last = int(packets[-1]) & OFFSET_MASK
-    rising = True
-    if len(packets) > 1:
+    if len(packets) <= _FEW_PACKETS:
+        few = [packet & OFFSET_MASK for packet in packets.tolist()]
+        first, last, rising = few[0], few[-1], all(map(lt, few, few[1:]))
+    else:
         offsets = packets & OFFSET_MASK
-        rising = bool((offsets[1:] > offsets[:-1]).all())
-    if int(packets[0]) & OFFSET_MASK != 0 or last + 4 > len(payload) or not rising:
+        first, last, rising = int(offsets[0]), int(offsets[-1]), bool((offsets[1:] > offsets[:-1]).all())
+    if first != 0 or last + 4 > len(payload) or not rising:
         raise InvalidEntryError("the packet table is not a list of rising offsets that begins at the payload's start")
     end = last + 4 + int.from_bytes(memoryview(payload)[last : last + 3], "little")
     if end != len(payload):

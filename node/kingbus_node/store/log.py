@@ -169,6 +169,7 @@ class Log:
             if self._failure is None:
                 with contextlib.suppress(OSError):
                     self._write_mark(durably=True)
+                    self._active.trim()
             self._watermark.close()
             self._lock_file.close()
 
@@ -208,6 +209,12 @@ class Log:
     def durable_index(self) -> int:
         """The last entry that an fsync here has covered."""
         return self._durable_index
+
+    @property
+    def unsynced_bytes(self) -> int:
+        """Bytes that were appended and that no fsync has covered."""
+        active = self._active
+        return active.end - active.synced_end
 
     @property
     def commit_index(self) -> int:
@@ -286,12 +293,13 @@ class Log:
     def segment_files(self) -> list[SegmentFile]:
         """The segments, the oldest first."""
         found: list[SegmentFile] = []
-        firsts = self._segments.firsts
+        active, firsts = self._active, self._segments.firsts
         for first, following in pairwise([*firsts, 0]):
             with contextlib.suppress(FileNotFoundError):  # purged this moment
                 log, index = log_path(self._directory, first).stat(), index_path(self._directory, first).stat()
                 last = following - 1 if following else None
-                found.append(SegmentFile(first, last, log.st_size, index.st_size, log.st_mtime))
+                size = min(log.st_size, active.end) if first == active.first_index else log.st_size  # without padding
+                found.append(SegmentFile(first, last, size, index.st_size, log.st_mtime))
         return found
 
     # Reading
@@ -390,7 +398,7 @@ class Log:
                     self._undo(before + 1)
                 else:
                     with contextlib.suppress(OSError):  # nobody is to see half an entry; opening again would cut it
-                        self._active.forget_interrupted()
+                        self._active.trim()
                 raise self._refusal(error, "appending to the log") from error
             except BaseException:
                 self._undo(before + 1)
@@ -428,6 +436,10 @@ class Log:
                 target, active, end = self._last_index, self._active, self._active.end
                 if target <= self._durable_index:
                     return self._durable_index
+                try:
+                    active.pad(self._segment_bytes)
+                except OSError as error:
+                    raise self._failed(error, "preallocating the log") from error
             try:
                 active.make_durable(end, self._durable_index)
                 with self._append_lock:
@@ -435,6 +447,8 @@ class Log:
                     self._durable_index = max(self._durable_index, min(target, self._last_index))
                     self._note(self._write_mark)
             except OSError as error:
+                with self._append_lock, contextlib.suppress(OSError):
+                    active.trim()  # the padding may be what did not fit
                 raise self._refusal(error, "syncing the log") from error
             return self._durable_index
 
@@ -511,7 +525,7 @@ class Log:
         """Makes `index` the next entry to be appended. The append lock is held."""
         tail = self._segments.state_at(index - 1)  # first, for what is damaged can't be read: then nothing is cut
         self._newest.forget_from(index)
-        self._active.forget_interrupted()
+        self._active.trim()
         if index <= self._last_index:
             segment, record = self._segments.record(index)
             keep, offset = segment.first_index, int(record[0]["offset"])

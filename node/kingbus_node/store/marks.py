@@ -73,11 +73,11 @@ class MarkFile:
         with self._lock:
             mark = self.mark
             if mark is not None and min(index, mark.index) > mark.commit_index:
-                self._write(mark._replace(commit_index=min(index, mark.index)))
+                self._write(Mark(mark.segment, mark.offset, mark.index, mark.term, min(index, mark.index)))
 
     def _write(self, mark: Mark) -> None:
         self._sequence += 1
-        rest = _SLOT.pack(0, 0, self._sequence, mark.segment, mark.offset, mark.index, mark.term, mark.commit_index)[8:]
+        rest = _SLOT.pack(0, 0, self._sequence, *mark)[8:]
         slot = struct.pack("<II", _SLOT_MAGIC, crc32(rest)) + rest
         write_at(self._file.fd, [slot], self._sequence % 2 * _SLOT_STRIDE)
         self.mark = mark

@@ -9,6 +9,8 @@ What is relied on:
    behind it, whatever of it reads well: unsynced pages reach the disk in any order. It is cut.
 3. Unless an intact entry behind the bad one says that the bad one was durable when it was written (`Header.unsynced`):
    then the disk lost what it had promised to keep, and the log refuses to open.
+4. Nothing but zeros behind the last good entry is padding (`ActiveSegment.pad`), and is cut without a warning. Zeros
+   before the mark are damage like any other, and zeros with anything behind them fall under 2 and 3.
 
 What is behind the mark and kept is written once more and synced: after an fsync that failed, the page cache may show
 bytes that the disk does not have, and which a later fsync would not write again.
@@ -28,7 +30,7 @@ from kingbus_node.store.entry import HEADER_SIZE, MAGIC, parse_header
 from kingbus_node.store.errors import CorruptLogError
 from kingbus_node.store.index import RECORD_SIZE, end_of, intact, read_records
 from kingbus_node.store.marks import Mark
-from kingbus_node.store.segment import checked_entry, index_path, list_segments, log_path, read_header
+from kingbus_node.store.segment import checked_entry, index_path, is_padding, list_segments, log_path, read_header
 from kingbus_node.store.segments import Segments, rebuild_index
 
 logger = logging.getLogger(__name__)
@@ -76,7 +78,9 @@ def recover_tail(directory: Path, mark: Mark | None) -> Tail:
                 raise CorruptLogError(path, size, f"it ends here, but {mark.offset} bytes of it were durable")
             start, last = mark.offset, mark.index
     end, last, problem = verify_entries(file, start, last, size)
-    if problem is not None:
+    if problem is not None and is_padding(file, end):
+        os.ftruncate(file.fd, end)
+    elif problem is not None:
         witness = _find_witness(file, end, last + 1, size)
         if witness is not None:
             raise CorruptLogError(

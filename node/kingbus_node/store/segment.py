@@ -1,6 +1,7 @@
 """A segment's files: ``<20-digit first index>.log``, the truth, and ``.idx``, derived from it.
 
-A ``.log`` begins with a header block, then come entries back to back up to the end of the file. The block carries a
+A ``.log`` begins with a header block, then come entries back to back up to the end of the file. Only the newest
+segment may end in zeros, while it is open or after a crash (`active.ActiveSegment.pad`). The header block carries a
 snapshot of the state before the segment's first entry, so that any segment can be understood without those before it
 (they may be purged). It is written to a temporary file and renamed into place: a segment whose header is bad is a
 damaged one.
@@ -130,6 +131,15 @@ def checked_entry(file: FileHandle, offset: int, index: int, end: int, sums: lis
         if sums is not None:
             sums.append(crc)
     return header if crc == header.body_crc else f"the body of entry {index} does not match its checksum"
+
+
+def is_padding(file: FileHandle, offset: int) -> bool:
+    """Return whether the file holds nothing but zeros from `offset` to its end."""
+    while block := read_at(file.fd, SUMMED, offset):
+        if block.count(0) != len(block):
+            return False
+        offset += len(block)
+    return True
 
 
 def walk(file: FileHandle, offset: int, index: int, end: int) -> Iterator[Located | str]:

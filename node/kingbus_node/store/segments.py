@@ -143,8 +143,8 @@ class Segments:
     @property
     def oldest(self) -> int:
         """The first entry of the oldest segment; 1 while there is none."""
-        with self._lock:
-            return self._firsts[0] if self._firsts else 1
+        first = self._firsts[:1]  # one atomic read, so no lock: this is asked for with every entry
+        return first[0] if first else 1
 
     @property
     def newest(self) -> int:

@@ -194,7 +194,7 @@ class LogState:
                 f"entry {header.index} is of file {header.file_id} from {header.start_pos}, but the log is in {at}"
             )
         left_out = file.left_out + header.start_pos - file.end_pos
-        return file._replace(end_pos=header.end_pos, closed=closed, left_out=left_out)
+        return CurrentFile(file.id, file.name, file.source_name, file.start_index, header.end_pos, closed, left_out)
 
     def _cancel(self) -> None:
         if self.open_index is not None and self.file is not None:

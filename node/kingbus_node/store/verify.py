@@ -96,6 +96,7 @@ class _Verifier:
         self._begun = time.monotonic()
         self._report = Report()
         self._last = Watermark.open(directory).visible_index
+        self._newest = max(list_segments(directory), default=0)
         self._state: LogState | None = None  # after the entry that was read last; None behind damage
         self._final: LogState | None = None
         self._checksums = False  # the current source file's events have them
@@ -145,12 +146,16 @@ class _Verifier:
             self._damage(file.path, 64, 0, "the state in the header is not what the entries before it add up to")
         self._state = snapshot
         self._read(header.data_start)
+        index = first - 1
         for located in walk(file, header.data_start, first, file.size()):
             if isinstance(located, str):
+                if index >= self._last and first == self._newest:
+                    break  # padding, or an entry that is half written
                 self._damage(file.path, header.data_start, 0, f"behind entry {self._index}: {located}")
                 self._state = None
                 break
-            if located.header.index > self._last:
+            index = located.header.index
+            if index > self._last:
                 break
             self._entry(file, located)
             self._read(located.header.size)
