@@ -225,7 +225,7 @@ class Node:
         self._bootstrap = Bootstrap(config, self._log, cluster)
         self._fence = Fence(cluster, self._log, config.raft.isolation, barred=lambda: cluster.barred)
         self._undo.callback(self._fence.stop)
-        self._leader = LeaderWork(config, self._log, lambda: cluster.cluster_id)
+        self._leader = LeaderWork(config, self._log, lambda: cluster.cluster_id, cluster.lend)
         floors = ReplicaFloors(cluster, self._replica_floors)
         remembered = RememberedFile(config.node.data_dir / "replicas.json", self._supervisor, self._others_replicas)
         self._keeper = RetentionKeeper(
@@ -344,9 +344,9 @@ class Node:
             raise FatalError(f"serve.listen {listen}: {error}") from error
 
     def _committed(self, index: int) -> None:
-        """In Raft's thread: those who wait for a commit look. First the replicas, they are many."""
-        self._supervisor.wake()
+        """In Raft's thread: wake those who wait for a commit, the source's acknowledgement first."""
         self._leader.committed(index)
+        self._supervisor.wake()
 
     def _serve_options(self) -> ServeOptions:
         config = self._config

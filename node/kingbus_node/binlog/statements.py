@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import re
 import zlib
+from struct import Struct
 from typing import Final
 
 import numpy as np
@@ -30,9 +31,11 @@ QUERY_HEADER: Final = 13
 """Bytes of a QUERY event's post-header; then status variables, schema, a NUL, the statement."""
 
 _QUERY: Final = int(EventType.QUERY)
+_MARIADB: Final = Flavor.MARIADB
 _POST_HEADER = np.dtype(
     [("thread_id", "<u4"), ("seconds", "<u4"), ("schema", "u1"), ("error", "<u2"), ("status", "<u2")]
 )
+_LENGTHS = Struct("<8xB2xH")  # of the schema and of the status variables, in the post-header
 _FIVE = np.dtype([("text", "S5")])
 _SIX = np.dtype([("text", "S6")])
 _EIGHT = np.dtype([("text", "S8")])
@@ -83,6 +86,25 @@ def statement_kinds(
         low, high = int(at[i]), min(int(end[i]), len(buf))
         out[i] = _mysql_kind(bytes(buf[low : min(low + _HEAD, high)]), bytes(buf[max(low, high - _HEAD) : high]))
     return out
+
+
+def statement_kind(event: bytes, end: int, flavor: Flavor) -> int:
+    """Return STATEMENT, BEGIN or COMMIT for one QUERY event whose statement ends at byte `end`.
+
+    The scalar form of `statement_kinds`. Raises BinlogError if the event is too short for its own lengths.
+    """
+    if end < HEADER_LENGTH + QUERY_HEADER:
+        raise BinlogError("expected a QUERY event with its post-header, found a shorter one")
+    schema, status = _LENGTHS.unpack_from(event, HEADER_LENGTH)
+    at = HEADER_LENGTH + QUERY_HEADER + 1 + status + schema
+    if at > end:
+        raise BinlogError("expected a QUERY event with a statement, found its end before")
+    text = event[at:end]
+    if text == b"COMMIT":
+        return COMMIT
+    if flavor is _MARIADB:
+        return COMMIT if text == b"ROLLBACK" else STATEMENT
+    return BEGIN if text == b"BEGIN" else _mysql_kind(text[:_HEAD], text[-_HEAD:])
 
 
 def _mysql_kind(head: bytes, tail: bytes) -> int:

@@ -87,6 +87,9 @@ _CLASSES: Final[dict[int, tuple[EventType, ...]]] = {
     _GROUP: (_T.MARIADB_GTID,),
 }  # fmt: skip
 
+BODY_EVENTS: Final = frozenset(map(int, (*_CLASSES[_PART], *_CLASSES[_ROWS])))
+"""Event types that belong inside a transaction and never end one, except MariaDB's STANDALONE group."""
+
 
 def _class_of_type() -> npt.NDArray[np.uint8]:
     out = np.full(256, _OTHER, dtype=np.uint8)

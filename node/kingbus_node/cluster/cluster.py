@@ -26,6 +26,7 @@ from kingbus_node.cluster.copying import (
     doubt,
     mend,
 )
+from kingbus_node.cluster.feed import Feed
 from kingbus_node.cluster.handshake import CONNECT_SECONDS
 from kingbus_node.cluster.hello import (
     Hello,
@@ -298,6 +299,16 @@ class Cluster:
     def add_commit_listener(self, listener: CommitListener) -> None:
         """Calls ``listener(commit_index)`` after each advance, when readers can see it already."""
         self._reigns.add_commit_listener(listener)
+
+    @contextmanager
+    def lend(self, reign: Reign, feed: Feed) -> Iterator[None]:
+        """Have the Raft loop drive `feed` for the length of the block, or until it calls `Feed.dropped`."""
+        self._loop.feed.attach(feed, reign)
+        try:
+            self._loop.wake()
+            yield
+        finally:
+            self._loop.feed.detach(feed)
 
     def _not_leader(self) -> NotLeaderError:
         leader = self.leader

@@ -18,8 +18,9 @@ from dataclasses import dataclass
 from typing import Final, TypeAlias
 
 from kingbus_node.raft.errors import ProtocolError
-from kingbus_node.raft.messages import Append, Message, Part, decode, encode
+from kingbus_node.raft.messages import Append, AppendReply, Message, Part, decode, encode
 from kingbus_node.raft.own_disk import Standing
+from kingbus_node.store.durable import FileSlice
 from kingbus_node.util.crc import crc32
 
 FRAME_SIZE: Final = 12
@@ -33,6 +34,7 @@ _BEAT = struct.Struct("<BQ")
 _TELLING = struct.Struct("<BQQQQ")
 _PING, _PONG, _TELLING_PING = 0xF0, 0xF1, 0xF2
 _LONG = 64 << 10
+_JOINED = 8 << 10  # bytes of entries up to which a frame is copied into one buffer
 _KEPT = 17 << 20  # bytes of a buffer that is kept for a while: an entry with a packet of 16 MiB, the longest, fits
 _PATIENCE = 256  # pieces that arrive before it goes
 
@@ -59,12 +61,16 @@ Framed: TypeAlias = "Message | Ping | Pong"
 
 
 def encode_frame(message: Framed) -> list[Part]:
-    """A message as buffers to be sent one behind the other; entries are not copied."""
+    """A message as buffers to be sent one behind the other. A short frame is one buffer, and so one system call and one
+    TLS record; the entries of a long one are not copied.
+    """
     tail: list[Part] = []
     match message:
         case Append():
             first, *tail = encode(message)
             head = bytes(first)
+        case AppendReply():
+            head = bytes(encode(message)[0])
         case Ping(clock, standing):
             head = _BEAT.pack(_PING, clock)
             if standing is not None:
@@ -74,7 +80,11 @@ def encode_frame(message: Framed) -> list[Part]:
             head = _BEAT.pack(_PONG, clock)
         case _:
             head = b"".join(map(bytes, encode(message)))
-    return [_FRAME.pack(len(head), sum(map(len, tail)), crc32(head)) + head, *tail]
+    length = sum(map(len, tail))
+    head = _FRAME.pack(len(head), length, crc32(head)) + head
+    if length <= _JOINED and FileSlice not in map(type, tail):
+        return [head + b"".join(tail)]  # type: ignore[arg-type]
+    return [head, *tail]
 
 
 def decode_frame(frame: memoryview, head_length: int) -> Framed:
@@ -153,8 +163,10 @@ class FrameReader:
 
         :raises ProtocolError: the peer does not keep to the protocol
         """
+        if self._end - self._start < FRAME_SIZE:
+            return None
         wanted = self._wanted()
-        if self._end - self._start < wanted or wanted == FRAME_SIZE:
+        if self._end - self._start < wanted:
             return None
         head_length, _, crc = _FRAME.unpack_from(self._whole, self._start)
         frame = self._whole[self._start + FRAME_SIZE : self._start + wanted]

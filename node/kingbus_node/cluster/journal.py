@@ -6,7 +6,7 @@ durable when it wrote (``Header.unsynced``), and stores the very same body.
 
 The leader sends what is in its log, which the page cache holds, rather than what it was given: the buffers of a
 proposal are used again once it is committed, and a slow follower gets its copy later than that. Long entries go from
-the page cache to the connection without passing through this process.
+the page cache to the connection without passing through this process. Only a small last entry is sent from a copy.
 
 Nothing here grows with the log. Terms come from the ``.idx``; only the last run of entries of one term is remembered,
 which answers nearly every question.
@@ -29,7 +29,7 @@ from kingbus_node.cluster.identity import (
 )
 from kingbus_node.raft.configuration import Configuration
 from kingbus_node.raft.errors import DamagedError, ProtocolError
-from kingbus_node.raft.messages import Entry, Kind, Part
+from kingbus_node.raft.messages import Buffer, Entry, Kind
 from kingbus_node.raft.storage import Identity, Snapshot
 from kingbus_node.store import entry as stored_entry
 from kingbus_node.store.adoption import INCOMING
@@ -68,7 +68,7 @@ class Sealed(Entry):
         set_field(self, "size", header.size)
 
     @property
-    def parts(self) -> tuple[Part, ...]:
+    def parts(self) -> tuple[Buffer, ...]:
         """See `messages.Entry`."""
         return (self.encoded.header.encode(), *self.encoded.body)
 
@@ -108,6 +108,7 @@ class Journal:
         self._commit_floor = log.commit_index
         self._identity = load_identity(log.directory, holds_log=log.last_index > 0)
         self._shared: tuple[int, int, Sequence[Entry]] | None = None  # the last read: index, max_bytes, what it gave
+        self._proposed: tuple[Entry] | None = None  # a copy of the last entry, if it is small and was made here
         self._run_start = 0
         self._find_run()
 
@@ -171,6 +172,8 @@ class Journal:
 
     def term_at(self, index: int) -> int | None:
         """See `storage.Storage.term_at`."""
+        if index == self._log.last_index:
+            return self._log.last_term
         if not self.first_index - 1 <= index <= self.last_index:
             return None
         if index >= self._run_start:
@@ -202,7 +205,9 @@ class Journal:
         Followers that keep up are sent the same entries one after the other, so the last read is kept for the next one.
         One that is in the middle of it gets the rest only, and from then on the two go in step.
         """
-        shared = self._shared
+        proposed, shared = self._proposed, self._shared
+        if proposed is not None and proposed[0].index == index:
+            return proposed
         if shared is not None and shared[1] == max_bytes and shared[0] <= index < shared[0] + len(shared[2]):
             return shared[2][index - shared[0] :]
         try:
@@ -228,7 +233,7 @@ class Journal:
 
     def forget_reads(self) -> None:
         """What was read and kept may have been damaged, and has been mended. Any thread."""
-        self._shared = None
+        self._shared = self._proposed = None
 
     # Writing
 
@@ -248,6 +253,9 @@ class Journal:
                 raise
             text = f"entries {entries[0].index} to {entries[-1].index} of a peer: {error}"
             raise DamagedError(entries[0].index, text) from error
+        self._proposed = None
+        if len(entries) == 1 and isinstance(only := entries[0], Sealed) and only.size <= _READ:
+            self._proposed = (Entry(only.index, only.term, only.kind, (b"".join(only.parts),), only.size),)
         for number, entry in enumerate(entries, before + 1):
             if entry.term != term:
                 self._run_start, term = number, entry.term
@@ -258,7 +266,7 @@ class Journal:
         :raises StoreError: some of it is committed; nothing was removed
         :raises LogFailedError: the disk failed; the node must stop
         """
-        self._shared = None
+        self.forget_reads()
         if index <= self.spoiled:
             self.spoiled = 0
         self._log.truncate_from(index)
@@ -312,7 +320,7 @@ class Journal:
                 f"the log cannot begin behind entry {state.index}: entry {self._log.commit_index} is committed, and "
                 f"the oldest source file begins with entry {state.first_index}"
             )
-        self._shared = None
+        self.forget_reads()
         self._log.reset(state)
         self._commit_floor = state.index
         self._find_run()
@@ -324,7 +332,7 @@ class Journal:
         :raises StoreError: this one is as long; nothing was changed
         :raises LogFailedError: the disk failed; the node must stop
         """
-        self._shared = None
+        self.forget_reads()
         state = staged.state
         self._log.adopt(staged.firsts, state)
         self._commit_floor = state.index

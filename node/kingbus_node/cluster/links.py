@@ -32,6 +32,7 @@ MAX_CONTROL_QUEUE: Final = 4 << 20
 _BUFFERS_AT_ONCE: Final = 256  # of the 1024 that sendmsg(2) takes
 _BYTES_AT_ONCE: Final = 4 << 20
 _READ_AT_ONCE: Final = 1 << 20
+_TLS_RECORD: Final = 16 << 10  # a full record is usually followed by another one
 
 
 class LinkError(RaftError):
@@ -151,7 +152,9 @@ class Lane:
             self._reader.received(count)
             while (message := self._reader.next()) is not None:
                 yield message
-            if not self._tls:
+            if not isinstance(self.connection, ssl.SSLSocket) or (
+                count < _TLS_RECORD and not self.connection.pending()
+            ):
                 return  # the system says it when there is more
         self.unread = True
 
@@ -183,13 +186,15 @@ class Link:
         self.round_trip: float | None = None
         """Seconds, smoothed."""
 
-    def send(self, message: Framed) -> Lane:
-        """Queues a message on the connection that it belongs to, and says on which. :raises LinkError: too much waits
-        there
+    def send(self, message: Framed, frame: list[Part] | None = None) -> Lane:
+        """Queues a message on the connection that it belongs to, and says on which.
+
+        :param frame: `encode_frame` of the message, if the caller has it
+        :raises LinkError: too much waits there
         """
         bulk = isinstance(message, Install) or (isinstance(message, Append) and bool(message.entries))
         lane = self.bulk if bulk else self.control
-        lane.queue(encode_frame(message))
+        lane.queue(frame or encode_frame(message))
         return lane
 
     def measured(self, round_trip: float) -> None:

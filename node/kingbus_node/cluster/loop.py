@@ -29,11 +29,13 @@ from types import TracebackType
 from typing import Final, Protocol
 
 from kingbus_node.cluster.copying import Copier
+from kingbus_node.cluster.feed import FeedSlot
 from kingbus_node.cluster.frames import (
     MAX_TAIL,
     Framed,
     Ping,
     Pong,
+    encode_frame,
 )
 from kingbus_node.cluster.hello import Hello
 from kingbus_node.cluster.journal import Journal
@@ -50,7 +52,7 @@ from kingbus_node.cluster.transport import (
 )
 from kingbus_node.raft.core import Raft
 from kingbus_node.raft.errors import ChangeRefusedError, DamagedError, ProtocolError, RaftError
-from kingbus_node.raft.messages import Message
+from kingbus_node.raft.messages import Append, Message, Part
 from kingbus_node.raft.own_cluster import stranger
 from kingbus_node.raft.own_disk import Greeting
 from kingbus_node.store.errors import CorruptLogError, LogFailedError, LogFullError, StoreError
@@ -66,6 +68,10 @@ _BEATS: Final = 8
 _CHECK_SECONDS: Final = 0.5
 _SILENCE: Final = 3.0
 _COMMIT_SLICE: Final = 512
+_INLINE_SYNC_SECONDS: Final = 0.01
+"""After a sync that took longer, the next one goes to the sync thread."""
+_INLINE_BYTES: Final = 128 << 10
+"""More unsynced bytes go to the sync thread, so that the loop receives the next ones meanwhile."""
 _BEATS_OF_LINKS: Final = (Ping, Pong)
 
 
@@ -177,7 +183,12 @@ class Loop:
         self._peers_of: object = None
         self._told_term = (0, False)  # the term, and whether this node led in it, when listeners heard of it last
         self._greeted_as = raft.disk.label
+        self.feed = FeedSlot(self._poll)
+        self._turn = threading.Lock()  # held by the thread that runs a round
+        self._inline_sync: float | None = None  # when the sync began that the loop's own thread is in
+        self._stopped = threading.Event()
         self._thread = threading.Thread(target=self._run, name="raft", daemon=True)
+        self._standby = threading.Thread(target=self._stand_by, name="raft-standby", daemon=True)
 
     def start(self, transport: Transport) -> None:
         """Begins."""
@@ -186,6 +197,7 @@ class Loop:
             self._log, self._journal, transport.open_stream, self.wake, behind=self._options.copy_behind
         )
         self._syncer = Syncer(self._log, self._synced, self.fail, self._on_sync)
+        self._standby.start()
         self._thread.start()
 
     def wake(self) -> None:
@@ -251,20 +263,68 @@ class Loop:
 
     def _run(self) -> None:
         try:
-            while not self._closing:
-                self._round()
-                if self._trouble is not None:
-                    raise self._trouble
+            try:
+                self._lead_rounds()
+            finally:
+                self._stopped.set()
+                self.wake()
+                self._standby.join()
         except Exception as error:
             logger.exception("consensus stops: %s", error)
             self._observer.failed(error)
         finally:
             self._ended = True
+            self.feed.close()
             for link in list(self.links.values()):
                 self._forget(link)
             self._turn_away()
 
-    def _round(self) -> None:
+    def _lead_rounds(self) -> None:
+        """Run rounds, and the short syncs between them, until the loop is closed."""
+        synced = False
+        while not self._closing:
+            if not self._turn.acquire(blocking=False):
+                self.wake()  # the standby thread has taken over, and waits in poll
+                self._turn.acquire()
+            try:
+                if synced:
+                    self._finish_sync()
+                elif self._trouble is None:
+                    self._take_input()
+                if self._trouble is not None:
+                    raise self._trouble
+                must_sync = self._act(may_sync=not synced)  # input is taken between any two syncs
+            finally:
+                self._turn.release()
+            synced = must_sync and self._sync_inline()
+
+    def _sync_inline(self) -> bool:
+        self._inline_sync = time.monotonic()
+        try:
+            return self._syncer.sync_here()
+        finally:
+            self._inline_sync = None
+
+    def _stand_by(self) -> None:
+        """Run the rounds while the loop's own thread is held up in a sync, so that heartbeats go on."""
+        try:
+            while not self._stopped.wait(self._beat_interval / 2):
+                begun = self._inline_sync
+                if begun is not None and time.monotonic() - begun > _INLINE_SYNC_SECONDS:
+                    self._replace_during(begun)
+        except Exception as error:  # noqa: BLE001 - the loop's own thread raises it
+            self.fail(error)
+
+    def _replace_during(self, sync: float) -> None:
+        while True:
+            with self._turn:
+                if self._inline_sync is not sync or self._trouble is not None or self._closing:
+                    return
+                self._take_input()
+                self._act(may_sync=False)
+
+    def _take_input(self) -> None:
+        """Wait for sockets or the next deadline, and pass what has happened to the core."""
         ready = self._poll.poll(self._patience())
         now = time.monotonic()
         self._excuse(now)
@@ -279,22 +339,27 @@ class Loop:
             self._tick()
         if now >= self._next_beat:
             self._beat(now)
+
+    def _act(self, *, may_sync: bool) -> bool:
+        """Act on the core's state, most urgent first. Returns whether the caller must now sync the log."""
         self._tell_of_terms()
-        leads = self.raft.is_leader
-        if leads:
-            self._commit()  # whoever proposed waits for it, nobody for the news
+        proposed, leads = self.feed.serve(), self.raft.is_leader
+        if leads and not proposed:
+            self._commit()  # local readers wait for it; the followers only get the news of the commit
         with self._sending:
-            self._send()
-        if not leads:
-            self._commit()  # the leader waits for the sync that has begun
+            must_sync = self._send(may_sync=may_sync)
+        if leads or not must_sync:  # the leader is waiting for a follower's sync, so that comes first
+            self._commit()
         while self._broken:
             link, error = self._broken.popleft()
             if self.links.get(link.address) is link:
                 self._drop(link, error)
-        with self.lock:
-            self._follow_membership()
-            self._observer.changed(self.raft)
-        self._observer.tell()
+        if not must_sync:  # else this follows in the round after the sync
+            with self.lock:
+                self._follow_membership()
+                self._observer.changed(self.raft)
+            self._observer.tell()
+        return must_sync
 
     def _tell_of_terms(self) -> None:
         """That this node leads no more is told before anything else is committed: at an index that it had proposed,
@@ -317,7 +382,10 @@ class Loop:
     def _patience(self) -> float:
         if self._unread or self._committed < self.raft.readable_index:
             return 0.0
-        return max(0.0, min(self.raft.deadline, self._next_beat) - time.monotonic())
+        now, deadline = time.monotonic(), min(self.raft.deadline, self._next_beat)
+        if self.feed.next_entry_due:
+            deadline = min(deadline, self.feed.next_entry_due)
+        return max(0.0, deadline - now)
 
     def _excuse(self, now: float) -> None:
         """Nobody was silent while we did not listen, because this process was stopped or its machine was."""
@@ -366,8 +434,9 @@ class Loop:
                     self._awake = False  # before we look at what there is to do
                 continue
             known = self._lanes.get(number)
-            if known is None:
-                continue  # dropped in this round, for a newer link with the same peer
+            if known is None:  # the feed, or a link that was dropped in this round for a newer one
+                self.feed.readable |= number == self.feed.fd
+                continue
             link, lane = known
             if events & select.EPOLLOUT:
                 with self._sending:
@@ -486,26 +555,37 @@ class Loop:
 
     # What goes out
 
-    def _send(self) -> None:
-        """``_sending`` is held, and ``lock`` is not. A sync that is due begins when the messages are on their way."""
+    def _send(self, *, may_sync: bool = False) -> bool:
+        """``_sending`` is held, and ``lock`` is not. A sync that is due begins when the messages are on their way.
+
+        With `may_sync` a short sync is left to the caller: then it returns True.
+        """
         with self.lock:
             now = time.monotonic()
             begins = self._sync_begins(now)
-            messages = self.raft.messages(now)
+            messages = self.raft.messages(now, announce=now >= self.feed.next_entry_due)
+        encoded: Framed | None = None
+        frame: list[Part] = []
         for address, message in messages:
-            self._queue(address, message)
+            if type(message) is not Append or message != encoded:  # followers that keep up get the same bytes
+                encoded, frame = message, encode_frame(message)
+            self._queue(address, message, frame)
         while self._filled:
             self._flush(self._filled.pop())
-        if begins:
-            self._syncer.request()
+        if not begins:
+            return False
+        if may_sync and self._syncer.last_seconds < _INLINE_SYNC_SECONDS and self._log.unsynced_bytes <= _INLINE_BYTES:
+            return True
+        self._syncer.request()
+        return False
 
-    def _queue(self, address: str, message: Framed) -> None:
+    def _queue(self, address: str, message: Framed, frame: list[Part] | None = None) -> None:
         """``_sending`` is held."""
         link = self.links.get(address)
         if link is None:
             return
         try:
-            lane = link.send(message)
+            lane = link.send(message, frame)
         except LinkError as error:
             self._broken.append((link, error))
         else:
@@ -536,6 +616,12 @@ class Loop:
         self.raft.sync_started()
         self._sync_begun = now
         return True
+
+    def _finish_sync(self) -> None:
+        """Tell the core that the sync in the loop's own thread is done."""
+        with self.lock:
+            self._sync_begun = None
+            self.raft.sync_finished(time.monotonic())
 
     def _synced(self) -> bool:
         """In the syncer's thread: a sync is done. Whether there is to be another one at once.
@@ -662,7 +748,7 @@ class Loop:
 
     def _follow_membership(self) -> None:
         raft = self.raft
-        if self._peers_of != raft.configuration:
+        if self._peers_of is not raft.configuration and self._peers_of != raft.configuration:
             self._peers_of = raft.configuration
             self._transport.connect_to(member.address for member in raft.configuration.members)
 

@@ -202,6 +202,15 @@ class Reign:
         """The last entry in the log."""
         return self._driver.raft.storage.last_index
 
+    def acknowledgeable_index(self) -> int | None:
+        """Return the last entry that is committed and on this disk, or None once this node has lost the leadership.
+
+        For the Raft loop's thread. It may be ahead of `commit_index`, which also waits for the state of the log.
+        """
+        raft = self._driver.raft
+        index = raft.readable_index  # read first: only a later leader can commit other entries at this leader's indexes
+        return index if raft.leadership is self._leadership and not self.over else None
+
     def is_committed(self, index: int) -> bool:
         """Whether entry `index` of this reign is committed, and can be read. UndecidedError if it can be lost.
 

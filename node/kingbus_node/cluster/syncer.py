@@ -1,4 +1,4 @@
-"""One thread that makes the log durable, so that a slow disk never delays a heartbeat.
+"""One thread that makes the log durable, for bulk writes and slow disks. The Raft loop does short syncs itself.
 
 The loop that owns a ``Raft`` asks for a sync whenever ``Raft.unsynced`` says so, and goes on. One fsync covers all that
 was appended by the time it begins (group commit): with a slow disk the groups grow. What follows from a sync is done in
@@ -45,6 +45,8 @@ class Syncer:
         self._done = done
         self._failed = failed
         self._on_sync = on_sync
+        self.last_seconds = 0.0
+        """Duration of the last sync."""
         self._event = os.eventfd(0, os.EFD_CLOEXEC)
         self._open = threading.Lock()  # the event is, while this is held
         self._closing = self._closed = False
@@ -56,6 +58,15 @@ class Syncer:
         with self._open:
             if not self._closed:
                 os.eventfd_write(self._event, 1)
+
+    def sync_here(self) -> bool:
+        """Sync in the calling thread, instead of `request`. Returns False if the disk is full; this class's thread then
+        repeats the sync. Raises LogFailedError.
+        """
+        if self._try():
+            return True
+        self.request()
+        return False
 
     def close(self) -> None:
         """Ends the thread, after the sync that it is in."""
@@ -80,16 +91,21 @@ class Syncer:
 
     def _sync(self) -> bool:
         """Whether another one is to follow."""
+        return self._done() if self._try() else self._rest()
+
+    def _try(self) -> bool:
+        """Sync the log. Returns False if the disk is full."""
         begun = time.monotonic()
         try:
             self._log.sync()
         except LogFullError as error:
             # Nothing was lost: what is asked for is tried until there is room.
             logger.debug("the log cannot be made durable yet: %s", error)
-            return self._rest()
+            return False
+        self.last_seconds = time.monotonic() - begun
         if self._on_sync is not None:
-            self._on_sync(time.monotonic() - begun)
-        return self._done()
+            self._on_sync(self.last_seconds)
+        return True
 
     def _rest(self) -> bool:
         """Whether it is to be tried again."""

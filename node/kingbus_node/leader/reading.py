@@ -25,9 +25,12 @@ import threading
 import time
 import uuid
 from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Final
 
+from kingbus_node.cluster.feed import Feed
 from kingbus_node.cluster.reign import Reign
 from kingbus_node.config import Config, ConfigError
 from kingbus_node.leader.facts import Facts
@@ -95,8 +98,17 @@ class _Totals:
 class LeaderWork:
     """Does the leader's work while this node leads. `start` once, `stop` once; the rest from any thread."""
 
-    def __init__(self, config: Config, log: ReadableLog, cluster_id: Callable[[], str]) -> None:
-        """`cluster_id`: which cluster writes the log. Nothing happens before `start`, and without a reign (`lead`)."""
+    def __init__(
+        self,
+        config: Config,
+        log: ReadableLog,
+        cluster_id: Callable[[], str],
+        lend: Callable[[Reign, Feed], AbstractContextManager[None]] | None = None,
+    ) -> None:
+        """`cluster_id`: which cluster writes the log. `lend`: see `Cluster.lend`. Nothing happens before `start`, and
+        without a reign (`lead`).
+        """
+        self._lend = lend
         self.facts = Facts(log)
         """By which everybody changes what all nodes agree on."""
         self._config = config
@@ -362,6 +374,7 @@ class LeaderWork:
             identity,
             on_end=self._note_end,
             switch=switch,
+            lend=None if self._lend is None else partial(self._lend, reign),
         )
         witness = Witness(settings, reader, self._log)
         with self._changed:

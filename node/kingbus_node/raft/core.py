@@ -76,6 +76,8 @@ ALONE_SECONDS = 4.0
 may know more of its disk than it does, and connect within that time.
 """
 
+_FROM_LEADER = (Append, Install)
+
 
 class Role(enum.Enum):
     """What a node is in its term."""
@@ -347,9 +349,10 @@ class Raft:
         :raises RestoredError: the peer leads, and this node's disk is of no use any more
         """
         self._advance(now)
-        if self.disk.identity.outdated and isinstance(message, Append | Install):
+        from_leader = isinstance(message, _FROM_LEADER)
+        if from_leader and self.disk.identity.outdated:
             raise RestoredError(f"this disk was restored from a copy, and {peer} has the log")
-        if isinstance(message, Append | Install) and self._enters(peer):
+        if from_leader and not self.disk.identity.cluster and self._enters(peer):
             logger.debug("%s is asked again by %s when both know of one another", self.address, peer)
         elif isinstance(message, PreVote):
             self._on_pre_vote(peer, message)
@@ -361,7 +364,7 @@ class Raft:
                 self._follow(message.term, None)
             if self._is_current(message):
                 self._dispatch(peer, message)
-            elif isinstance(message, Append | Install):
+            elif from_leader:
                 self._reply(peer)  # tells a leader of the past that it is one
             elif isinstance(message, Vote):
                 self._on_vote(peer, message)
@@ -454,11 +457,14 @@ class Raft:
         self._advance(now)
         self.suspended = reason
 
-    def messages(self, now: float) -> list[tuple[str, Message]]:
-        """What is to be sent, in order; call it after any input. State that the messages reveal is durable by now."""
+    def messages(self, now: float, *, announce: bool = True) -> list[tuple[str, Message]]:
+        """What is to be sent, in order; call it after any input. State that the messages reveal is durable by now.
+
+        `announce`: see ``Leadership.flush``.
+        """
         self._advance(now)
         if self.leadership is not None:
-            self.leadership.flush()
+            self.leadership.flush(announce=announce)
         out, self._outbox = self._outbox, []
         return out
 
@@ -1008,7 +1014,8 @@ class Raft:
         return term
 
     def _advance(self, now: float) -> None:
-        self.now = max(self.now, now)
+        if now > self.now:
+            self.now = now
 
     def _draw_deadline(self) -> float:
         return self.now + self.settings.election_timeout * (1 + self._dice.random())

@@ -24,6 +24,10 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
+_REPLICATE = Mode.REPLICATE
+_PROMPT_BYTES = 64 << 10
+"""With no more than this in flight, entries arrive as promptly as a separate message, and so announce a commit."""
+
 
 class Leadership:
     """One node in one term that it leads."""
@@ -108,7 +112,8 @@ class Leadership:
         if reply.rejected:
             progress.reject(reply.rejected, self._storage.last_at_most(reply.hint_index, reply.hint_term) + 1)
         progress.acknowledge(reply.match, reply.received)
-        self.count()
+        if progress.match > self._raft.commit_index:
+            self.count()
 
     def standing(self, peer: str) -> Standing | None:
         """How far the disk of a member is known to be; None if it has not acknowledged anything in this term: an empty
@@ -185,7 +190,7 @@ class Leadership:
             raft.step_down()
             return
         self._next_heartbeat = raft.now + raft.settings.heartbeat_interval
-        for progress in self._ordered():
+        for progress in self.progress.values():
             if progress.connected:
                 progress.asked = False
                 self._heartbeat(progress)
@@ -208,11 +213,12 @@ class Leadership:
         Entries of earlier terms are committed only together with one of this term (section 3.6.2, figure 3.7).
         """
         raft = self._raft
-        index = int(raft.configuration.majority([self._match(v) for v in raft.configuration.voters]))
+        configuration = raft.configuration
+        index = int(configuration.majority([self._match(v) for v in configuration.voters]))
         if index > raft.commit_index and self._of_this_term(index):
             raft.commit_to(index)
             self.committed = index
-            if not raft.configuration.is_voter(raft.address) and raft.commit_index >= raft.configuration_index:
+            if raft.address not in configuration.voters and raft.commit_index >= raft.configuration_index:
                 self._leave()
 
     def _of_this_term(self, index: int) -> bool:
@@ -235,12 +241,18 @@ class Leadership:
             return self._raft.durable_index
         return self.progress[voter].match if self.counts(voter) else 0
 
-    def flush(self) -> None:
-        """Sends every follower what it has room for, and the news of commits at once."""
-        for progress in self._ordered():
+    def flush(self, *, announce: bool = True) -> None:
+        """Sends every follower what it has room for, and the news of commits at once.
+
+        Without `announce` only entries carry that news: the owner expects the next one soon.
+        """
+        last = self._storage.last_index
+        for progress in self.progress.values():
             if progress.connected:
-                self._send_entries(progress)
-                self._send_commit(progress)
+                if progress.next <= last or progress.full or progress.mode is not _REPLICATE:
+                    self._send_entries(progress)
+                if announce:
+                    self._send_commit(progress)
         if self.successor is not None:
             self._send_timeout_now()
 
@@ -285,7 +297,10 @@ class Leadership:
                 progress.address,
                 Append(raft.term, self._clock(), progress.next - 1, prev_term, raft.commit_index, entries),
             )
-            progress.sent(entries[-1].index, sum(e.size for e in entries))
+            size = sum([entry.size for entry in entries])
+            if progress.in_flight_bytes + size <= _PROMPT_BYTES:
+                progress.commit_sent = raft.commit_index
+            progress.sent(entries[-1].index, size)
             if progress.full:
                 progress.tried = raft.now
                 return
@@ -427,6 +442,7 @@ class Leadership:
             self.progress[address] = progress
             if address in raft.peers:
                 progress.connect(self._storage.last_index)
+        self.progress = dict(sorted(self.progress.items()))  # messages go out in a reproducible order
         for member in raft.configuration.members:
             if member.address != raft.address:
                 self.progress[member.address].named = member.incarnation
@@ -597,9 +613,6 @@ class Leadership:
             raise ChangeRefusedError(f"the leader is handing over to {self.successor}: try again in a moment")
         if self._raft.suspended is not None or not self._storage.writable:
             raise ChangeRefusedError(f"the leader cannot write: {self._raft.suspended or 'its disk is full'}")
-
-    def _ordered(self) -> list[Progress]:
-        return [self.progress[address] for address in sorted(self.progress)]
 
     def _clock(self) -> int:
         return int(self._raft.now * 1e6)

@@ -210,6 +210,10 @@ class _Type(enum.IntEnum):
     FORM_REPLY = 10
 
 
+# Plain values for the two messages that every entry needs: looking up a member of an enum is slow.
+_APPEND_TYPE, _APPEND_REPLY_TYPE = int(_Type.APPEND), int(_Type.APPEND_REPLY)
+_KINDS = {int(kind): kind for kind in Kind}
+
 _NUMBERS_OF: dict[type, Callable[[object], tuple[int, ...]]] = {
     PreVote: attrgetter("term", "last_index", "last_term"),
     PreVoteReply: attrgetter("term", "granted"),
@@ -227,13 +231,15 @@ def encode(message: Message) -> list[Part]:
     copies.
     """
     match message:
-        case Append(term, clock, prev_index, prev_term, commit, entries):
-            head = [_APPEND.pack(_Type.APPEND, term, clock, prev_index, prev_term, commit, len(entries))]
-            head += [_ENTRY.pack(e.term, e.size, e.kind) for e in entries]
-            return [b"".join(head), *(part for e in entries for part in e.parts)]
-        case AppendReply(t, c, match_, received, rejected, hint_index, hint_term, incarnation, belongs, full):
-            fields = (t, c, match_, received, rejected, hint_index, hint_term, incarnation, belongs, full)
-            return [_APPEND_REPLY.pack(_Type.APPEND_REPLY, *fields)]
+        case Append():
+            head = [_APPEND.pack(_APPEND_TYPE, *message[:5], len(message.entries))]
+            tail: list[Part] = []
+            for entry in message.entries:
+                head.append(_ENTRY.pack(entry.term, entry.size, entry.kind))
+                tail += entry.parts
+            return [b"".join(head), *tail]
+        case AppendReply():
+            return [_APPEND_REPLY.pack(_APPEND_REPLY_TYPE, *message)]
         case PreVote(term, last_index, last_term):
             return [_PRE_VOTE.pack(_Type.PRE_VOTE, term, last_index, last_term)]
         case PreVoteReply(term, granted):
@@ -265,11 +271,13 @@ def decode(data: Buffer) -> Message:
 
 
 def _decode(view: memoryview) -> Message:
+    if view[0] == _APPEND_REPLY_TYPE:
+        return AppendReply._make(_APPEND_REPLY.unpack(view)[1:])
+    return _decode_append(view) if view[0] == _APPEND_TYPE else _decode_rare(view)
+
+
+def _decode_rare(view: memoryview) -> Message:
     match _Type(view[0]):
-        case _Type.APPEND:
-            return _decode_append(view)
-        case _Type.APPEND_REPLY:
-            return AppendReply(*_exactly(_APPEND_REPLY, view))
         case _Type.PRE_VOTE:
             return PreVote(*_exactly(_PRE_VOTE, view))
         case _Type.PRE_VOTE_REPLY:
@@ -284,9 +292,7 @@ def _decode(view: memoryview) -> Message:
             return Install(term, clock, index, entry_term, configuration, state)
         case _Type.TIMEOUT_NOW:
             return TimeoutNow(*_exactly(_TERM, view))
-        case (
-            _Type.FORM | _Type.FORM_REPLY
-        ):  # of release 0.1.0, whose nodes ask on an empty disk whether others have one
+        case _:  # FORM and FORM_REPLY of release 0.1.0, whose nodes ask on an empty disk whether others have one
             return VoteReply(0, False)  # an answer of no term, which says nothing
 
 
@@ -320,7 +326,9 @@ def _decode_append(view: memoryview) -> Append:
                 f"an append of term {term} holds an entry of term {entry_term} after one of term {before}"
             )
         before = entry_term
-        entries.append(Entry(prev_index + 1 + number, entry_term, Kind(kind), (view[at : at + size],), size))
+        entries.append(
+            Entry(prev_index + 1 + number, entry_term, _KINDS.get(kind) or Kind(kind), (view[at : at + size],), size)
+        )
         at += size
     if at != len(view):
         raise ProtocolError(f"{len(view) - at} bytes follow the entries of an append")

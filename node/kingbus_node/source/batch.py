@@ -48,7 +48,8 @@ from kingbus_node.source.framing import Frame, Framer
 from kingbus_node.source.names import comes_after, served_name
 from kingbus_node.source.piles import Batch, FrameEvents, Pile, Piles, Tally
 from kingbus_node.source.resume import Plan, came_again, sent_again
-from kingbus_node.store.entry import MAX_NAME, Flag, SourceFile
+from kingbus_node.source.scalar import ScalarParser
+from kingbus_node.store.entry import MAX_NAME, WHOLE, Entry, Flag, Kind, Meta, SourceFile
 
 logger = logging.getLogger(__name__)
 
@@ -61,6 +62,8 @@ _BEGUN_BEFORE: Final = -1
 _WRAP: Final = 1 << 32
 _FORMAT_CREATED: Final = slice(HEADER_LENGTH + 52, HEADER_LENGTH + 56)
 _LOG_POS: Final = 13
+_CRC32: Final = ChecksumAlgorithm.CRC32
+_DATA: Final = Kind.DATA
 
 _BEFORE_FILE: Final = (EventType.PREVIOUS_GTIDS, EventType.GTID_LIST)
 _SPECIAL: Final = np.zeros(256, dtype=np.bool_)
@@ -113,6 +116,7 @@ class Batcher:
         self._plan = plan
         self._target = target
         self._tracker = TransactionTracker(facts.flavor, facts.checksum)
+        self._scalar = ScalarParser(facts.flavor, plan.taken, semi_sync=facts.semi_sync)
         self._verifier = BlockVerifier()
         self._algorithm = facts.checksum
         resumed = plan.held if plan.position is not None else None  # a file from when the source wrote none, maybe
@@ -184,6 +188,58 @@ class Batcher:
         if self._awaits_base:
             return Batch(())
         return self._piles.collect(self._framer, self._flavor, everything=everything)
+
+    # Small batches
+
+    @property
+    def at_rest(self) -> bool:
+        """Whether the stream is between two transactions at the end of the log, with all before handed out."""
+        return (
+            self._found
+            and self._pos >= self._held_end
+            and bool(self._file)
+            and not (self._closed or self._awaits_base or self._tracker.open or self._piles.waiting)
+            and self._announced is None
+            and self._unfinished is None
+            and self._piles.open is None
+            and self._framer.unframed
+        )
+
+    def take_small(self) -> Batch | None:
+        """Make one entry of the whole transactions in the framer's buffer, with the scalar parser.
+
+        Valid only while `at_rest`, which stays true. The batch is empty if no transaction is whole yet. Returns None,
+        with nothing changed, if the bytes need `Framer.frame` and `feed`.
+        """
+        if self._framer.waiting >= self._target:
+            return None
+        found = self._scalar.parse(self._framer.peek(), self._pos, checksums=self._algorithm is _CRC32)
+        if found is None:
+            return None
+        if not found.consumed:
+            return Batch(())
+        entry = Entry(
+            _DATA,
+            WHOLE,
+            self._piles.file_id,
+            found.timestamp,
+            self._pos,
+            found.end_pos,
+            Meta(found.gtids.encode()),
+            np.array(found.packets, np.uint32),
+            found.payload,
+            len(found.packets),
+            found.transactions,
+        )
+        self._framer.skip(found.consumed)
+        self._pos, self._skip_to, self._begun = found.end_pos, None, True
+        tally = self._tally
+        tally.events += len(found.packets)
+        tally.bytes += len(found.payload)
+        tally.transactions += found.transactions
+        tally.asked += found.ack is not None
+        tally.timestamp = found.timestamp or tally.timestamp
+        return Batch((entry,), 0, None if found.ack is None else (self._file, found.ack))
 
     # Taking a frame apart
 

@@ -134,6 +134,22 @@ class Framer:
         """Bytes received that are not part of a finished packet yet."""
         return self._fill - self._done
 
+    @property
+    def unframed(self) -> bool:
+        """Whether the buffer holds nothing but bytes as they were received, from the start of an event on."""
+        return not self._raw and not self._continued and self._end is None
+
+    def peek(self) -> bytes:
+        """Return all received bytes. Valid only while `unframed`."""
+        return bytes(self.buffer[: self._fill])
+
+    def skip(self, count: int) -> None:
+        """Remove the first `count` bytes, which the caller has parsed itself. Valid only while `unframed`."""
+        self._fill -= count
+        if self._fill:
+            self.buffer[: self._fill] = self.buffer[count : count + self._fill]
+        self._sum = None
+
     def room(self) -> memoryview:
         """Where to receive to. At least as long as what is missing of the packet that is on its way."""
         wanted = self._fill + ROOM

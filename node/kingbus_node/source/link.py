@@ -31,6 +31,12 @@ class DumpSocket:
         self._poll.register(wakeup, select.POLLIN)
         self._arrivals = select.poll()
         self._arrivals.register(sock, select.POLLIN)
+        self.backlog = b""
+        """Bytes that `send_nowait` could not send yet."""
+
+    def fileno(self) -> int:
+        """Return the socket's descriptor."""
+        return self._sock.fileno()
 
     def receive_into(self, room: memoryview) -> int:
         """Bytes received into the beginning of `room`; 0 when there is nothing right now."""
@@ -60,22 +66,35 @@ class DumpSocket:
 
     def send(self, data: bytes) -> None:
         """Send all of `data`: something small, that fits the socket's buffer unless the source is gone."""
-        left = memoryview(data if self._stream is None else self._stream.command(data))
+        self.send_nowait(data)
+        self.drain()
+
+    def send_nowait(self, data: bytes) -> None:
+        """Send as much of `data` as the socket takes now. If `backlog` is set afterwards, call `drain` next."""
+        self.backlog += data if self._stream is None else self._stream.command(data)
+        self._flush()
+
+    def drain(self) -> None:
+        """Wait until the backlog is sent."""
         deadline = time.monotonic() + SEND_TIMEOUT
-        while left:
-            try:
-                left = left[self._sock.send(left) :]
-                continue
-            except ssl.SSLWantReadError:
-                events = select.POLLIN
-            except (BlockingIOError, ssl.SSLWantWriteError, InterruptedError):
-                events = select.POLLOUT
-            except OSError as error:
-                raise Disconnected(f"lost the connection to the source: {error}") from error
+        while events := self._flush():
             poll = select.poll()
             poll.register(self._sock, events)
             if not poll.poll(max(0.0, deadline - time.monotonic()) * 1000):
                 raise Disconnected(f"the source took nothing that was sent to it for {SEND_TIMEOUT:g} s")
+
+    def _flush(self) -> int:
+        """Send the backlog without waiting. Returns the poll event to wait for, or 0 when all is sent."""
+        try:
+            while self.backlog:
+                self.backlog = self.backlog[self._sock.send(self.backlog) :]
+        except ssl.SSLWantReadError:
+            return select.POLLIN
+        except (BlockingIOError, ssl.SSLWantWriteError, InterruptedError):
+            return select.POLLOUT
+        except OSError as error:
+            raise Disconnected(f"lost the connection to the source: {error}") from error
+        return 0
 
     def close(self) -> None:
         """Close the socket, as a replica ends a dump: without COM_QUIT."""

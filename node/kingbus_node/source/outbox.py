@@ -80,6 +80,11 @@ class Outbox:
             self._thread.join()
 
     @property
+    def empty(self) -> bool:
+        """Whether all that was put in is proposed."""
+        return not self._waiting and self._failure is None
+
+    @property
     def idle(self) -> bool:
         """Whether all that was put in is committed."""
         return not self._waiting and self._consensus.commit_index >= self._last
@@ -136,7 +141,11 @@ class Outbox:
             raise self._failure
 
     def _propose(self, batch: Batch) -> None:
-        last = self._last = self._consensus.propose(batch.entries)
+        self.proposed(batch, self._consensus.propose(batch.entries))
+
+    def proposed(self, batch: Batch, last: int) -> None:
+        """Record that `batch` is in the log, and ends with entry `last`. Others may call it only while `empty`."""
+        self._last = last
         if batch.place is not None:
             self._acks.append((last - batch.ahead, batch.place))
 

@@ -10,7 +10,7 @@ Semi-sync: an event that the source wants acknowledged is acknowledged when its 
 
 Batches form by themselves: entries of the usual size go out as soon as they are full; less than that goes out when
 there is nothing more to receive and the log has nothing to do. While the log is busy, what comes meanwhile is the next
-batch.
+batch. At the end of the log the Raft loop does this work instead of the thread: see `live`.
 """
 
 from __future__ import annotations
@@ -63,6 +63,7 @@ from kingbus_node.source.errors import (
 from kingbus_node.source.framing import Buffers, Framer
 from kingbus_node.source.likeness import refuse_unlike
 from kingbus_node.source.link import DumpSocket
+from kingbus_node.source.live import Lender, LiveIngest
 from kingbus_node.source.names import following
 from kingbus_node.source.outbox import Outbox, Proposer
 from kingbus_node.source.piles import Tally
@@ -78,6 +79,7 @@ from kingbus_node.source.resume import (
     source_fact,
     still_untold,
 )
+from kingbus_node.source.scalar import SCALAR_BYTES
 from kingbus_node.source.settings import Switch
 from kingbus_node.store.entry import Entry, Json, Kind, Meta
 from kingbus_node.store.errors import CorruptLogError
@@ -217,10 +219,13 @@ class SourceReader:
         entry_bytes: int = TARGET,
         on_end: Callable[[], None] = _nothing,
         switch: Switch | None = None,
+        lend: Lender | None = None,
     ) -> None:
         """`log`: the one that `consensus` writes. `entry_bytes`: usual size of entries. Nothing happens before `start`.
 
         `switch`: by which `settings` are gone by, if the log has others.
+
+        `lend`: has the Raft loop read the source at the end of the log (`live`). Without it this thread reads it all.
 
         `on_end`: called in the thread when it ends, by `stop` or because nothing can be proposed any more.
 
@@ -235,6 +240,8 @@ class SourceReader:
         self._entry_bytes = entry_bytes
         self._on_end = on_end
         self._switch = switch
+        self._lend = lend
+        self._returned = threading.Event()  # ends the sleep of this thread while the Raft loop has the connection
         self._lock = threading.Lock()
         self._thread: threading.Thread | None = None
         self._stopping = threading.Event()
@@ -258,6 +265,7 @@ class SourceReader:
         self._begun = 0.0
         self._unasked_since: float | None = None
         self._newest_whole = 0.0
+        self._counted = Tally()  # the tally as `_note_progress` saw it last
         # Inside the thread.
         self._failures: dict[Address, _Failure] = {}
         self._gone: tuple[str, int] | None = None
@@ -290,6 +298,7 @@ class SourceReader:
             self._stopping.set()
             self._stop_signal.set()
             self._notice.set()
+            self._returned.set()
             if self._socket is not None:
                 with contextlib.suppress(OSError):
                     self._socket.shutdown(socket.SHUT_RDWR)
@@ -614,7 +623,7 @@ class SourceReader:
         """Receive for ever. Ends with an exception, always. `searching`: the source skips, and is silent meanwhile."""
         self._heard = time.monotonic()
         patience = SEARCH if searching else FIRST_WORD
-        unheard = 0
+        unheard, lend = 0, self._lend
         while True:
             if self._stopping.is_set():
                 raise Stopped("stopped")
@@ -625,17 +634,8 @@ class SourceReader:
                 if len(frame.packets) or unheard >= TRICKLE:
                     self._heard = time.monotonic()
                     unheard = 0
-                tally = self._tally
-                before, asked = (tally.transactions, tally.timestamp), tally.asked
                 batcher.feed(frame)
-                if before != (tally.transactions, tally.timestamp):
-                    self._newest_came = time.monotonic()
-                if before[0] != tally.transactions:  # nobody asks for anything else to be acknowledged
-                    self._newest_whole = self._newest_came
-                    if tally.asked > asked:
-                        self._unasked_since = None
-                    elif self._unasked_since is None and self._is_fresh():  # it never asks for what is long done
-                        self._unasked_since = self._newest_came
+                self._note_progress()
                 if batcher.place[0]:
                     self._arrived(batcher)
                 if batcher.steady or (batcher.place[0] and not searching):
@@ -645,9 +645,14 @@ class SourceReader:
             self._pass_on(batcher, outbox, changes, everything=outbox.idle)
             self._acknowledge(link, batcher, outbox)
             framer.check_end()
+            caught_up = count < SCALAR_BYTES and not framer.waiting and not changes
+            if lend is not None and caught_up and outbox.empty and batcher.at_rest:
+                if not self._go_live(lend, link, framer, batcher, outbox, patience):
+                    lend = None
+                continue
             if count and not unheard:
                 continue
-            silence = time.monotonic() - self._heard
+            silence = self._silence()
             if silence >= patience:
                 raise Disconnected(
                     f"nothing came from the source for {silence:.0f} s, although it was asked to send a heartbeat "
@@ -655,6 +660,60 @@ class SourceReader:
                 )
             if not count:
                 link.wait(patience - silence)
+
+    def _silence(self) -> float:
+        """Return the seconds since the last sign of life from the source."""
+        return time.monotonic() - (self._heard or 0.0)
+
+    def _note_progress(self) -> None:
+        """Update what the status says about lag and semi-sync, after the batcher has taken events."""
+        tally, counted = self._tally, self._counted
+        if tally.transactions != counted.transactions:  # only the end of a transaction is ever acknowledged
+            self._newest_whole = self._newest_came = self._heard = time.monotonic()
+            if tally.asked > counted.asked:
+                self._unasked_since = None
+            elif self._unasked_since is None and self._is_fresh():  # a source never asks for old transactions
+                self._unasked_since = self._newest_came
+        elif tally.timestamp != counted.timestamp:
+            self._newest_came = time.monotonic()
+        counted.transactions, counted.timestamp, counted.asked = tally.transactions, tally.timestamp, tally.asked
+
+    def _go_live(
+        self, lend: Lender, link: DumpSocket, framer: Framer, batcher: Batcher, outbox: Outbox, patience: float
+    ) -> bool:
+        """Lend the connection to the Raft loop, until it hands it back or the source is silent for `patience` seconds.
+
+        Afterwards the batcher has everything that was received, as it has after `feed`. Returns whether lending it
+        again makes sense: not after silence, a stop, or the end of the leadership.
+        """
+
+        def acknowledge(index: int) -> None:
+            place = outbox.committed(index)
+            if place is not None:
+                link.send_nowait(semi_sync_ack(*place))
+                self._acks += 1
+
+        returned = self._returned
+        returned.clear()
+        live = LiveIngest(
+            link, framer, batcher, outbox, acknowledge=acknowledge, on_batch=self._note_progress, returned=returned
+        )
+        self._all_here = True
+        with lend(live):
+            while not self._stopping.is_set() and (left := patience - self._silence()) > 0 and not returned.wait(left):
+                pass
+        if live.unproposed is not None:
+            outbox.put(live.unproposed)
+        frame = framer.frame()
+        if len(frame.packets) or framer.waiting >= TRICKLE:
+            self._heard = time.monotonic()
+        batcher.feed(frame)
+        self._note_progress()
+        framer.check_end()
+        if live.error is not None:
+            raise live.error
+        link.drain()
+        return live.handed_back or len(frame.packets) > 0
 
     @staticmethod
     def _take(link: DumpSocket, framer: Framer) -> int:

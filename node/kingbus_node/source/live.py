@@ -1,0 +1,104 @@
+"""Ingest at the end of the log, in the Raft loop's own thread.
+
+Waking another thread costs more than handling a small transaction. So once the source reader has caught up, it lends
+its connection to the Raft loop and sleeps. The loop receives, proposes, syncs and acknowledges in one thread.
+
+Nothing here may block. Whatever could (a big batch, a refused proposal, a full socket) or is unusual (a heartbeat, a
+new file, an error) hands the connection back to the reader's thread, with every received byte still in the buffer.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import TypeAlias
+
+from kingbus_node.source.batch import Batcher
+from kingbus_node.source.framing import Framer
+from kingbus_node.source.link import DumpSocket
+from kingbus_node.source.outbox import Outbox
+from kingbus_node.source.piles import Batch
+from kingbus_node.source.scalar import SCALAR_BYTES
+from kingbus_node.store.entry import Entry
+
+Lender: TypeAlias = Callable[["LiveIngest"], AbstractContextManager[None]]
+"""Has the Raft loop drive a `LiveIngest` for the length of a `with` block: `cluster.cluster.Cluster.lend`."""
+
+
+class LiveIngest:
+    """One period in which the Raft loop drives a dump. Implements `cluster.feed.Feed`.
+
+    :param acknowledge: acknowledges what is committed up to an index, without waiting for the socket
+    :param on_batch: called after each batch of transactions, for the reader's statistics
+    :param returned: set when the reader's thread must take the connection back
+    """
+
+    def __init__(
+        self,
+        link: DumpSocket,
+        framer: Framer,
+        batcher: Batcher,
+        outbox: Outbox,
+        *,
+        acknowledge: Callable[[int], None],
+        on_batch: Callable[[], None],
+        returned: threading.Event,
+    ) -> None:
+        self._link = link
+        self._framer = framer
+        self._batcher = batcher
+        self._outbox = outbox
+        self._acknowledge = acknowledge
+        self._on_batch = on_batch
+        self._returned = returned
+        self.handed_back = False
+        """Whether this period was ended here, and not by the loop or the reader."""
+        self.unproposed: Batch | None = None
+        """A batch that the log did not take at once. The reader's thread proposes it first."""
+        self.error: Exception | None = None
+        """The error that ended this period. The reader's thread raises it."""
+
+    def fileno(self) -> int:
+        """Return the descriptor of the connection to the source."""
+        return self._link.fileno()
+
+    def committed(self, index: int) -> bool:
+        """Acknowledge the entries up to `index`. Returns False to hand the connection back."""
+        try:
+            self._acknowledge(index)
+            self.handed_back = bool(self._link.backlog)
+        except Exception as error:  # noqa: BLE001 - the reader's thread raises it
+            self.error, self.handed_back = error, True
+        return not self.handed_back
+
+    def pull(self, offer: Callable[[Entry], int | None]) -> bool:
+        """Receive, and offer the whole transactions as one entry. Returns False to hand the connection back."""
+        try:
+            self.handed_back = not self._pull(offer)
+        except Exception as error:  # noqa: BLE001 - the reader's thread raises it
+            self.error, self.handed_back = error, True
+        return not self.handed_back
+
+    def _pull(self, offer: Callable[[Entry], int | None]) -> bool:
+        framer = self._framer
+        while count := self._link.receive_into(framer.room()[:SCALAR_BYTES]):
+            framer.received(count)
+            if framer.waiting > SCALAR_BYTES:
+                return False
+        batch = self._batcher.take_small()
+        if batch is None:
+            return False
+        if batch.entries:
+            self.unproposed = batch
+            index = offer(batch.entries[0])
+            if index is None:
+                return False
+            self.unproposed = None
+            self._outbox.proposed(batch, index)
+            self._on_batch()
+        return True
+
+    def dropped(self) -> None:
+        """Wake the reader's thread: the loop does not use the connection any longer."""
+        self._returned.set()

@@ -1,0 +1,182 @@
+"""Parse a few small transactions in plain Python.
+
+The vectorised parser (`framing`, `batch`) costs the same for five events as for several hundred, because each numpy
+call has a fixed price. At the end of the log a source sends one small transaction at a time, so this module handles
+that case event by event. It makes the same checks and produces the same entry.
+
+It accepts only whole, ordinary transactions that have a GTID. It never reports an error: anything else, damage
+included, is left in the buffer for the vectorised parser, which handles it or says what is wrong.
+"""
+
+from __future__ import annotations
+
+from struct import Struct
+from typing import Final, NamedTuple
+
+from kingbus_node.binlog.checksum import CORRECT
+from kingbus_node.binlog.constants import CHECKSUM_LENGTH, HEADER_LENGTH, MAX_PACKET, EventFlag, EventType, Flavor
+from kingbus_node.binlog.errors import BinlogError
+from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
+from kingbus_node.binlog.scan import EVENT_AT, PACKET_HEADER
+from kingbus_node.binlog.statements import BEGIN, COMMIT, statement_kind
+from kingbus_node.binlog.tagged import TaggedIdentities
+from kingbus_node.binlog.transactions import BODY_EVENTS
+from kingbus_node.source.requests import SEMI_SYNC_MAGIC
+from kingbus_node.source.semisync import PREFIX
+from kingbus_node.util.crc import crc32
+
+SCALAR_BYTES: Final = 64 << 10
+"""The most bytes that are parsed here at once. See docs/performance.md for the measured break-even point."""
+
+# Length and sequence, status byte, semi-sync magic and flag (or two empty fields), then the event header.
+_PLAIN: Final = Struct("<IB0s0sIBIIIH")
+_SEMI_SYNC: Final = Struct("<IB1s1sIBIIIH")
+_MAGIC: Final = bytes([SEMI_SYNC_MAGIC])
+_WANTS_ACK: Final = b"\x01"
+_STORED_HEADER: Final = Struct("<IB")  # length with sequence 0, status byte
+_MYSQL_GTID: Final = Struct("<x16sq")
+_MARIADB_GTID: Final = Struct("<QIB")
+_STANDALONE: Final = 1
+
+# Plain integers: reading a member of an enum costs more than the comparison.
+_ARTIFICIAL: Final = int(EventFlag.ARTIFICIAL)
+_QUERY: Final = int(EventType.QUERY)
+_XID: Final = int(EventType.XID)
+_PAYLOAD: Final = int(EventType.TRANSACTION_PAYLOAD)
+_GTID: Final = int(EventType.GTID)
+_GTID_TAGGED: Final = int(EventType.GTID_TAGGED)
+_GTID_MARIADB: Final = int(EventType.MARIADB_GTID)
+
+_BETWEEN, _AFTER_GTID, _IN_BODY = range(3)
+
+
+class Transactions(NamedTuple):
+    """Whole transactions from the start of a buffer, in the form in which the log stores them."""
+
+    consumed: int
+    """Bytes that they take in the buffer. 0: there is no whole transaction yet."""
+    payload: bytes
+    packets: list[int]
+    """Offset of each event's packet in `payload`."""
+    gtids: ExecutedSet
+    transactions: int
+    end_pos: int
+    """Where the last one ends in the source's file."""
+    timestamp: int
+    """Timestamp of the last event."""
+    ack: int | None
+    """The last position that the source wants acknowledged."""
+
+
+class ScalarParser:
+    """The scalar parser of one dump. It keeps no state between calls."""
+
+    def __init__(self, flavor: Flavor, taken: tuple[MariadbGtid, ...] | GtidSet, *, semi_sync: bool) -> None:
+        """`taken`: GTIDs that the log holds and that must not come again; see `resume.Plan`."""
+        self._taken = taken if isinstance(taken, GtidSet) and taken else None
+        self._taken_sequences: dict[tuple[int, int], int] = {}
+        for gtid in sorted(taken) if isinstance(taken, tuple) else ():
+            self._taken_sequences[gtid.domain, gtid.server] = gtid.sequence
+        self._flavor = flavor
+        self._mariadb = flavor is Flavor.MARIADB
+        self._header = _SEMI_SYNC if semi_sync else _PLAIN
+        self._event_at = EVENT_AT + (PREFIX if semi_sync else 0)
+        self._magic = _MAGIC if semi_sync else b""
+        self._flags = (b"\x00", _WANTS_ACK) if semi_sync else (b"",)
+
+    def parse(self, data: bytes, position: int, *, checksums: bool) -> Transactions | None:
+        """Parse the whole transactions in `data`, which begins between two transactions at `position` of the file.
+
+        Returns None if `data` holds anything that only the vectorised parser handles.
+        """
+        try:
+            return self._parse(data, position, checksums)
+        except BinlogError:
+            return None
+
+    def _parse(self, data: bytes, position: int, checksums: bool) -> Transactions | None:
+        # One loop without helper calls for the common events: a call per event would double its cost.
+        unpack, event_at, stored_header = self._header.unpack_from, self._event_at, _STORED_HEADER.pack
+        trailer = CHECKSUM_LENGTH if checksums else 0
+        last_header = len(data) - self._header.size
+        gtids: ExecutedSet = MariadbState() if self._mariadb else GtidSet()
+        parts: list[bytes] = []
+        packets: list[int] = []
+        at = stored = transactions = 0
+        ack: int | None = None
+        state, first, first_server = _BETWEEN, b"", 0
+        whole: tuple[int, int, int, int, int | None] = (0, 0, position, 0, None)
+        while at <= last_header:
+            word, status, magic, flag, timestamp, kind, server, size, log_pos, flags = unpack(data, at)
+            end = at + event_at + size
+            position += size
+            if (
+                status
+                or magic != self._magic
+                or flag not in self._flags
+                or flags & _ARTIFICIAL
+                or word & MAX_PACKET != end - at - PACKET_HEADER
+                or size < HEADER_LENGTH + trailer
+                or (log_pos and log_pos != position & 0xFFFFFFFF)  # MariaDB 11.4 writes 0 inside a transaction
+            ):
+                return None
+            if end > len(data):
+                break
+            event = data[at + event_at : end]
+            if checksums and crc32(event) != CORRECT:
+                return None
+            if state == _BETWEEN:
+                if not self._begins(kind, event, trailer):
+                    return None
+                state, first, first_server = _IN_BODY if self._mariadb else _AFTER_GTID, event, server
+            elif kind in BODY_EVENTS:
+                pass
+            elif kind == _XID or (kind == _PAYLOAD and state == _AFTER_GTID):
+                state = _BETWEEN
+            elif kind == _QUERY:
+                statement = statement_kind(event, size - trailer, self._flavor)
+                if statement == BEGIN:
+                    state = _IN_BODY
+                elif statement == COMMIT or state == _AFTER_GTID:
+                    state = _BETWEEN
+            else:
+                return None
+            parts += stored_header(size + 1, 0), event
+            packets.append(stored)
+            stored += EVENT_AT + size
+            at = end
+            if flag == _WANTS_ACK:
+                ack = position
+            if state == _BETWEEN:
+                if not self._add_gtid(gtids, first, first_server, trailer):
+                    return None
+                transactions += 1
+                whole = (at, len(packets), position, timestamp, ack)
+        if at + PACKET_HEADER < len(data) and data[at + PACKET_HEADER]:
+            return None  # an error or EOF packet, which may be shorter than an event header
+        consumed, events, end_pos, timestamp, ack = whole
+        payload = b"".join(parts[: 2 * events])
+        return Transactions(consumed, payload, packets[:events], gtids, transactions, end_pos, timestamp, ack)
+
+    def _begins(self, kind: int, event: bytes, trailer: int) -> bool:
+        """Return whether `event` is a GTID event of a transaction that this parser can follow."""
+        body = len(event) - HEADER_LENGTH - trailer
+        if self._mariadb:
+            size = _MARIADB_GTID.size
+            return kind == _GTID_MARIADB and body >= size and not event[HEADER_LENGTH + size - 1] & _STANDALONE
+        return (kind == _GTID and body >= _MYSQL_GTID.size) or kind == _GTID_TAGGED
+
+    def _add_gtid(self, gtids: ExecutedSet, event: bytes, server: int, trailer: int) -> bool:
+        """Add the GTID of a GTID event to `gtids`. Returns False, or raises BinlogError, if it may not be logged."""
+        if isinstance(gtids, MariadbState):
+            sequence, domain, _ = _MARIADB_GTID.unpack_from(event, HEADER_LENGTH)
+            gtids.update(domain, server, sequence)
+            return bool(sequence > self._taken_sequences.get((domain, server), 0))
+        if event[4] == _GTID:
+            (uuid, number), tag = _MYSQL_GTID.unpack_from(event, HEADER_LENGTH), ""
+        else:
+            (uuid, tag), number = TaggedIdentities().read(event[HEADER_LENGTH : len(event) - trailer])
+        gtids.add(uuid, number, tag)
+        return self._taken is None or not self._taken.has(uuid, number, tag)
