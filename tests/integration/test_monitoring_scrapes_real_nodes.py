@@ -16,6 +16,7 @@ import pytest
 import yaml
 from servers.ensemble import Ensemble
 from servers.fixtures import Pool
+from servers.semi_sync import OPTIONS
 from tools import prometheus
 
 from kingbus_node.cluster.certificates import (
@@ -85,7 +86,9 @@ def watched(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Iter
     folder = tmp_path_factory.mktemp("certificates")
     make(folder, ["127.0.0.1"])
     shown = {"cert": str(folder / "127.0.0.1" / CERTIFICATE), "key": str(folder / "127.0.0.1" / KEY)}
-    ensemble = Ensemble.start(module_pool, Flavor.MYSQL, settings={**SETTINGS, "serve": {"tls": shown}})
+    ensemble = Ensemble.start(
+        module_pool, Flavor.MYSQL, options=OPTIONS[Flavor.MYSQL], settings={**SETTINGS, "serve": {"tls": shown}}
+    )
     ensemble.replica(ensemble.follower)
     targets = [f"127.0.0.1:{node.admin_port}" for node in ensemble.cluster.nodes]
     folder = tmp_path_factory.mktemp("prometheus") / "prometheus"

@@ -1,7 +1,7 @@
 """The node's metrics in Prometheus' terms: prefix ``kingbus_``, base units, one series per fact.
 
 Everything that the node can be asked for is read at the scrape (a collector over the snapshot), so no metric can go
-stale; only the two histograms are fed as things happen. The registry is the node's own: nothing is global. No label
+stale; only the histograms are fed as things happen. The registry is the node's own: nothing is global. No label
 holds a user name or an address, because ``/metrics`` needs no token.
 
 Labels are bounded: ``replica`` is one of those connected now (a replica keeps its label, and its counter goes on, when
@@ -12,22 +12,20 @@ from __future__ import annotations
 
 import platform
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import accumulate
 from typing import Final, get_args
 
 from prometheus_client import CollectorRegistry, Counter, Histogram, disable_created_metrics
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4, generate_latest
 from prometheus_client.registry import Collector
 
 from kingbus_node.admin.verdict import judge
 from kingbus_node.admin.views import Counters, Health, Node, Replica, Status
 from kingbus_node.leader.source_view import StateName
+from kingbus_node.serve.latency import BUCKETS, LatencyHistogram
 
 CONTENT_TYPE = CONTENT_TYPE_PLAIN_0_0_4
-BUCKETS: Final = (
-    0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0,
-)  # fmt: skip
-"""Seconds, from what memory and good flash take to a disk that hangs."""
 _COMMIT_SECONDS: Final = "kingbus_raft_commit_seconds"
 
 disable_created_metrics()  # type: ignore[no-untyped-call]  # a series ``_created`` beside each other one
@@ -44,6 +42,11 @@ class Metrics:
         self._commit = Histogram(_COMMIT_SECONDS, text, buckets=BUCKETS, registry=registry)
         text = "Time that one fdatasync of the log took."
         self._fsync = Histogram("kingbus_fsync_seconds", text, buckets=BUCKETS, registry=registry)
+        text = (
+            "Time from a commit on the source to its semi-sync acknowledgement. Where the source logs no commit time "
+            "(MariaDB, MySQL before 8.0), from when this node received the transaction."
+        )
+        self._ack = Histogram("kingbus_source_ack_latency_seconds", text, buckets=BUCKETS, registry=registry)
         text = "Damages found in the log, by readers, by other nodes and by reading it again."
         self._corruptions = Counter("kingbus_store_corruptions", text, registry=registry)
 
@@ -59,6 +62,10 @@ class Metrics:
     def observe_fsync(self, seconds: float) -> None:
         """One fdatasync took ``seconds``. Any thread."""
         self._fsync.observe(seconds)
+
+    def observe_ack(self, seconds: float) -> None:
+        """Record an acknowledgement sent `seconds` after the commit; less than 0 (clock skew) is 0. Any thread."""
+        self._ack.observe(max(seconds, 0.0))
 
     def note_corruptions(self, count: int) -> None:
         """So many damages were found in the log. Any thread."""
@@ -204,6 +211,7 @@ def snapshot(status: Status, counters: Counters, version: str) -> Iterator[Metri
         "replicas_sent_bytes", "Bytes sent to replicas by this node, gone ones included.", counters.sent_bytes
     )
     yield from _replicas(status.replicas)
+    yield _send_latency(counters.send_latency)
     errors = CounterMetricFamily("kingbus_replica_errors", "Refusals, by MySQL error number.", labels=["code"])
     # 1236 (asked for what is not there) is always told: an alert sees its first increase only if it was zero before.
     for code, count in sorted(({1236: 0} | dict(counters.replica_errors)).items()):
@@ -219,6 +227,18 @@ def snapshot(status: Status, counters: Counters, version: str) -> Iterator[Metri
     yield gauge("store_free_bytes", "Free space where the log lies.", storage.free_bytes)
     yield gauge("store_capacity_bytes", "Size of the file system where the log lies.", storage.capacity_bytes)
     yield gauge("store_oldest_timestamp_seconds", "When the oldest event in the log was written.", storage.oldest)
+
+
+def _send_latency(latency: LatencyHistogram) -> Metric:
+    text = (
+        "Time from a commit on the source until this node had sent it to all replicas that were caught up; one sample "
+        "for each batch, from its oldest transaction. Where the source logs no commit time (MariaDB, MySQL before "
+        "8.0), from when the transaction was committed in this node's log."
+    )
+    buckets = list(zip([*map(str, BUCKETS), "+Inf"], accumulate(latency.counts), strict=True))
+    return HistogramMetricFamily(
+        "kingbus_replica_send_latency_seconds", text, buckets=buckets, sum_value=latency.seconds
+    )
 
 
 def _replicas(replicas: Sequence[Replica]) -> Iterator[Metric]:

@@ -9,6 +9,7 @@ from dataclasses import replace
 from typing import Final
 
 from kingbus_node import __version__
+from kingbus_node.admin.replica_lag import ReplicaPositions
 from kingbus_node.admin.views import (
     Archived,
     Binlog,
@@ -163,6 +164,8 @@ def admin_url(config: Config, listening: Address) -> str | None:
 
 def replicas(reports: Sequence[ReplicaReport], reader: LogReader, node: str) -> list[Replica]:
     """The dumps of this node. How far one is behind is counted from what was sent to what is visible."""
+    positions = ReplicaPositions(reader)
+    reports = [positions.refresh(report) for report in reports]
     current = reader.current_file()
     files: list[Binlog] = []
     if current is not None and any(report.file not in ("", current.name) for report in reports):
@@ -171,7 +174,8 @@ def replicas(reports: Sequence[ReplicaReport], reader: LogReader, node: str) -> 
         files = [binlog(current, 0)]
     ends = ends_of(files)
     executed = reader.state().executed if reports else None
-    return [_replica(report, ends, node, executed) for report in reports]
+    only_there = {has: _only_there(has, executed) for has in {report.gtid_sent for report in reports}}
+    return [_replica(report, ends, node, positions, only_there[report.gtid_sent]) for report in reports]
 
 
 def _only_there(has: str, executed: ExecutedSet | None) -> str | None:
@@ -187,10 +191,13 @@ def _only_there(has: str, executed: ExecutedSet | None) -> str | None:
 
 
 def _replica(
-    report: ReplicaReport, ends: Mapping[str, tuple[int, int]], node: str, executed: ExecutedSet | None
+    report: ReplicaReport,
+    ends: Mapping[str, tuple[int, int]],
+    node: str,
+    positions: ReplicaPositions,
+    only_there: str | None,
 ) -> Replica:
     behind = bytes_after(report.file, report.position, ends) if report.file else None
-    age = max(0.0, time.time() - report.timestamp) if report.timestamp else None
     return Replica(
         id=report.identity or f"connection-{report.connection_id}@{node}",
         server_id=report.server_id,
@@ -202,7 +209,7 @@ def _replica(
         position=report.position if report.file else None,
         gtid_sent=report.gtid_sent or None,
         lag_bytes=behind,
-        lag_seconds=0.0 if behind == 0 else age,
+        lag_seconds=0.0 if behind == 0 else positions.lag_seconds(report, time.time()),
         node=node,
         sent_bytes=report.sent_before + report.sent_bytes,
         connection=report.connection_id,
@@ -214,7 +221,7 @@ def _replica(
         last_seen=int(report.last_seen) or None,
         error=report.error or None,
         by_gtid=report.by_gtid,
-        only_there=_only_there(report.gtid_sent, executed),
+        only_there=only_there,
     )
 
 
@@ -314,6 +321,7 @@ def counters(source: SourceStatus, supervisor: Supervisor, leader_changes: int =
         clock_ahead=None if source.clock is None else time.time() - source.clock,
         replica_errors=supervisor.refusals(),
         sent_bytes=supervisor.sent_bytes(),
+        send_latency=supervisor.send_latency(),
     )
 
 

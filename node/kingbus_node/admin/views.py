@@ -18,6 +18,7 @@ from kingbus_node.admin.bodies import Birth
 from kingbus_node.leader.away import Losing
 from kingbus_node.leader.protection import Protection
 from kingbus_node.leader.source_view import Source
+from kingbus_node.serve.latency import LatencyHistogram
 from kingbus_node.store.entry import Json
 
 Role = Literal["leader", "follower", "candidate", "learner", "witness"]
@@ -302,6 +303,8 @@ class Counters:
     sent_bytes: int = 0
     replica_errors: Mapping[int, int] = field(default_factory=dict)
     """Refusals sent to replicas, by MySQL error number."""
+    send_latency: LatencyHistogram = field(default_factory=LatencyHistogram)
+    """Time from the source's commit until it was sent to the replicas that had caught up."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,9 +7,10 @@ from dataclasses import replace
 from prometheus_client.parser import text_string_to_metric_families
 from unit.admin.fakes import REPLICA, STATUS, FakeNode
 
-from kingbus_node.admin.metrics import Metrics
-from kingbus_node.admin.views import Copying
+from kingbus_node.admin.metrics import Metrics, snapshot
+from kingbus_node.admin.views import Copying, Counters
 from kingbus_node.leader.source_view import Source
+from kingbus_node.serve.latency import LatencyHistogram
 
 PROMISED = [
     "raft_term",
@@ -20,6 +21,8 @@ PROMISED = [
     "raft_quorum",
     "raft_commit_seconds",
     "fsync_seconds",
+    "source_ack_latency_seconds",
+    "replica_send_latency_seconds",
     "source_connected",
     "source_lag_seconds",
     "source_events_total",
@@ -98,3 +101,23 @@ def test_a_copy_of_the_log_is_told_while_it_goes_on() -> None:
     found = samples(scrape(FakeNode(replace(STATUS, copying=Copying("node-2", 5, 20)))))
     assert found["kingbus_store_copied_bytes", ""] == 5
     assert found["kingbus_store_copy_total_bytes", ""] == 20
+
+
+def test_send_latency_buckets_are_cumulative_over_workers() -> None:
+    first, second = LatencyHistogram(), LatencyHistogram()
+    for histogram, seconds in ((first, -1.0), (first, 0.001), (second, 0.002), (second, 60.0)):
+        histogram.observe(seconds)
+    counters = Counters(send_latency=first + LatencyHistogram.from_message(second.to_message()))
+    (family,) = (one for one in snapshot(STATUS, counters, "1") if one.name == "kingbus_replica_send_latency_seconds")
+    found = {sample.labels.get("le", sample.name.rpartition("_")[2]): sample.value for sample in family.samples}
+    assert [found[key] for key in ("0.0001", "0.001", "0.0025", "5.0", "+Inf", "count")] == [1, 2, 3, 3, 4, 4]
+    assert round(found["sum"], 3) == 60.003
+
+
+def test_ack_latency_counts_clock_skew_as_zero() -> None:
+    metrics = Metrics("1.2.3")
+    metrics.observe_ack(-0.5)
+    metrics.observe_ack(0.25)
+    found = samples(metrics.exposition().decode())
+    assert found["kingbus_source_ack_latency_seconds_count", ""] == 2
+    assert found["kingbus_source_ack_latency_seconds_sum", ""] == 0.25

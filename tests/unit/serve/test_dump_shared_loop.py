@@ -5,12 +5,13 @@ from __future__ import annotations
 import os
 import socket
 import struct
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from binlogs.make import Maker
+from binlogs.make import UUID, Maker
 from unit.serve.dumps import CAPABLE, CRC32, SECONDS, Client, Served, at, beyond, placed
 from unit.serve.test_dump_live import MAKER, Growing, uuid
 from unit.store.samples import append
@@ -278,3 +279,26 @@ def test_send_latency_has_one_sample_for_each_block(log: Growing) -> None:
             log.transaction()
         assert sum(log.served.registry.live.take_latency().counts) == 3
         assert not any(log.served.registry.live.take_latency().counts)
+
+
+def test_send_latency_starts_at_the_commit_timestamp_of_mysql(log: Growing) -> None:
+    committed = int((time.time() - 100) * 1e6).to_bytes(7, "little")
+    gtid = MAKER.event(EventType.GTID, b"\0" + UUID + struct.pack("<qBqq", 1, 2, 0, 1) + committed)
+    with log.served.start(at(flags=0)) as client:
+        client.events(3)
+        wait_until_live(log.served)
+        log.append([gtid, MAKER.query(b"DROP TABLE t")])
+        assert 100 <= log.served.registry.live.take_latency().seconds < 100 + SECONDS
+
+
+def test_dumps_of_one_report_share_the_gtid_set(log: Growing, monkeypatch: pytest.MonkeyPatch) -> None:
+    with log.served.start(at(flags=0, server_id=6)) as first, log.served.start(beyond("", flags=0)) as second:
+        first.events(3)
+        second.events(3)
+        dumps = wait_until_live(log.served, 2)
+        log.transaction()
+        monkeypatch.delattr(LogReader, "state_after")
+        with log.served.registry.reported.pin(log.served.reader.state()):
+            log.transaction()
+            assert dumps[0].gtid_sent() == uuid(1, 1).removesuffix("-1")
+            assert dumps[0].gtid_sent() is dumps[1].gtid_sent()

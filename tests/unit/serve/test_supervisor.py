@@ -455,3 +455,12 @@ def test_settings_survive_the_way_to_the_worker(tmp_path: Path) -> None:
     )
     settings = WorkerSettings(options, 5, 6, 3307, 12.5)
     assert WorkerSettings.decode(settings.encode()) == settings
+
+
+def test_current_index_of_a_dump_is_shared_with_the_core(node: Node) -> None:
+    replica = node.dump()
+    until(lambda: [one.current_index for one in node.replicas()] == [node.log.visible_index], "the dump's index")
+    node.grow()
+    replica.answer()
+    until(lambda: node.replicas()[0].current_index == node.log.visible_index, "the dump's new index")
+    replica.close()
