@@ -32,6 +32,7 @@ from bench.live.results import Results, Row
 from bench.live.runner import run_cases
 from bench.live.sysbench import Sysbench
 from bench.live.targets import CASES_WITH_TARGETS
+from pymysql import MySQLError
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.instance import ServerFailed
@@ -150,14 +151,15 @@ def main() -> int:
         parser.error("none of the chosen set-ups is in the chosen tables")
     # Servers and nodes run in their own sessions and miss these signals, so unwind to stop them.
     for number in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, signal.default_int_handler)
+        if signal.getsignal(number) is not signal.SIG_IGN:
+            signal.signal(number, signal.default_int_handler)
     try:
         results = _load(options.from_json) if options.from_json else _measure(cases, options)
         print(format_report(results))
         if options.plots:
             for path in write_plots(results, options.plots):
                 _log(f"wrote {path}")
-    except (BenchmarkError, NodeFailed, ServerFailed, ServerMissing, Timeout, OSError) as error:
+    except (BenchmarkError, NodeFailed, ServerFailed, ServerMissing, Timeout, MySQLError, OSError) as error:
         _log(f"bench-live failed: {error}")
         return 1
     except KeyboardInterrupt:

@@ -15,7 +15,7 @@ from typing import Final
 from bench.live.cases import MANY_READERS, Table
 from bench.live.results import Results, Row
 
-_WIDTH, _HEIGHT = 720, 340
+_WIDTH, _HEIGHT = 750, 340
 _LEFT, _RIGHT, _TOP, _BOTTOM = 64, 490, 44, 290
 
 # The Okabe-Ito palette, which colour-blind readers can tell apart.

@@ -81,6 +81,8 @@ class Readers:
         with connection.cursor() as cursor:
             cursor.execute(statement)
         sock: socket.socket = connection._sock  # type: ignore[attr-defined]  # noqa: SLF001  # PyMySQL has no accessor
+        if self._tls is not None and not isinstance(sock, ssl.SSLSocket):
+            raise BenchmarkError(f"the server on port {self._port} does not offer TLS")
         sock.sendall(struct.pack("<I", len(command)) + command)
         sock.setblocking(False)
         self._readers[sock.fileno()] = _Reader(sock)
