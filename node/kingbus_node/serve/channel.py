@@ -15,6 +15,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
+from kingbus_node.serve.nowait_send import send_holding_gil
 from kingbus_node.util.tls_errors import forget_tls_errors
 from kingbus_node.wire.compression import Compression
 from kingbus_node.wire.packet import PacketAssembler, frame
@@ -151,19 +152,24 @@ class Channel:
         """
         if self._compression is not None:
             data = b"".join(self._compression.deflate((data,)))
+        if self._tls is None:
+            sent = send_holding_gil(self._socket.fileno(), bytes(data))
+        else:
+            sent = self._send_tls_nowait(data)
+        self.sent_bytes += sent
+        if sent == len(data):
+            return True
+        self._unsent = bytes(data[sent:])
+        return False
+
+    def _send_tls_nowait(self, data: bytes | bytearray) -> int:
         sent = 0
         try:
-            sent = self._socket.send(data)
-            while sent < len(data):  # TLS takes one record at a time
-                sent += self._socket.send(data[sent : sent + _CHUNK])
+            while sent < len(data):  # one record at a time
+                sent += self._socket.send(data[sent : sent + _SMALL])
         except (OSError, ValueError):
-            if self._tls is not None:
-                forget_tls_errors()  # this thread writes to other connections too
-            self._unsent = bytes(data[sent:])
-            return False
-        finally:
-            self.sent_bytes += sent
-        return True
+            forget_tls_errors()  # this thread writes to other connections too
+        return sent
 
     def send_rest(self) -> None:
         """Send what `send_nowait` left over, blocking. Raises like `send`."""
