@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from struct import Struct
 from typing import Final
 
+from kingbus_node.binlog.checksum import is_correct
 from kingbus_node.binlog.constants import (
     CHECKSUM_LENGTH,
     HEADER_LENGTH,
@@ -205,6 +206,24 @@ class Rotate:
         if not name:
             raise BinlogError("ROTATE: expected a file name, found none", body.at)
         return cls(header, position, name)
+
+
+def commit_time(event: Buffer) -> float:
+    """Return the source's commit time from a MySQL GTID event, in Unix seconds; 0 for any other event or before 8.0.
+
+    A quick form of `Gtid.immediate_commit_timestamp`, for metrics. `event` must be valid, and may have bytes behind it.
+    """
+    kind, size = event[4], int.from_bytes(event[9:13], "little")
+    if kind == _UNTAGGED_GTID and size >= _COMMIT_TIME.stop + CHECKSUM_LENGTH:
+        return (int.from_bytes(event[_COMMIT_TIME], "little") & ~(1 << 55)) / 1e6  # bit 55: another timestamp follows
+    if kind == EventType.GTID_TAGGED:
+        whole = memoryview(event)[:size]
+        return Gtid.parse(whole, is_correct(whole)).immediate_commit_timestamp / 1e6
+    return 0.0
+
+
+_UNTAGGED_GTID = int(EventType.GTID)
+_COMMIT_TIME = slice(HEADER_LENGTH + _GTID.size + _LOGICAL.size, HEADER_LENGTH + _GTID.size + _LOGICAL.size + 7)
 
 
 @dataclass(frozen=True, slots=True)

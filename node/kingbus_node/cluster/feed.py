@@ -88,36 +88,46 @@ class FeedSlot:
             self._closed = True
             self._drop()
 
-    def serve(self) -> bool:
-        """Report new commits to the feed, then append what it has if the log is idle. Returns whether it was read."""
-        now = time.monotonic()
-        if now >= self.next_entry_due:
+    def acknowledge(self) -> None:
+        """Report new commits to the feed."""
+        if self._attached is not None:
+            with self._lock:
+                self._acknowledge()
+
+    def pull(self) -> bool:
+        """Report new commits, then append what the feed has if the log is idle. Returns whether the feed was read."""
+        if self.next_entry_due and time.monotonic() >= self.next_entry_due:
             self.next_entry_due = 0.0
         if self._attached is None:
             return False
         with self._lock:
-            if self._attached is None:
+            attached = self._acknowledge()
+            if attached is None or not self.readable:
                 return False
-            feed, reign = self._attached
-            index = reign.acknowledgeable_index()
-            if index is None or (index > self._notified and not feed.committed(index)):
-                self._drop()
-                return False
-            if index > self._notified:
-                self._notified, self._committed_at = index, now
-                self.next_entry_due = now + BUSY_SECONDS if self._busy else 0.0
-            if not self.readable:
-                return False
-            idle = index >= reign.last_index
+            feed, reign = attached
+            idle = self._notified >= reign.last_index
             if idle != self._polled:  # a socket that is not read would end every poll at once
                 self._polled = idle
                 self._set_polled(idle)
             if idle:
                 self.readable = False
-                self._busy, self.next_entry_due = now - self._committed_at < BUSY_SECONDS, 0.0
+                self._busy, self.next_entry_due = time.monotonic() - self._committed_at < BUSY_SECONDS, 0.0
                 if not feed.pull(self._offer):
                     self._drop()
             return idle
+
+    def _acknowledge(self) -> tuple[Feed, Reign] | None:
+        """Report new commits, and return what is attached afterwards."""
+        if self._attached is None:
+            return None
+        feed, reign = self._attached
+        index = reign.acknowledgeable_index()
+        if index is None or (index > self._notified and not feed.committed(index)):
+            self._drop()
+        elif index > self._notified:
+            self._notified, self._committed_at = index, time.monotonic()
+            self.next_entry_due = self._committed_at + BUSY_SECONDS if self._busy else 0.0
+        return self._attached
 
     def _set_polled(self, polled: bool) -> None:
         # Not `modify`: epoll reports a closed connection even for an empty event mask.

@@ -60,15 +60,12 @@ class Sealed(Entry):
     encoded: Encoded
 
     def __init__(self, encoded: Encoded) -> None:
-        header, set_field = encoded.header, object.__setattr__  # entries are frozen
-        set_field(self, "encoded", encoded)
-        set_field(self, "index", header.index)
-        set_field(self, "term", header.term)
-        set_field(self, "kind", _KINDS[header.kind])
-        set_field(self, "size", header.size)
+        header = encoded.header
+        self.encoded = encoded
+        self.index, self.term, self.kind, self.size = header.index, header.term, _KINDS[header.kind], header.size
 
     @property
-    def parts(self) -> tuple[Buffer, ...]:
+    def parts(self) -> tuple[Buffer, ...]:  # type: ignore[override]
         """See `messages.Entry`."""
         return (self.encoded.header.encode(), *self.encoded.body)
 
@@ -273,13 +270,13 @@ class Journal:
         if index <= self._run_start:
             self._find_run()
 
-    def commit(self, index: int) -> None:
+    def commit(self, index: int, *, defer_mark: bool = False) -> None:
         """Lets readers see what is committed, see `Log.commit`.
 
         :param index: ``Raft.readable_index``
         :raises StoreError: there is no such entry, or the log failed
         """
-        self._log.commit(index)
+        self._log.commit(index, defer_mark=defer_mark)
 
     # Snapshots
 

@@ -6,7 +6,6 @@ does not take what is sent to it loses the link, and gets what it missed once it
 
 from __future__ import annotations
 
-import contextlib
 import socket
 import ssl
 import threading
@@ -18,7 +17,6 @@ from typing import Final
 from kingbus_node.cluster.frames import (
     Framed,
     FrameReader,
-    encode_frame,
 )
 from kingbus_node.cluster.transport import Connected
 from kingbus_node.raft.errors import RaftError
@@ -51,7 +49,7 @@ class Lane:
         self.number = connection.fileno()
         self._tls = isinstance(connection, ssl.SSLSocket)
         # One thread may send while another receives; what TLS keeps of a connection is for one at a time.
-        self._exclusive = threading.Lock() if self._tls else contextlib.nullcontext()
+        self._exclusive = threading.Lock()
         self._reader = FrameReader(buffer)
         self._limit = limit
         self._queue: deque[memoryview | FileSlice] = deque()
@@ -64,6 +62,23 @@ class Lane:
         """Whether there may be more to receive, although the system does not say so."""
         self.sent_bytes = 0
         self.received_bytes = 0
+
+    def send_now(self, frame: list[Part]) -> list[Part]:
+        """Send a short frame at once if nothing is queued before it. Returns what is left to `queue`.
+
+        Any error is left for `flush` to meet again. TLS must retry a write with the same bytes, and gets them there.
+        """
+        data = frame[0]
+        if self._queue or len(frame) > 1 or type(data) is not bytes:
+            return frame
+        try:
+            with self._exclusive:
+                count = self.connection.send(data)
+        except OSError:
+            forget_tls_errors()
+            return frame
+        self.sent_bytes += count
+        return [] if count == len(data) else [data[count:]]
 
     def queue(self, parts: list[Part]) -> None:
         """Puts bytes behind those that wait. :raises LinkError: too many wait"""
@@ -186,16 +201,10 @@ class Link:
         self.round_trip: float | None = None
         """Seconds, smoothed."""
 
-    def send(self, message: Framed, frame: list[Part] | None = None) -> Lane:
-        """Queues a message on the connection that it belongs to, and says on which.
-
-        :param frame: `encode_frame` of the message, if the caller has it
-        :raises LinkError: too much waits there
-        """
-        bulk = isinstance(message, Install) or (isinstance(message, Append) and bool(message.entries))
-        lane = self.bulk if bulk else self.control
-        lane.queue(frame or encode_frame(message))
-        return lane
+    def lane_for(self, message: Framed) -> Lane:
+        """Return the connection that a message belongs on."""
+        bulk = message.entries if isinstance(message, Append) else isinstance(message, Install)
+        return self.bulk if bulk else self.control
 
     def measured(self, round_trip: float) -> None:
         """A round trip took so many seconds (smoothed as in RFC 6298)."""

@@ -72,6 +72,11 @@ _INLINE_SYNC_SECONDS: Final = 0.01
 """After a sync that took longer, the next one goes to the sync thread."""
 _INLINE_BYTES: Final = 128 << 10
 """More unsynced bytes go to the sync thread, so that the loop receives the next ones meanwhile."""
+_REVIEW_SECONDS: Final = 0.01
+"""While short syncs follow one another, the observer is updated and the mark is written this often.
+
+A new term and new commits reach the observer at once.
+"""
 _BEATS_OF_LINKS: Final = (Ping, Pong)
 
 
@@ -186,6 +191,8 @@ class Loop:
         self.feed = FeedSlot(self._poll)
         self._turn = threading.Lock()  # held by the thread that runs a round
         self._inline_sync: float | None = None  # when the sync began that the loop's own thread is in
+        self._review_due = False  # whether the observer has yet to see the result of the last round
+        self._next_review = 0.0
         self._stopped = threading.Event()
         self._thread = threading.Thread(target=self._run, name="raft", daemon=True)
         self._standby = threading.Thread(target=self._stand_by, name="raft-standby", daemon=True)
@@ -343,7 +350,8 @@ class Loop:
     def _act(self, *, may_sync: bool) -> bool:
         """Act on the core's state, most urgent first. Returns whether the caller must now sync the log."""
         self._tell_of_terms()
-        proposed, leads = self.feed.serve(), self.raft.is_leader
+        leads = self.raft.is_leader
+        proposed = self.feed.pull()
         if leads and not proposed:
             self._commit()  # local readers wait for it; the followers only get the news of the commit
         with self._sending:
@@ -354,11 +362,15 @@ class Loop:
             link, error = self._broken.popleft()
             if self.links.get(link.address) is link:
                 self._drop(link, error)
-        if not must_sync:  # else this follows in the round after the sync
+        self._review_due = must_sync or self._looked < self._next_review
+        if not self._review_due:
             with self.lock:
                 self._follow_membership()
                 self._observer.changed(self.raft)
             self._observer.tell()
+            self._log.flush_mark()
+            if not may_sync:  # the round after a sync
+                self._next_review = self._looked + _REVIEW_SECONDS
         return must_sync
 
     def _tell_of_terms(self) -> None:
@@ -383,6 +395,8 @@ class Loop:
         if self._unread or self._committed < self.raft.readable_index:
             return 0.0
         now, deadline = time.monotonic(), min(self.raft.deadline, self._next_beat)
+        if self._review_due:
+            deadline = min(deadline, self._next_review)
         if self.feed.next_entry_due:
             deadline = min(deadline, self.feed.next_entry_due)
         return max(0.0, deadline - now)
@@ -451,6 +465,7 @@ class Loop:
         for link, lane in urgent + patient:
             if self.links.get(link.address) is link:
                 self._receive(link, lane, now)
+                self.feed.acknowledge()  # as soon as one reply completes the majority
 
     def _receive(self, link: Link, lane: Lane, now: float) -> None:
         link.heard = now
@@ -584,8 +599,12 @@ class Loop:
         link = self.links.get(address)
         if link is None:
             return
+        lane = link.lane_for(message)
+        rest = lane.send_now(frame or encode_frame(message))
+        if not rest:
+            return
         try:
-            lane = link.send(message, frame)
+            lane.queue(rest)
         except LinkError as error:
             self._broken.append((link, error))
         else:
@@ -622,6 +641,7 @@ class Loop:
         with self.lock:
             self._sync_begun = None
             self.raft.sync_finished(time.monotonic())
+        self.feed.acknowledge()
 
     def _synced(self) -> bool:
         """In the syncer's thread: a sync is done. Whether there is to be another one at once.
@@ -653,7 +673,7 @@ class Loop:
             return
         begin = max(self._committed, self._log.commit_index)  # a snapshot is committed by itself
         self._committed = min(target, begin + _COMMIT_SLICE)
-        self._journal.commit(self._committed)
+        self._journal.commit(self._committed, defer_mark=True)
         folded = min(self._committed, self._log.commit_index)  # less when the disk has no room for what follows
         if folded > self._told_index:
             self._told_index = folded

@@ -66,7 +66,7 @@ class Driver(Protocol):
         """Nothing can be stored any more."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class _Proposed:
     """What is not committed yet: its last index, its size, how many entries it has, when it was proposed."""
 

@@ -61,9 +61,9 @@ class Syncer:
 
     def sync_here(self) -> bool:
         """Sync in the calling thread, instead of `request`. Returns False if the disk is full; this class's thread then
-        repeats the sync. Raises LogFailedError.
+        repeats the sync. Raises LogFailedError. The caller must call `Log.flush_mark` from time to time.
         """
-        if self._try():
+        if self._try(defer_mark=True):
             return True
         self.request()
         return False
@@ -93,11 +93,11 @@ class Syncer:
         """Whether another one is to follow."""
         return self._done() if self._try() else self._rest()
 
-    def _try(self) -> bool:
+    def _try(self, *, defer_mark: bool = False) -> bool:
         """Sync the log. Returns False if the disk is full."""
         begun = time.monotonic()
         try:
-            self._log.sync()
+            self._log.sync(defer_mark=defer_mark)
         except LogFullError as error:
             # Nothing was lost: what is asked for is tried until there is room.
             logger.debug("the log cannot be made durable yet: %s", error)

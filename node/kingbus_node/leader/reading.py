@@ -104,10 +104,13 @@ class LeaderWork:
         log: ReadableLog,
         cluster_id: Callable[[], str],
         lend: Callable[[Reign, Feed], AbstractContextManager[None]] | None = None,
+        on_ack: Callable[[float], None] = lambda _seconds: None,
     ) -> None:
-        """`cluster_id`: which cluster writes the log. `lend`: see `Cluster.lend`. Nothing happens before `start`, and
-        without a reign (`lead`).
+        """`cluster_id`: which cluster writes the log. `lend`: see `Cluster.lend`. `on_ack`: see `SourceReader`.
+
+        Nothing happens before `start`, and without a reign (`lead`).
         """
+        self._on_ack = on_ack
         self._lend = lend
         self.facts = Facts(log)
         """By which everybody changes what all nodes agree on."""
@@ -375,6 +378,7 @@ class LeaderWork:
             on_end=self._note_end,
             switch=switch,
             lend=None if self._lend is None else partial(self._lend, reign),
+            on_ack=self._on_ack,
         )
         witness = Witness(settings, reader, self._log)
         with self._changed:

@@ -11,13 +11,18 @@ What is in the outbox is bounded (`DEPTH`), besides what the consensus itself ta
 from __future__ import annotations
 
 import threading
+import time
 from collections import deque
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from types import TracebackType
 from typing import Final, Protocol, Self
 
+from kingbus_node.binlog.errors import BinlogError
+from kingbus_node.binlog.event import commit_time
+from kingbus_node.binlog.scan import EVENT_AT
 from kingbus_node.source.piles import Batch
-from kingbus_node.store.entry import Entry
+from kingbus_node.store.entry import Entry, Flag
 
 INLINE: Final = 256 << 10
 """Bytes of entries below which they are proposed at once."""
@@ -46,6 +51,16 @@ class Proposer(Protocol):
         """The last proposed entry."""
 
 
+@dataclass(slots=True)
+class Acknowledgement:
+    """A place in the source's binlog that is acknowledged once entry `index` is committed."""
+
+    index: int
+    place: tuple[str, int]
+    committed_at: float
+    """When the source committed the entry's first transaction, or else when the entry was proposed; Unix seconds."""
+
+
 class Outbox:
     """The proposals of one dump. A context manager: its end waits until all that was put in is proposed.
 
@@ -65,7 +80,9 @@ class Outbox:
         self._closing = False
         self._thread: threading.Thread | None = None
         self._last = consensus.last_index
-        self._acks: deque[tuple[int, tuple[str, int]]] = deque()
+        self.committed_at = 0.0
+        """`Acknowledgement.committed_at` of the place that `committed` returned last."""
+        self._acks: deque[Acknowledgement] = deque()
 
     def __enter__(self) -> Self:
         return self
@@ -131,10 +148,13 @@ class Outbox:
 
         None if there is no new one.
         """
-        place = None
-        while self._acks and self._acks[0][0] <= index:
-            _, place = self._acks.popleft()
-        return place
+        due = None
+        while self._acks and self._acks[0].index <= index:
+            due = self._acks.popleft()
+        if due is None:
+            return None
+        self.committed_at = due.committed_at
+        return due.place
 
     def _raise(self) -> None:
         if self._failure is not None:
@@ -147,7 +167,8 @@ class Outbox:
         """Record that `batch` is in the log, and ends with entry `last`. Others may call it only while `empty`."""
         self._last = last
         if batch.place is not None:
-            self._acks.append((last - batch.ahead, batch.place))
+            committed_at = _commit_time(batch.entries[-1 - batch.ahead]) or time.time()
+            self._acks.append(Acknowledgement(last - batch.ahead, batch.place, committed_at))
 
     def _run(self) -> None:
         while True:
@@ -170,6 +191,16 @@ class Outbox:
                 self._cost -= _cost(batch)
                 self._changed.notify_all()
             self._wake()
+
+
+def _commit_time(entry: Entry) -> float:
+    """Return when the source committed the transaction that `entry` begins with, or 0 if the entry does not say."""
+    if not entry.flags & Flag.FIRST:
+        return 0.0
+    try:
+        return commit_time(memoryview(entry.payload)[EVENT_AT:])
+    except BinlogError:  # a metric is no reason to stop reading
+        return 0.0
 
 
 def _cost(batch: Batch) -> int:

@@ -199,7 +199,7 @@ class Tally:
     asked: int = 0
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Batch:
     """Entries to propose together. Once the one `ahead` before the last is committed, `place` (file at the source,
     position) may be acknowledged: the last such place is enough, for that acknowledges all before it.

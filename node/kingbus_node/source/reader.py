@@ -220,12 +220,15 @@ class SourceReader:
         on_end: Callable[[], None] = _nothing,
         switch: Switch | None = None,
         lend: Lender | None = None,
+        on_ack: Callable[[float], None] = lambda _seconds: None,
     ) -> None:
         """`log`: the one that `consensus` writes. `entry_bytes`: usual size of entries. Nothing happens before `start`.
 
         `switch`: by which `settings` are gone by, if the log has others.
 
         `lend`: has the Raft loop read the source at the end of the log (`live`). Without it this thread reads it all.
+
+        `on_ack`: called after each acknowledgement with the seconds since the source's commit.
 
         `on_end`: called in the thread when it ends, by `stop` or because nothing can be proposed any more.
 
@@ -241,6 +244,7 @@ class SourceReader:
         self._on_end = on_end
         self._switch = switch
         self._lend = lend
+        self._on_ack = on_ack
         self._returned = threading.Event()  # ends the sleep of this thread while the Raft loop has the connection
         self._lock = threading.Lock()
         self._thread: threading.Thread | None = None
@@ -646,9 +650,11 @@ class SourceReader:
             self._acknowledge(link, batcher, outbox)
             framer.check_end()
             caught_up = count < SCALAR_BYTES and not framer.waiting and not changes
-            if lend is not None and caught_up and outbox.empty and batcher.at_rest:
+            if lend is not None and caught_up and outbox.empty and batcher.at_rest and self._silence() < patience:
                 if not self._go_live(lend, link, framer, batcher, outbox, patience):
                     lend = None
+                self._pass_on(batcher, outbox, changes, everything=outbox.idle)
+                self._acknowledge(link, batcher, outbox)
                 continue
             if count and not unheard:
                 continue
@@ -683,8 +689,8 @@ class SourceReader:
     ) -> bool:
         """Lend the connection to the Raft loop, until it hands it back or the source is silent for `patience` seconds.
 
-        Afterwards the batcher has everything that was received, as it has after `feed`. Returns whether lending it
-        again makes sense: not after silence, a stop, or the end of the leadership.
+        Afterwards the batcher has everything that was received, as it has after `feed`. Returns False if the loop
+        has ended this period itself, as it does when this node has lost the leadership.
         """
 
         def acknowledge(index: int) -> None:
@@ -692,6 +698,7 @@ class SourceReader:
             if place is not None:
                 link.send_nowait(semi_sync_ack(*place))
                 self._acks += 1
+                self._on_ack(time.time() - outbox.committed_at)
 
         returned = self._returned
         returned.clear()
@@ -702,6 +709,7 @@ class SourceReader:
         with lend(live):
             while not self._stopping.is_set() and (left := patience - self._silence()) > 0 and not returned.wait(left):
                 pass
+            rejected = returned.is_set() and not live.handed_back
         if live.unproposed is not None:
             outbox.put(live.unproposed)
         frame = framer.frame()
@@ -713,7 +721,7 @@ class SourceReader:
         if live.error is not None:
             raise live.error
         link.drain()
-        return live.handed_back or len(frame.packets) > 0
+        return not rejected
 
     @staticmethod
     def _take(link: DumpSocket, framer: Framer) -> int:
@@ -784,11 +792,12 @@ class SourceReader:
 
     def _acknowledge(self, link: DumpSocket, batcher: Batcher, outbox: Outbox) -> None:
         """Acknowledge what is committed by now, or was long ago."""
-        place = batcher.take_settled()
-        place = outbox.committed(self._commit_index) or place
-        if place is not None:
+        settled, committed = batcher.take_settled(), outbox.committed(self._commit_index)
+        if (place := committed or settled) is not None:
             link.send(semi_sync_ack(*place))
             self._acks += 1
+        if committed is not None:
+            self._on_ack(time.time() - outbox.committed_at)
 
 
 def _unconfirmed(plan: Plan, batcher: Batcher) -> bool:

@@ -30,11 +30,11 @@ from kingbus_node.util.crc import crc32
 SCALAR_BYTES: Final = 64 << 10
 """The most bytes that are parsed here at once. See docs/performance.md for the measured break-even point."""
 
-# Length and sequence, status byte, semi-sync magic and flag (or two empty fields), then the event header.
-_PLAIN: Final = Struct("<IB0s0sIBIIIH")
-_SEMI_SYNC: Final = Struct("<IB1s1sIBIIIH")
-_MAGIC: Final = bytes([SEMI_SYNC_MAGIC])
-_WANTS_ACK: Final = b"\x01"
+# Length and sequence, the prefix (status byte, and with semi-sync its magic and flag), then the event header.
+_PLAIN: Final = Struct("<I1sIBIIIH")
+_SEMI_SYNC: Final = Struct("<I3sIBIIIH")
+_NO_ACK: Final = bytes([0, SEMI_SYNC_MAGIC, 0])
+_WANTS_ACK: Final = bytes([0, SEMI_SYNC_MAGIC, 1])
 _STORED_HEADER: Final = Struct("<IB")  # length with sequence 0, status byte
 _MYSQL_GTID: Final = Struct("<x16sq")
 _MARIADB_GTID: Final = Struct("<QIB")
@@ -83,8 +83,7 @@ class ScalarParser:
         self._mariadb = flavor is Flavor.MARIADB
         self._header = _SEMI_SYNC if semi_sync else _PLAIN
         self._event_at = EVENT_AT + (PREFIX if semi_sync else 0)
-        self._magic = _MAGIC if semi_sync else b""
-        self._flags = (b"\x00", _WANTS_ACK) if semi_sync else (b"",)
+        self._prefixes = (_NO_ACK, _WANTS_ACK) if semi_sync else (b"\x00",)
 
     def parse(self, data: bytes, position: int, *, checksums: bool) -> Transactions | None:
         """Parse the whole transactions in `data`, which begins between two transactions at `position` of the file.
@@ -109,13 +108,11 @@ class ScalarParser:
         state, first, first_server = _BETWEEN, b"", 0
         whole: tuple[int, int, int, int, int | None] = (0, 0, position, 0, None)
         while at <= last_header:
-            word, status, magic, flag, timestamp, kind, server, size, log_pos, flags = unpack(data, at)
+            word, prefix, timestamp, kind, server, size, log_pos, flags = unpack(data, at)
             end = at + event_at + size
             position += size
             if (
-                status
-                or magic != self._magic
-                or flag not in self._flags
+                prefix not in self._prefixes
                 or flags & _ARTIFICIAL
                 or word & MAX_PACKET != end - at - PACKET_HEADER
                 or size < HEADER_LENGTH + trailer
@@ -147,7 +144,7 @@ class ScalarParser:
             packets.append(stored)
             stored += EVENT_AT + size
             at = end
-            if flag == _WANTS_ACK:
+            if prefix == _WANTS_ACK:
                 ack = position
             if state == _BETWEEN:
                 if not self._add_gtid(gtids, first, first_server, trailer):

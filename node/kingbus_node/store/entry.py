@@ -98,6 +98,9 @@ class _Tag(IntEnum):
     MEMBERS = 4
 
 
+_GTIDS_TAG: Final = int(_Tag.GTIDS)
+
+
 @dataclass(frozen=True, slots=True)
 class Meta:
     """What an entry says about its payload; enough to keep the state without reading payloads.
@@ -120,7 +123,7 @@ class Meta:
         """
         parts: list[bytes] = []
         if self.gtids:
-            parts += _FIELD.pack(_Tag.GTIDS, len(self.gtids)), self.gtids
+            parts += _FIELD.pack(_GTIDS_TAG, len(self.gtids)), self.gtids
         if self.file is not None:
             for name in (self.file.name, self.file.source_name):
                 if not 0 < len(name.encode()) <= MAX_NAME:
@@ -152,6 +155,11 @@ class Meta:
         at, end = 0, len(view) - _U32.size
         if end < 0 or crc32(view[:end]) != _U32.unpack_from(view, end)[0]:
             raise InvalidEntryError("the meta does not match its checksum")
+        if end > _FIELD.size:
+            tag, length = _FIELD.unpack_from(view)
+            stop = _FIELD.size + length
+            if tag == _GTIDS_TAG and stop <= end and not any(view[stop:end]):  # nothing but GTIDs, as in most entries
+                return cls(bytes(view[_FIELD.size : stop]))
         while at < end:
             tag = view[at]
             if tag == _Tag.PADDING:
@@ -237,7 +245,7 @@ def parse_header(data: Buffer, offset: int = 0) -> Header | str:
     return header
 
 
-@dataclass(frozen=True, slots=True, eq=False)
+@dataclass(slots=True, eq=False)  # never changed, but a frozen class takes four times as long to make
 class Entry:
     """One entry, as proposed (index and term 0) or as read back. Positions and counts as in `Header`.
 

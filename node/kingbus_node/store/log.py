@@ -425,8 +425,10 @@ class Log:
         self._active = ActiveSegment.create(self._directory, header)
         self._segments.add(first)
 
-    def sync(self) -> int:
+    def sync(self, *, defer_mark: bool = False) -> int:
         """Makes durable what was appended before the call; gives the last durable index.
+
+        `defer_mark`: leave the note of how far the log is durable to `flush_mark`.
 
         LogFullError if there is no room for it: then call it again. LogFailedError.
         """
@@ -445,19 +447,36 @@ class Log:
                 with self._append_lock:
                     # Not more than what is still there: the tail may have been cut meanwhile.
                     self._durable_index = max(self._durable_index, min(target, self._last_index))
-                    self._note(self._write_mark)
+                    if defer_mark and self._durable_index == self._last_index:
+                        active, last = self._active, self._last_index
+                        self._marks.defer(
+                            Mark(active.first_index, active.end, last, self._tail.term, self._commit_index)
+                        )
+                    else:
+                        self._note(self._write_mark)
             except OSError as error:
                 with self._append_lock, contextlib.suppress(OSError):
                     active.trim()  # the padding may be what did not fit
                 raise self._refusal(error, "syncing the log") from error
             return self._durable_index
 
-    def commit(self, index: int) -> int:
+    def flush_mark(self) -> None:
+        """Write what `sync` and `commit` have deferred, if anything. Raises LogFailedError."""
+        with self._commit_lock:
+            self._check_usable()
+            try:
+                self._note(lambda: self._marks.note_commit(self._commit_index))
+            except OSError as error:
+                raise self._failed(error, "noting how far the log is durable") from error
+
+    def commit(self, index: int, *, defer_mark: bool = False) -> int:
         """Entries up to `index` are committed: folds them and lets readers see whole transactions. Gives
         `visible_index`.
 
         Never goes back; StoreError for an entry that is not here. If something that follows from the entries finds no
         room on the disk, readers see nothing new and `commit_index` stays: call it again.
+
+        `defer_mark`: leave the note of what is committed to `flush_mark`. An older note is true as well.
         """
         with self._commit_lock:
             self._check_usable()
@@ -468,7 +487,7 @@ class Log:
             try:
                 self._commits.fold(index, self._newest)
                 if self._settle():
-                    self._publish()
+                    self._publish(defer_mark)
             except OSError as error:
                 raise self._failed(error, "committing") from error
             return self._visible_index
@@ -484,11 +503,12 @@ class Log:
             return False
         return True
 
-    def _publish(self) -> None:
+    def _publish(self, defer_mark: bool) -> None:
         state = self._commits.state
         self._watermark.publish(state.visible_index, state.index)
         self._commit_index, self._visible_index = state.index, state.visible_index
-        self._note(lambda: self._marks.note_commit(state.index))
+        if not defer_mark or self._commits.purged:
+            self._note(lambda: self._marks.note_commit(state.index))
         if self._commits.purged:
             self._drop_before(state.first_index)
             self._commits.compact_catalogue()

@@ -1,9 +1,10 @@
 """Two small files beside the segments: how far the log is known to be durable, and Raft's term and vote.
 
-``mark`` tells a torn tail from damage in the middle. After every fsync of the log the writer notes how far that fsync
-reached, without an fsync of the note itself: when the note survives it is true, and when an older one survives, that
-one is true as well. Two slots are written in turn, so a torn note leaves the one before it. Only when the log is cut
-back is the note fsynced, *before* the cut: it must never claim more than there is.
+``mark`` tells a torn tail from damage in the middle. After an fsync of the log (under load, some milliseconds later)
+the writer notes how far it reached, without an fsync of the note itself: when the note survives it is true, and when an
+older one survives, that one is true as well. Two slots are written in turn,
+so a torn note leaves the one before it. Only when the log is cut back is the note fsynced, *before* the cut: it must
+never claim more than there is.
 
 ``hardstate`` is replaced as a whole (temporary file, fsync, rename, fsync of the directory), so a vote is durable
 before it is told.
@@ -55,6 +56,7 @@ class MarkFile:
             fsync_directory(directory)
         self._lock = threading.Lock()
         self._sequence = 0
+        self._deferred: Mark | None = None
         self.mark: Mark | None = None
         for slot in range(2):
             found = _parse(read_at(self._file.fd, _SLOT.size, slot * _SLOT_STRIDE))
@@ -68,19 +70,24 @@ class MarkFile:
             if durable:
                 fdatasync(self._file.fd)
 
+    def defer(self, mark: Mark) -> None:
+        """Keep `mark` in memory until the next `note_commit`, which then writes both at once."""
+        with self._lock:
+            self._deferred = mark
+
     def note_commit(self, index: int) -> None:
         """Entries up to `index` are committed: noted as far as they are durable."""
         with self._lock:
-            mark = self.mark
-            if mark is not None and min(index, mark.index) > mark.commit_index:
-                self._write(Mark(mark.segment, mark.offset, mark.index, mark.term, min(index, mark.index)))
+            mark = self._deferred or self.mark
+            if mark is not None and (self._deferred or min(index, mark.index) > mark.commit_index):
+                self._write(Mark(*mark[:4], max(min(index, mark.index), mark.commit_index)))
 
     def _write(self, mark: Mark) -> None:
         self._sequence += 1
         rest = _SLOT.pack(0, 0, self._sequence, *mark)[8:]
         slot = struct.pack("<II", _SLOT_MAGIC, crc32(rest)) + rest
         write_at(self._file.fd, [slot], self._sequence % 2 * _SLOT_STRIDE)
-        self.mark = mark
+        self.mark, self._deferred = mark, None
 
 
 def _parse(slot: bytes) -> tuple[int, Mark] | None:

@@ -14,6 +14,7 @@ import struct
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from typing import NamedTuple
 
 from kingbus_node.store.durable import FileHandle, read_at
 from kingbus_node.store.entry import HEADER_SIZE, Header, Json, parse_header
@@ -99,8 +100,7 @@ def read_header(file: FileHandle, first_index: int) -> SegmentHeader:
     return SegmentHeader(first, term, snapshot, length)
 
 
-@dataclass(frozen=True, slots=True)
-class Located:
+class Located(NamedTuple):
     """An entry's header and meta, and where the entry is in its segment's ``.log``."""
 
     offset: int

@@ -39,6 +39,7 @@ from kingbus_node.store.state import LogState
 
 logger = logging.getLogger(__name__)
 
+_DATA = int(Kind.DATA)
 _CHUNK = 4096  # index records handled at once
 _KEEP_OPEN = 4
 _CHANGE_SECONDS = 10.0  # how long a log may take to be replaced by another
@@ -402,7 +403,7 @@ def derive_record(located: Located, state: LogState) -> tuple[int, ...]:
     """One index record, in field order; `state` is the state after the entry. The check word is left 0."""
     h = located.header
     position = (h.file_id, h.start_pos, h.end_pos, h.timestamp)
-    if h.kind != Kind.DATA:
+    if h.kind != _DATA:
         position = (state.file_id, state.end_pos, state.end_pos, state.timestamp)
     file_id, start_pos, end_pos, timestamp = position
     flags = h.flags & ~Flag.CANCELLED

@@ -33,6 +33,7 @@ from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.store.entry import WHOLE, Flag, Header, Json, Kind, Meta
 from kingbus_node.store.errors import InvalidEntryError
 
+_DATA = int(Kind.DATA)
 _DATA_FLAGS = Flag.FIRST | Flag.LAST | Flag.FILE_START | Flag.FILE_END
 FACT_FLAVOR = "flavor"
 FACT_SOURCE = "source"  # whose binlog the log holds: see `source.resume.source_fact`
@@ -121,7 +122,7 @@ class LogState:
         if header.term < self.term:
             raise InvalidEntryError(f"entry {header.index} has term {header.term}, the one before it {self.term}")
         kind = header.kind
-        if kind == Kind.DATA:
+        if kind == _DATA:
             self._fold_data(header, meta)
         elif kind == Kind.CANCEL:
             self._cancel()
@@ -139,7 +140,18 @@ class LogState:
         self.term = header.term
 
     def _fold_data(self, header: Header, meta: Meta) -> None:
-        flags = header.flags
+        flags, file = header.flags, self.file
+        if (  # the common case: whole transactions right behind the last ones
+            flags == WHOLE
+            and self.open_index is None
+            and file is not None
+            and header.file_id == file.id
+            and file.end_pos == header.start_pos <= header.end_pos
+            and not file.closed
+        ):
+            self._execute(header, meta)
+            self.file, self.timestamp = CurrentFile(*file[:4], header.end_pos, False, file.left_out), header.timestamp
+            return
         if bool(flags & Flag.FIRST) != (self.open_index is None):
             what = "begins" if flags & Flag.FIRST else "continues"
             raise InvalidEntryError(
@@ -152,15 +164,10 @@ class LogState:
             raise InvalidEntryError(f"entry {header.index} has the unknown flags {flags:#04x}")
         if flags & (Flag.FILE_START | Flag.FILE_END) and flags & WHOLE != WHOLE:
             raise InvalidEntryError(f"entry {header.index} begins or ends a source file, so it cannot be a fragment")
-        executed = self.executed
-        if executed is None:
+        if self.executed is None:
             raise InvalidEntryError(f"entry {header.index} holds events, but no STATE entry has set the flavor yet")
         file = self._next_file(header, meta)
-        if meta.gtids:
-            try:
-                executed.apply_delta(meta.gtids)
-            except BinlogError as error:
-                raise InvalidEntryError(f"entry {header.index} holds no {self.flavor} GTIDs: {error}") from error
+        self._execute(header, meta)
         if not flags & Flag.LAST:
             if self.open_index is None:
                 self.open_index = header.index
@@ -170,6 +177,13 @@ class LogState:
             self.open_index = None
         self.file = file
         self.timestamp = header.timestamp
+
+    def _execute(self, header: Header, meta: Meta) -> None:
+        if meta.gtids and self.executed is not None:
+            try:
+                self.executed.apply_delta(meta.gtids)
+            except BinlogError as error:
+                raise InvalidEntryError(f"entry {header.index} holds no {self.flavor} GTIDs: {error}") from error
 
     def _next_file(self, header: Header, meta: Meta) -> CurrentFile:
         """The current file after this entry."""

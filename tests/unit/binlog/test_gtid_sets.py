@@ -239,3 +239,14 @@ def test_thousands_of_intervals_are_no_burden() -> None:
     assert even.count == 100_000
     # ~0.5 s here; a quadratic algorithm would take minutes
     assert time.perf_counter() - started < 20
+
+
+def test_a_copy_and_its_original_change_independently() -> None:
+    uuid = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
+    original = GtidSet.parse(f"{uuid}:1-5")
+    original.apply_delta(GtidSet.parse(f"{uuid}:6").encode())
+    copy = original.copy()
+    second_copy = copy.copy()
+    original.apply_delta(GtidSet.parse(f"{uuid}:7").encode())
+    copy |= GtidSet.parse(f"{uuid}:9")
+    assert (str(original), str(copy), str(second_copy)) == (f"{uuid}:1-7", f"{uuid}:1-6:9", f"{uuid}:1-6")

@@ -105,15 +105,10 @@ def _connected(control: socket.socket, bulk: socket.socket | None = None) -> Con
 
 def test_entries_and_snapshots_do_not_hold_up_what_is_short(pair: tuple[socket.socket, socket.socket]) -> None:
     link = Link(_connected(*pair), 1 << 20, 0.0)
-    link.send(Append(1, 0, 0, 0, 0, (Entry(1, 1, Kind.DATA, (b"x" * 1000,), 1000),)))
-    link.send(Install(1, 0, 1, 1, b"", b"{}"))
-    bulk = link.bulk.queued
-    assert bulk > 1000
-    assert link.control.queued == 0
+    assert link.lane_for(Append(1, 0, 0, 0, 0, (Entry(1, 1, Kind.DATA, (b"x" * 1000,), 1000),))) is link.bulk
+    assert link.lane_for(Install(1, 0, 1, 1, b"", b"{}")) is link.bulk
     for message in (Append(1, 0, 0, 0, 7), TimeoutNow(1), Ping(1), Pong(1)):
-        link.send(message)
-    assert link.bulk.queued == bulk
-    assert link.control.queued > 0
+        assert link.lane_for(message) is link.control
 
 
 def test_the_round_trip_is_smoothed(pair: tuple[socket.socket, socket.socket]) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 
 import pytest
 from unit.source.origin import Origin, stream
@@ -18,6 +19,7 @@ from kingbus_node.config import SourceSettings
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.source.checks import Replica, SourceFacts
 from kingbus_node.source.errors import Disconnected, PositionGone, SourceEnd, SourceError
+from kingbus_node.source.live import LiveIngest
 from kingbus_node.source.reader import SourceReader
 from kingbus_node.source.resume import Plan, make_plan
 from kingbus_node.store.entry import HEADER_SIZE, OFFSET_MASK, Entry, Flag, Kind, encode
@@ -138,6 +140,7 @@ class Script:
         self.end = end
         self.sent: list[bytes] = []
         self.pause = False
+        self.backlog = b""
 
     def receive_into(self, room: memoryview) -> int:
         if self.pause:
@@ -162,6 +165,12 @@ class Script:
     def send(self, data: bytes) -> None:
         self.sent.append(data)
 
+    def send_nowait(self, data: bytes) -> None:
+        self.sent.append(data)
+
+    def drain(self) -> None:
+        pass
+
     def close(self) -> None:
         pass
 
@@ -173,18 +182,33 @@ def everything() -> Iterator[int]:
 
 
 class Harness:
-    """A reader with its log. `entry_bytes`: as for `SourceReader`."""
+    """A reader with its log. `entry_bytes`: as for `SourceReader`. `live`: the reader may use the live path."""
 
-    def __init__(self, *, start: str = "earliest", entry_bytes: int = 1 << 20) -> None:
+    def __init__(self, *, start: str = "earliest", entry_bytes: int = 1 << 20, live: bool = False) -> None:
         self.log = MemoryLog()
         settings = SourceSettings.model_validate({"endpoints": ["127.0.0.1:1"], "user": "repl", "start": start})
         replica = Replica(100, "77777777-e697-11f1-8268-02fc00000001")
-        self.reader = SourceReader(settings, self.log, self.log, replica, entry_bytes=entry_bytes)
+        lend = self._drive if live else None
+        self.live_entries = 0
+        self.reader = SourceReader(settings, self.log, self.log, replica, entry_bytes=entry_bytes, lend=lend)
         self.log.add_commit_listener(self.reader.committed)
         self.start = start
         self.gone: tuple[str, int] | None = None
         self.acks: list[bytes] = []
         self.commands: list[bytes] = []
+
+    @contextmanager
+    def _drive(self, feed: LiveIngest) -> Iterator[None]:
+        """Play the Raft loop in the reader's own thread, until the feed asks to be dropped."""
+
+        def offer(entry: Entry) -> int:
+            self.live_entries += 1
+            return self.log.propose([entry])
+
+        while feed.pull(offer) and feed.committed(self.log.commit_index):
+            pass
+        feed.dropped()
+        yield
 
     def session(
         self,

@@ -1,0 +1,124 @@
+"""The Raft loop drives a feed itself, and reports a commit to it only after a majority's fsync."""
+
+from __future__ import annotations
+
+import socket
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from clusters.lab import Lab, note, notes, until
+from integration.test_clusters_with_bad_disks import CALM, Disks
+
+from kingbus_node.cluster.feed import Offer
+
+
+class Texts:
+    """A feed that makes one entry of all that was written to it since the last one."""
+
+    def __init__(self) -> None:
+        self.writer, self._socket = socket.socketpair()
+        self._socket.setblocking(False)
+        self.indexes: list[int] = []
+        self.acknowledged = 0
+        self.was_dropped = threading.Event()
+
+    def fileno(self) -> int:
+        return self._socket.fileno()
+
+    def committed(self, index: int) -> bool:
+        self.acknowledged = index
+        return True
+
+    def pull(self, offer: Offer) -> bool:
+        try:
+            text = self._socket.recv(1000).decode()
+        except BlockingIOError:
+            return True
+        index = offer(note(text))
+        if index is not None:
+            self.indexes.append(index)
+        return index is not None
+
+    def dropped(self) -> None:
+        self.was_dropped.set()
+
+    def write(self, text: str) -> int:
+        """Write, and return the index of the entry once it is in the log."""
+        count = len(self.indexes)
+        self.writer.send(text.encode())
+        until(lambda: len(self.indexes) > count, "the loop reads the feed")
+        return self.indexes[-1]
+
+    def close(self) -> None:
+        self.writer.close()
+        self._socket.close()
+
+
+@pytest.fixture
+def lab(tmp_path: Path) -> Iterator[Lab]:
+    with Lab(tmp_path) as lab:
+        lab.begin_cluster(3, election_timeout=CALM, slow_sync=120)
+        yield lab
+
+
+@pytest.fixture
+def feed() -> Iterator[Texts]:
+    feed = Texts()
+    yield feed
+    feed.close()
+
+
+def test_entries_in_quick_succession_reach_every_node(lab: Lab, feed: Texts) -> None:
+    leader = lab.write("before")
+    with leader.cluster.lend(leader.cluster.reign(), feed):
+        for _ in range(200):
+            feed.writer.send(b"x")
+            threading.Event().wait(0.0005)  # paces the load; nothing depends on it
+        until(lambda: "".join(notes(leader.log)[1:]) == "x" * 200, "everything is committed")
+        until(lambda: feed.acknowledged == feed.indexes[-1], "and acknowledged")
+    assert feed.was_dropped.is_set()
+    lab.check_equal()
+
+
+@pytest.mark.parametrize("hanging", ["leader and one follower", "both followers"])
+def test_nothing_is_acknowledged_before_a_majority_has_synced(
+    lab: Lab, feed: Texts, monkeypatch: pytest.MonkeyPatch, hanging: str
+) -> None:
+    disks, leader = Disks(monkeypatch), lab.write("before")
+    first, second = (node for node in lab.up() if node is not leader)
+    lab.check_equal()
+    releases = [disks.hang(first), disks.hang(second if hanging == "both followers" else leader)]
+    term = leader.cluster.term
+    with leader.cluster.lend(leader.cluster.reign(), feed):
+        try:
+            index = feed.write("one")
+            until(lambda: all(node.log.last_index == index for node in lab.up()), "every node has written it")
+            until(lambda: any(node.log.durable_index == index for node in lab.up()), "one has synced it")
+            feed.writer.send(b"two")
+            feed.writer.send(b"three")
+            for _ in range(2):  # heartbeats go on although two loops are held up in a sync
+                contact = leader.cluster.contact
+                until(lambda contact=contact: leader.cluster.contact > contact, "a heartbeat")  # type: ignore[misc]
+            assert feed.acknowledged < index
+            assert feed.indexes == [index], "the feed is not read during a commit"
+        finally:
+            for release in releases:
+                release.set()
+        until(lambda: feed.acknowledged > index, "both entries are acknowledged")
+    assert leader.cluster.term == term
+    lab.check_equal()
+    assert notes(leader.log) == ["before", "one", "twothree"]
+
+
+def test_a_feed_is_dropped_with_the_leadership(lab: Lab, feed: Texts) -> None:
+    leader = lab.write("before")
+    with leader.cluster.lend(leader.cluster.reign(), feed):
+        index = feed.write("mine")
+        until(lambda: feed.acknowledged == index, "it is acknowledged")
+        leader.cluster.suspend("the test says so")
+        until(feed.was_dropped.is_set, "the feed is dropped")
+        lab.write("another leader's")
+        lab.check_equal()
+        assert feed.acknowledged == index
