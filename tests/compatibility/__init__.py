@@ -1,0 +1,1 @@
+"""Compatibility of the working tree with the last release: stored data and the protocol between nodes."""

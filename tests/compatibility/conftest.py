@@ -1,0 +1,7 @@
+"""Assertion rewriting for the helper modules of this directory."""
+
+from __future__ import annotations
+
+import pytest
+
+pytest.register_assert_rewrite("compatibility.commands", "compatibility.mixed_cluster", "compatibility.observe")

@@ -1,0 +1,80 @@
+"""The layout of the data that the release wrote, shared by `record.py` and the tests that open it.
+
+The tarball holds the data directories `node-N/data` and the archives `archive-plain` and `archive-encrypted`.
+"""
+
+from __future__ import annotations
+
+import json
+import tarfile
+from dataclasses import dataclass
+from pathlib import Path
+
+from compatibility.versions import RELEASE, Version, VersionedNode
+from kingbus_node.demo.node_process import Listening, Place
+
+TARBALL = Path(__file__).parent / "data" / f"release-{RELEASE}.tar.xz"
+MANIFEST = TARBALL.with_name(f"release-{RELEASE}.json")
+ARCHIVES = ("plain", "encrypted")
+
+# Addresses are stored in the log, so they are fixed. No other test uses 127.78.0.0/24 or these ports.
+SOURCE_HOST = "127.78.0.100"
+SOURCE_PORT = 7532
+_RAFT_PORT = 7531
+
+UTC = {"default-time-zone": "+00:00"}
+"""Server options: table checksums include TIMESTAMP columns as text."""
+
+_ENCRYPTION_KEY = bytes(range(32)).hex()
+
+
+@dataclass(frozen=True, slots=True)
+class Manifest:
+    """The expected contents of the tarball."""
+
+    cluster_id: str
+    incarnations: dict[str, str]
+    """The identity of each data directory, by node name."""
+    server_uuid: str
+    """The UUID that the cluster shows to replicas."""
+    gtid_executed: str
+    transactions: int
+    binlogs: dict[str, str]
+    """The SHA-256 of each binlog as the source served it, by name."""
+    tables: dict[str, list[int]]
+    """The row count and checksum of each table on the source."""
+    archive_objects: dict[str, int]
+    """The number of objects in each archive."""
+
+    @classmethod
+    def load(cls) -> Manifest:
+        return cls(**json.loads(MANIFEST.read_text()))
+
+
+def extract(directory: Path) -> None:
+    """Unpack the tarball into `directory`."""
+    with tarfile.open(TARBALL) as archive:
+        archive.extractall(directory, filter="data")
+
+
+def archive_settings(directory: Path, kind: str) -> dict[str, object]:
+    """Return the `archive` section for one of `ARCHIVES` in `directory`, and write its key file."""
+    settings: dict[str, object] = {"url": (directory / f"archive-{kind}").as_uri(), "interval": "1s"}
+    if kind == "encrypted":
+        key_file = directory / "archive.key"
+        key_file.write_text(_ENCRYPTION_KEY)
+        settings["encryption"] = {"key_file": str(key_file)}
+    return settings
+
+
+def recorded_nodes(source: Listening, directory: Path, version: Version) -> list[VersionedNode]:
+    """Return the three nodes of the recorded cluster, which writes the plain archive."""
+    settings: dict[str, dict[str, object]] = {
+        "storage": {"segment_bytes": "64KiB", "retention": {"max_age": None}},  # the data gets older every day
+        "archive": archive_settings(directory, "plain"),
+    }
+    nodes = [VersionedNode(source, directory / f"node-{number}", version, settings) for number in (1, 2, 3)]
+    for number, node in enumerate(nodes, 1):
+        node.place = Place(address=f"127.78.0.{number}", source=SOURCE_HOST)
+        node.raft_port = _RAFT_PORT
+    return nodes

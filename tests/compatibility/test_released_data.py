@@ -1,0 +1,87 @@
+"""The working tree opens the data directories and archives that the release wrote."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+import yaml
+from servers.archives import kingbus, restoring
+from servers.fixtures import Pool
+from tools import cache_folder
+
+from compatibility.observe import MYSQL, TIMEOUT, binlog_digests, call, has_copied_log, local_status, query, verify_log
+from compatibility.recording import ARCHIVES, SOURCE_PORT, UTC, Manifest, archive_settings, extract, recorded_nodes
+from compatibility.versions import Version, cluster_of
+from kingbus_node.archive.checking import walk
+from kingbus_node.archive.choosing import parcels_of
+from kingbus_node.config import load_reading
+from kingbus_node.demo.compare import table_sums
+from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER
+from kingbus_node.demo.node_process import NodeProcess
+from kingbus_node.demo.replication import Upstream, caught_up, executed, replicate, status
+from kingbus_node.demo.servers import locked
+from kingbus_node.demo.waiting import wait_until
+
+
+@dataclass(frozen=True, slots=True)
+class StoppedSource:
+    """The recorded source. The log says that replication from it is stopped, so no node connects to it."""
+
+    port: int = SOURCE_PORT
+    public_key: Path | None = None
+
+
+def test_released_cluster_starts_with_same_identity_gtids_and_binlogs(pool: Pool) -> None:
+    expected = Manifest.load()
+    extract(pool.folder)
+    cluster = cluster_of(pool, StoppedSource(), recorded_nodes(StoppedSource(), pool.folder, Version.NEW))
+    # The Raft addresses are fixed, so test runs on one machine take turns.
+    with locked(cache_folder() / "released-cluster.lock"), cluster:
+        # Append to the released segments before they are verified.
+        call(cluster.wait_leader(), "PUT", "/v1/source", {"server_id": 4711})
+        for node in cluster.nodes:
+            node_status = local_status(node)
+            assert node_status["cluster_id"] == expected.cluster_id
+            assert node_status["disk"] == expected.incarnations[node.name]
+            assert {member["name"] for member in node_status["members"]} == expected.incarnations.keys()
+            assert node.executed() == expected.gtid_executed
+            assert query(node.port, "SELECT @@server_uuid") == [(expected.server_uuid,)]
+            assert binlog_digests(node.port) == expected.binlogs
+            assert verify_log(node)["transactions"] == expected.transactions
+            assert not has_copied_log(node)
+
+
+@pytest.mark.parametrize("kind", ARCHIVES)
+def test_released_archive_lists_verifies_and_restores(pool: Pool, kind: str) -> None:
+    expected = Manifest.load()
+    extract(pool.folder)
+    host = NodeProcess(StoppedSource(), pool.folder)  # never started: the commands only read its configuration
+    config = pool.folder / "kingbus.yaml"
+    config.write_text(yaml.safe_dump({"archive": archive_settings(pool.folder, kind)}))
+    (pool.folder / "users.yaml").write_text(
+        yaml.safe_dump([{"user": REPLICATION_USER, "password": REPLICATION_PASSWORD}])
+    )
+
+    objects = list(walk(parcels_of(load_reading(config).archive), 1))
+    assert [problem for problem in objects if isinstance(problem, str)] == []
+    assert len(objects) == expected.archive_objects[kind]
+
+    verified = kingbus(host, "archive", "verify")
+    assert verified.returncode == 0, verified.stdout + verified.stderr
+    assert "Can be restored: any backup" in verified.stdout
+
+    server = pool.server(MYSQL, {**UTC, "server-id": 2})  # the recorded source had server id 1
+    with restoring(host, pool.folder / "restore.log") as port:
+        assert binlog_digests(port) == expected.binlogs
+        replicate(server, Upstream(port))
+        wait_until(
+            lambda: caught_up(server, expected.gtid_executed),
+            TIMEOUT,
+            "the server to apply the whole archive",
+            interval=0.1,
+            found=lambda: repr(status(server)),
+        )
+    assert executed(server) == expected.gtid_executed
+    assert {name: [table.rows, table.checksum] for name, table in table_sums(server).items()} == expected.tables

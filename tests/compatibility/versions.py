@@ -1,0 +1,118 @@
+"""Node processes that run either the released code or the working tree."""
+
+from __future__ import annotations
+
+import io
+import shutil
+import subprocess
+import tarfile
+from contextlib import suppress
+from dataclasses import replace
+from enum import StrEnum
+from pathlib import Path
+
+from servers.fixtures import Pool
+from servers.processes import children
+from tools import cache_folder
+
+from kingbus_node.demo.cluster_process import ClusterProcess
+from kingbus_node.demo.node_process import Listening, NodeProcess, Settings
+from kingbus_node.demo.servers import locked
+from kingbus_node.demo.waiting import wait_until
+
+RELEASE_COMMIT = "531b6517ced73562a5d618c73cd399ea0c357f1e"
+RELEASE = RELEASE_COMMIT[:7]
+
+_REPOSITORY = Path(__file__).parents[2]
+_MARKER_FILE = Path("kingbus_node/__init__.py")
+# The version number does not tell the two trees apart. This is the only change to the released code: a process that
+# imports it keeps one of its files open, which /proc shows.
+_MARKER_CODE = "\nimport os as _os\n\n_os.open(__file__, _os.O_RDONLY)\n"
+
+
+class Version(StrEnum):
+    """The code that a node runs: OLD is the release, NEW is the working tree."""
+
+    OLD = "old"
+    NEW = "new"
+
+    @property
+    def other(self) -> Version:
+        return Version.NEW if self is Version.OLD else Version.OLD
+
+
+def released_code() -> Path:
+    """Return the import root of the release, exported from git into the cache on first use.
+
+    Raises RuntimeError if the repository lacks the commit.
+    """
+    target = cache_folder() / f"kingbus-node-{RELEASE}"
+    with locked(target.with_suffix(".lock")):
+        if target.is_dir():
+            return target
+        command = ["git", "-C", str(_REPOSITORY), "archive", f"{RELEASE_COMMIT}:node"]
+        export = subprocess.run(command, capture_output=True, check=False)
+        if export.returncode:
+            raise RuntimeError(
+                f"cannot export release {RELEASE} from git: {export.stderr.decode(errors='replace').strip()}. "
+                "These tests need the full history; in a shallow clone, run `git fetch --unshallow`"
+            )
+        partial = target.with_suffix(".partial")
+        shutil.rmtree(partial, ignore_errors=True)
+        with tarfile.open(fileobj=io.BytesIO(export.stdout)) as archive:
+            archive.extractall(partial, filter="data")
+        with (partial / _MARKER_FILE).open("a") as file:
+            file.write(_MARKER_CODE)
+        return partial.rename(target)
+
+
+class VersionedNode(NodeProcess):
+    """A cluster node on loopback. A change of `version` takes effect at its next start."""
+
+    def __init__(self, source: Listening, directory: Path, version: Version, settings: Settings) -> None:
+        """Name the node after `directory`."""
+        super().__init__(source, directory, name=directory.name, settings=settings)
+        self.version = version
+        self.alone = False
+
+    def __repr__(self) -> str:
+        return f"<{self.name} ({self.version} code) port={self.port} admin={self.admin_port} {self.folder}>"
+
+    def configuration(self) -> dict[str, dict[str, object]]:
+        # With a command prefix, the base class would open the admin API on all addresses. The token makes forwarded
+        # commands carry their proof.
+        admin: dict[str, object] = {"listen": f"127.0.0.1:{self.admin_port}", "token_file": "token"}
+        return super().configuration() | {"admin": admin}
+
+    def launch(self) -> None:
+        prefix = ("env", f"PYTHONPATH={released_code()}") if self.version is Version.OLD else ()
+        self.place = replace(self.place, command=prefix)
+        super().launch()
+
+    def check_version(self) -> None:
+        """Raise Timeout unless the core process and all its children run the code of `version`."""
+
+        def versions() -> set[Version]:
+            return {_version_of(pid) for pid in (self.pid, *children(self.pid))}
+
+        # A child that has just started may not have imported anything yet.
+        what = f"all processes of {self!r} to run the {self.version} code"
+        wait_until(lambda: versions() == {self.version}, 60, what, found=lambda: str(versions()))
+
+
+def cluster_of(pool: Pool, source: Listening, nodes: list[VersionedNode]) -> ClusterProcess:
+    """Return a cluster of `nodes`, not started yet. The pool kills them and reports their logs."""
+    cluster = ClusterProcess(source, pool.folder, size=0)
+    cluster.nodes += nodes
+    pool._nodes += nodes
+    return cluster
+
+
+def _version_of(pid: int) -> Version:
+    marker = released_code() / _MARKER_FILE
+    with suppress(FileNotFoundError, ProcessLookupError):
+        for descriptor in Path(f"/proc/{pid}/fd").iterdir():
+            with suppress(FileNotFoundError):
+                if descriptor.readlink() == marker:
+                    return Version.OLD
+    return Version.NEW
