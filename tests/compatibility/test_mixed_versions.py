@@ -1,0 +1,107 @@
+"""Nodes of the release ("old") and of the working tree ("new") run in one cluster, as in a rolling upgrade."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from unittest.mock import MagicMock
+
+import pytest
+from servers.fixtures import Pool
+
+from compatibility.commands import SCENARIOS
+from compatibility.mixed_cluster import MixedCluster
+from compatibility.observe import TIMEOUT, has_copied_log, local_status, verify_log
+from compatibility.versions import Version, VersionedNode
+from kingbus_node.demo.waiting import wait_until
+from kingbus_node.leader.by_leader import ByLeader
+from kingbus_node.leader.orders import Orders
+
+
+@pytest.fixture(scope="module")
+def mixed(module_pool: Pool) -> MixedCluster:
+    return MixedCluster(module_pool)
+
+
+def test_every_forwarded_command_has_a_scenario() -> None:
+    config = MagicMock()
+    config.admin.token_file = None
+    orders = Orders(config, *(MagicMock() for _ in range(6)))
+    forwarders = [value for value in vars(orders).values() if isinstance(value, ByLeader)]
+    forwarded = {f"{forwarder._stream}/{name}" for forwarder in forwarders for name in forwarder._orders}
+    assert forwarded == {command for scenario in SCENARIOS.values() for command in scenario.commands}
+
+
+@pytest.mark.parametrize("version", Version, ids=lambda version: f"{version}-leader")
+def test_other_version_completes_the_quorum_and_serves_same_bytes(mixed: MixedCluster, version: Version) -> None:
+    follower, leader = mixed.node(version.other), mixed.node(version)
+    mixed.make_leader(leader)
+    with paused([node for node in mixed.nodes if node not in (leader, follower)]):
+        mixed.write()
+    mixed.check_replication()
+
+
+@pytest.mark.parametrize("scenario", SCENARIOS)
+@pytest.mark.parametrize("version", Version, ids=lambda version: f"{version}-leader")
+def test_follower_forwards_commands_to_other_version(mixed: MixedCluster, version: Version, scenario: str) -> None:
+    follower, leader = mixed.node(version.other), mixed.node(version)
+    mixed.make_leader(leader)
+    SCENARIOS[scenario].run(mixed, leader, follower)
+
+
+@pytest.mark.parametrize(
+    ("version", "crash"),
+    [
+        pytest.param(Version.NEW, False, id="rollback-after-clean-stop"),
+        pytest.param(Version.OLD, True, id="upgrade-after-kill"),
+        pytest.param(Version.NEW, True, id="rollback-after-kill"),
+    ],
+)
+def test_other_version_opens_data_directory(mixed: MixedCluster, version: Version, crash: bool) -> None:
+    node = mixed.node(version)
+    others = [other for other in mixed.nodes if other is not node]
+    leader = others[0]
+    mixed.make_leader(leader)
+    mixed.write()  # the newest segment is now one that `version` created
+
+    with mixed.workload.in_background():
+        start = local_status(leader)["last_index"]
+        wait_until(lambda: acknowledged_index(leader, node) >= start + 20, TIMEOUT, "commits under load")
+        before = local_status(node)
+        acknowledged = acknowledged_index(leader, node)
+        if crash:
+            node.kill()
+        else:
+            node.stop()
+    log_start = node.log.stat().st_size
+
+    # With its peers paused, the node has only what it recovers from its own directory.
+    node.version = version.other
+    with paused(others):
+        recovered = local_status(node.start(ready=False))
+    node.check_version()
+    assert (recovered["cluster_id"], recovered["disk"]) == (before["cluster_id"], before["disk"])
+    assert recovered["term"] >= before["term"]
+    assert recovered["last_index"] >= acknowledged
+
+    mixed.make_leader(node)
+    mixed.check_replication()
+    verify_log(node)
+    assert local_status(node)["disk"] == before["disk"]
+    assert not has_copied_log(node, log_start)
+
+
+def acknowledged_index(leader: VersionedNode, follower: VersionedNode) -> int:
+    """Return the last entry that `follower` has reported to `leader` as durable."""
+    (member,) = (member for member in local_status(leader)["members"] if member["name"] == follower.name)
+    return int(member["match_index"] or 0)
+
+
+@contextmanager
+def paused(nodes: list[VersionedNode]) -> Iterator[None]:
+    """Keep `nodes` stopped with SIGSTOP."""
+    with ExitStack() as stack:
+        for node in nodes:
+            node.pause()
+            stack.callback(node.resume)
+        yield
