@@ -523,7 +523,7 @@ MUTATIONS: dict[str, Mutation] = {
     "change-any-time": Mutation(_leadership(ChangeAnyTime), "changes-at-once", SAFETY),
     "change-before-commit": Mutation(_leadership(ChangeBeforeCommit), "two-changes", SAFETY),
     "configure-when-committed": Mutation(_raft(ConfigureWhenCommitted), 1, SAFETY),
-    "keep-truncated-configuration": Mutation(_raft(KeepTruncatedConfiguration), 40, SAFETY),
+    "keep-truncated-configuration": Mutation(_raft(KeepTruncatedConfiguration), 30, SAFETY),
     "sync-covers-replaced": Mutation(_raft(SyncCoversReplaced), 133, SAFETY),
     "nobody-forgets": Mutation(_disk(NobodyForgets), 7, SAFETY),
     "take-any-disk": Mutation(_raft(TakeAnyDisk), "exchanged-disk", SAFETY),

@@ -13,9 +13,9 @@ from __future__ import annotations
 import platform
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate
-from typing import Final, get_args
+from typing import get_args
 
-from prometheus_client import CollectorRegistry, Counter, Histogram, disable_created_metrics
+from prometheus_client import CollectorRegistry, Counter, disable_created_metrics
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4, generate_latest
 from prometheus_client.registry import Collector
@@ -26,7 +26,6 @@ from kingbus_node.leader.source_view import StateName
 from kingbus_node.serve.latency import BUCKETS, LatencyHistogram
 
 CONTENT_TYPE = CONTENT_TYPE_PLAIN_0_0_4
-_COMMIT_SECONDS: Final = "kingbus_raft_commit_seconds"
 
 disable_created_metrics()  # type: ignore[no-untyped-call]  # a series ``_created`` beside each other one
 
@@ -38,34 +37,20 @@ class Metrics:
         self._registry = CollectorRegistry(auto_describe=False)
         self._version = version
         registry = self._registry
-        text = "Time from a batch being proposed on this node to its commit."
-        self._commit = Histogram(_COMMIT_SECONDS, text, buckets=BUCKETS, registry=registry)
-        text = "Time that one fdatasync of the log took."
-        self._fsync = Histogram("kingbus_fsync_seconds", text, buckets=BUCKETS, registry=registry)
-        text = (
-            "Time from a commit on the source to its semi-sync acknowledgement. Where the source logs no commit time "
-            "(MariaDB, MySQL before 8.0), from when this node received the transaction."
-        )
-        self._ack = Histogram("kingbus_source_ack_latency_seconds", text, buckets=BUCKETS, registry=registry)
+        self._latencies = _Latencies()
+        registry.register(self._latencies)
+        self.observe_commit = self._latencies.commit.observe
+        """Record the seconds from the proposal of a batch to its commit. One thread at a time, like the next two."""
+        self.observe_fsync = self._latencies.fsync.observe
+        """Record the seconds that one fdatasync took."""
+        self.observe_ack = self._latencies.ack.observe
+        """Record the seconds from a commit on the source to its acknowledgement."""
         text = "Damages found in the log, by readers, by other nodes and by reading it again."
         self._corruptions = Counter("kingbus_store_corruptions", text, registry=registry)
 
-    def observe_commit(self, seconds: float) -> None:
-        """A batch was committed ``seconds`` after it was proposed. Any thread."""
-        self._commit.observe(seconds)
-
     def commits(self) -> tuple[int, float]:
         """How many batches were committed, and how many seconds they took together."""
-        count, seconds = (self._registry.get_sample_value(f"{_COMMIT_SECONDS}_{part}") for part in ("count", "sum"))
-        return int(count or 0), seconds or 0.0
-
-    def observe_fsync(self, seconds: float) -> None:
-        """One fdatasync took ``seconds``. Any thread."""
-        self._fsync.observe(seconds)
-
-    def observe_ack(self, seconds: float) -> None:
-        """Record an acknowledgement sent `seconds` after the commit; less than 0 (clock skew) is 0. Any thread."""
-        self._ack.observe(max(seconds, 0.0))
+        return sum(self._latencies.commit.counts), self._latencies.commit.seconds
 
     def note_corruptions(self, count: int) -> None:
         """So many damages were found in the log. Any thread."""
@@ -82,6 +67,24 @@ class Metrics:
     def exposition(self) -> bytes:
         """The text that Prometheus scrapes, in the format of ``CONTENT_TYPE``."""
         return generate_latest(self._registry)
+
+
+class _Latencies(Collector):
+    """The histograms that every commit feeds. Unlike those of `prometheus_client` they take no locks."""
+
+    def __init__(self) -> None:
+        self.commit, self.fsync, self.ack = LatencyHistogram(), LatencyHistogram(), LatencyHistogram()
+
+    def collect(self) -> Iterable[Metric]:
+        yield _histogram(
+            "raft_commit_seconds", "Time from a batch being proposed on this node to its commit.", self.commit
+        )
+        yield _histogram("fsync_seconds", "Time that one fdatasync of the log took.", self.fsync)
+        text = (
+            "Time from a commit on the source to its semi-sync acknowledgement. Where the source logs no commit time "
+            "(MariaDB, MySQL before 8.0), from when this node received the transaction."
+        )
+        yield _histogram("source_ack_latency_seconds", text, self.ack)
 
 
 class _Snapshot(Collector):
@@ -235,10 +238,12 @@ def _send_latency(latency: LatencyHistogram) -> Metric:
         "for each batch, from its oldest transaction. Where the source logs no commit time (MariaDB, MySQL before "
         "8.0), from when the transaction was committed in this node's log."
     )
+    return _histogram("replica_send_latency_seconds", text, latency)
+
+
+def _histogram(name: str, text: str, latency: LatencyHistogram) -> Metric:
     buckets = list(zip([*map(str, BUCKETS), "+Inf"], accumulate(latency.counts), strict=True))
-    return HistogramMetricFamily(
-        "kingbus_replica_send_latency_seconds", text, buckets=buckets, sum_value=latency.seconds
-    )
+    return HistogramMetricFamily(f"kingbus_{name}", text, buckets=buckets, sum_value=latency.seconds)
 
 
 def _replicas(replicas: Sequence[Replica]) -> Iterator[Metric]:

@@ -208,13 +208,25 @@ class Rotate:
         return cls(header, position, name)
 
 
+def mysql_gtid(event: bytes, trailer: int) -> tuple[bytes, int, str]:
+    """Return uuid, number and tag of a GTID or GTID_TAGGED event that ends in `trailer` bytes of checksum.
+
+    A quick form of `Gtid.parse`. The number of an untagged GTID is not checked. Raises BinlogError.
+    """
+    if event[4] == _UNTAGGED_GTID and len(event) >= HEADER_LENGTH + _GTID.size + trailer:
+        _, uuid, number = _GTID.unpack_from(event, HEADER_LENGTH)
+        return uuid, number, ""
+    gtid = Gtid.parse(event, bool(trailer))
+    return gtid.uuid, gtid.number, gtid.tag
+
+
 def commit_time(event: Buffer) -> float:
     """Return the source's commit time from a MySQL GTID event, in Unix seconds; 0 for any other event or before 8.0.
 
     A quick form of `Gtid.immediate_commit_timestamp`, for metrics. `event` must be valid, and may have bytes behind it.
     """
     kind, size = event[4], int.from_bytes(event[9:13], "little")
-    if kind == _UNTAGGED_GTID and size >= _COMMIT_TIME.stop + CHECKSUM_LENGTH:
+    if kind in (_UNTAGGED_GTID, _ANONYMOUS_GTID) and size >= _COMMIT_TIME.stop + CHECKSUM_LENGTH:
         return (int.from_bytes(event[_COMMIT_TIME], "little") & ~(1 << 55)) / 1e6  # bit 55: another timestamp follows
     if kind == EventType.GTID_TAGGED:
         whole = memoryview(event)[:size]
@@ -222,7 +234,7 @@ def commit_time(event: Buffer) -> float:
     return 0.0
 
 
-_UNTAGGED_GTID = int(EventType.GTID)
+_UNTAGGED_GTID, _ANONYMOUS_GTID = int(EventType.GTID), int(EventType.ANONYMOUS_GTID)
 _COMMIT_TIME = slice(HEADER_LENGTH + _GTID.size + _LOGICAL.size, HEADER_LENGTH + _GTID.size + _LOGICAL.size + 7)
 
 

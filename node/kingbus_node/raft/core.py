@@ -899,7 +899,7 @@ class Raft:
         The fault of a core with background syncs: it takes the end of a sync to cover the entries that came in the
         place of removed ones meanwhile. The rule (3.5, 4.1): neither an entry nor a configuration outlives its removal.
 
-        Simulation: ``sync-covers-replaced``, seed 133; ``keep-truncated-configuration``, seed 40.
+        Simulation: ``sync-covers-replaced``, seed 133; ``keep-truncated-configuration``, seed 30.
         """
         if index <= self.commit_index:
             raise self._contradiction(

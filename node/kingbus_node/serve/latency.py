@@ -1,4 +1,4 @@
-"""A latency histogram that a serve process fills and the core process sums."""
+"""A latency histogram that is cheap to fill, and that a serve process can send to the core process."""
 
 from __future__ import annotations
 

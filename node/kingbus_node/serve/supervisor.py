@@ -171,6 +171,8 @@ class Supervisor:
 
     def wake(self) -> None:
         """The log has grown: let the dumps look. Cheap, never blocks."""
+        if not len(self._table):  # a connection is in the table before its worker gets it
+            return
         with self._wake_lock:  # against stop, after which the descriptors may be somebody else's
             for fd in self._wake_fds:
                 os.eventfd_write(fd, 1)  # the counter holds 2**64 - 2 wake-ups, so this cannot block or fail

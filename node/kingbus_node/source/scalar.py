@@ -16,12 +16,12 @@ from typing import Final, NamedTuple
 from kingbus_node.binlog.checksum import CORRECT
 from kingbus_node.binlog.constants import CHECKSUM_LENGTH, HEADER_LENGTH, MAX_PACKET, EventFlag, EventType, Flavor
 from kingbus_node.binlog.errors import BinlogError
+from kingbus_node.binlog.event import mysql_gtid
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.binlog.scan import EVENT_AT, PACKET_HEADER
 from kingbus_node.binlog.statements import BEGIN, COMMIT, statement_kind
-from kingbus_node.binlog.tagged import TaggedIdentities
 from kingbus_node.binlog.transactions import BODY_EVENTS
 from kingbus_node.source.requests import SEMI_SYNC_MAGIC
 from kingbus_node.source.semisync import PREFIX
@@ -36,7 +36,7 @@ _SEMI_SYNC: Final = Struct("<I3sIBIIIH")
 _NO_ACK: Final = bytes([0, SEMI_SYNC_MAGIC, 0])
 _WANTS_ACK: Final = bytes([0, SEMI_SYNC_MAGIC, 1])
 _STORED_HEADER: Final = Struct("<IB")  # length with sequence 0, status byte
-_MYSQL_GTID: Final = Struct("<x16sq")
+_MYSQL_GTID_SIZE: Final = 25  # flags, uuid, number
 _MARIADB_GTID: Final = Struct("<QIB")
 _STANDALONE: Final = 1
 
@@ -163,7 +163,7 @@ class ScalarParser:
         if self._mariadb:
             size = _MARIADB_GTID.size
             return kind == _GTID_MARIADB and body >= size and not event[HEADER_LENGTH + size - 1] & _STANDALONE
-        return (kind == _GTID and body >= _MYSQL_GTID.size) or kind == _GTID_TAGGED
+        return (kind == _GTID and body >= _MYSQL_GTID_SIZE) or kind == _GTID_TAGGED
 
     def _add_gtid(self, gtids: ExecutedSet, event: bytes, server: int, trailer: int) -> bool:
         """Add the GTID of a GTID event to `gtids`. Returns False, or raises BinlogError, if it may not be logged."""
@@ -171,9 +171,6 @@ class ScalarParser:
             sequence, domain, _ = _MARIADB_GTID.unpack_from(event, HEADER_LENGTH)
             gtids.update(domain, server, sequence)
             return bool(sequence > self._taken_sequences.get((domain, server), 0))
-        if event[4] == _GTID:
-            (uuid, number), tag = _MYSQL_GTID.unpack_from(event, HEADER_LENGTH), ""
-        else:
-            (uuid, tag), number = TaggedIdentities().read(event[HEADER_LENGTH : len(event) - trailer])
+        uuid, number, tag = mysql_gtid(event, trailer)
         gtids.add(uuid, number, tag)
         return self._taken is None or not self._taken.has(uuid, number, tag)

@@ -4,8 +4,8 @@ that says whether another one belongs to it. Nothing here comes from a network, 
 
 Core to a serve process: ``accept`` (with a connected socket), ``evict`` (a replica has connected again elsewhere),
 ``kill``, ``serving`` (``reason``: why not, or null), ``answer`` (to an ``ask``), ``stop``. Back: ``ready``, ``alive``
-(every second, from its main thread), ``login``, ``closed``, ``dump``, ``progress``, ``undump``, ``ask`` (what:
-replicas, processes, kill, purge, source, level, untold, mend, fetch). `archive.process` has its own.
+(every second, from its main thread), ``login``, ``closed``, ``dump``, ``progress``, ``undump``, ``latency``, ``ask``
+(what: replicas, processes, kill, purge, source, level, untold, mend, fetch). `archive.process` has its own.
 """
 
 from __future__ import annotations

@@ -8,8 +8,8 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from kingbus_node.binlog.constants import EventType
-from kingbus_node.binlog.event import Gtid, MariadbGtidEvent
+from kingbus_node.binlog.constants import CHECKSUM_LENGTH, EventType
+from kingbus_node.binlog.event import MariadbGtidEvent, commit_time, mysql_gtid
 from kingbus_node.binlog.mariadb import MariadbGtid
 from kingbus_node.binlog.scan import EVENT_AT
 from kingbus_node.serve.dump.semisync import ENDS_TRANSACTION, PREFIX
@@ -107,10 +107,14 @@ class LiveBlock:
         return Packets(data, offsets, requests_ack=requests_ack)
 
     @cached_property
-    def mysql_gtids(self) -> list[Gtid]:
-        """The GTID events of a MySQL source."""
-        rows = (row for row, event_type in enumerate(self._types) if event_type in _MYSQL_GTIDS)
-        return [Gtid.parse(self._event(row), self._checksum) for row in rows]
+    def mysql_gtids(self) -> list[tuple[bytes, int, str]]:
+        """The GTIDs of a MySQL source: uuid, number and tag."""
+        trailer = CHECKSUM_LENGTH if self._checksum else 0
+        return [
+            mysql_gtid(self._event(row), trailer)
+            for row, event_type in enumerate(self._types)
+            if event_type in _MYSQL_GTIDS
+        ]
 
     @cached_property
     def mariadb_gtids(self) -> list[MariadbGtid]:
@@ -125,7 +129,7 @@ class LiveBlock:
         """
         for row, event_type in enumerate(self._types):
             if event_type in _MYSQL_BEGINS:
-                return Gtid.parse(self._event(row), self._checksum).immediate_commit_timestamp / 1e6
+                return commit_time(self._event(row))
             if event_type == EventType.MARIADB_GTID:
                 return 0.0
         return None

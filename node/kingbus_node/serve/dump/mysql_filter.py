@@ -63,7 +63,7 @@ class MysqlFilter:
             return False
         if self._held:
             for gtid in block.mysql_gtids:
-                if self._held.has(gtid.uuid, gtid.number, gtid.tag):
+                if self._held.has(*gtid):
                     return False
         return True
 
