@@ -1,18 +1,20 @@
 """The thread that owns the Raft core of a running node: it waits for sockets, disk and time, and tells the core.
 
-It waits for nothing else that can be left to others. Names and handshakes are `transport`'s threads, fsync is
-`syncer`'s; what it does on the disk itself goes to the page cache. Durable before the next word is said must be term
-and vote, the end of a segment, and what a commit says of source files, which is seldom.
+Name lookups and handshakes belong to the threads of `transport`, and long syncs to `syncer`. The loop itself syncs the
+term and vote, the end of a segment, and the catalogue of source files, all of which are rare.
 
-A round takes what has arrived, short messages before entries, and the time; then readers are shown what is committed,
-the core's messages go out, and a sync is asked for if one is due. Proposals come from other threads, which use the core
-under ``lock`` and wake the loop: all that came meanwhile goes out in one round.
+A round takes its input (short messages before entries, and the time), then acts: it acknowledges commits to the feed,
+reads the feed, shows readers what is committed, sends the core's messages, and starts a sync if one is due. Proposals
+from other threads use the core under ``lock`` and wake the loop; all that came meanwhile goes out in one round.
 
-Waking a thread costs more than what it then does for a small entry. So two things are done where they happen, and not
-here, in the loop's thread: a proposal that is alone is sent by its proposer (``push``), and what rests on a sync is
-told to the core, and a follower's answer sent, by the thread that synced. Who sends holds ``_sending``, which is taken
-before ``lock`` and is what the queues of all links belong to: so messages leave in the order in which the core made
-them. Links come, go and are read from here alone.
+Waking a thread costs more than the work for a small entry, so hand-offs are avoided:
+
+- At the end of the log the loop reads the source itself (`feed`).
+- It does a short sync itself, with `standby` to cover for it if the disk hangs.
+- A proposal that is alone is sent by its proposer (``push``), and the sync thread sends the reply to a long sync.
+
+A sender holds ``_sending``, which is taken before ``lock`` and guards the queues of all links, so messages leave in the
+order in which the core made them. Links are added, removed and read only in rounds.
 """
 
 from __future__ import annotations
@@ -45,6 +47,7 @@ from kingbus_node.cluster.links import (
     LinkError,
 )
 from kingbus_node.cluster.options import ClusterOptions
+from kingbus_node.cluster.standby import SHORT_SYNC_SECONDS, Standby
 from kingbus_node.cluster.syncer import Syncer
 from kingbus_node.cluster.transport import (
     Connected,
@@ -68,8 +71,6 @@ _BEATS: Final = 8
 _CHECK_SECONDS: Final = 0.5
 _SILENCE: Final = 3.0
 _COMMIT_SLICE: Final = 512
-_INLINE_SYNC_SECONDS: Final = 0.01
-"""After a sync that took longer, the next one goes to the sync thread."""
 _INLINE_BYTES: Final = 128 << 10
 """More unsynced bytes go to the sync thread, so that the loop receives the next ones meanwhile."""
 _REVIEW_SECONDS: Final = 0.01
@@ -189,13 +190,10 @@ class Loop:
         self._told_term = (0, False)  # the term, and whether this node led in it, when listeners heard of it last
         self._greeted_as = raft.disk.label
         self.feed = FeedSlot(self._poll)
-        self._turn = threading.Lock()  # held by the thread that runs a round
-        self._inline_sync: float | None = None  # when the sync began that the loop's own thread is in
         self._review_due = False  # whether the observer has yet to see the result of the last round
         self._next_review = 0.0
-        self._stopped = threading.Event()
         self._thread = threading.Thread(target=self._run, name="raft", daemon=True)
-        self._standby = threading.Thread(target=self._stand_by, name="raft-standby", daemon=True)
+        self._standby = Standby(self._standby_round, self.wake, self.fail, self._beat_interval / 2)
 
     def start(self, transport: Transport) -> None:
         """Begins."""
@@ -271,11 +269,9 @@ class Loop:
     def _run(self) -> None:
         try:
             try:
-                self._lead_rounds()
+                self._run_rounds()
             finally:
-                self._stopped.set()
-                self.wake()
-                self._standby.join()
+                self._standby.stop()
         except Exception as error:
             logger.exception("consensus stops: %s", error)
             self._observer.failed(error)
@@ -286,49 +282,26 @@ class Loop:
                 self._forget(link)
             self._turn_away()
 
-    def _lead_rounds(self) -> None:
+    def _run_rounds(self) -> None:
         """Run rounds, and the short syncs between them, until the loop is closed."""
-        synced = False
         while not self._closing:
-            if not self._turn.acquire(blocking=False):
-                self.wake()  # the standby thread has taken over, and waits in poll
-                self._turn.acquire()
-            try:
-                if synced:
-                    self._finish_sync()
-                elif self._trouble is None:
-                    self._take_input()
-                if self._trouble is not None:
-                    raise self._trouble
-                must_sync = self._act(may_sync=not synced)  # input is taken between any two syncs
-            finally:
-                self._turn.release()
-            synced = must_sync and self._sync_inline()
+            self._take_input()
+            if self._act(may_sync=True) and self._standby.cover(self._syncer.sync_here):
+                self._check_trouble()
+                self._finish_sync()
+                self._act(may_sync=False)  # input is taken between any two syncs in this thread
+            self._check_trouble()
 
-    def _sync_inline(self) -> bool:
-        self._inline_sync = time.monotonic()
-        try:
-            return self._syncer.sync_here()
-        finally:
-            self._inline_sync = None
+    def _check_trouble(self) -> None:
+        if self._trouble is not None:
+            raise self._trouble
 
-    def _stand_by(self) -> None:
-        """Run the rounds while the loop's own thread is held up in a sync, so that heartbeats go on."""
-        try:
-            while not self._stopped.wait(self._beat_interval / 2):
-                begun = self._inline_sync
-                if begun is not None and time.monotonic() - begun > _INLINE_SYNC_SECONDS:
-                    self._replace_during(begun)
-        except Exception as error:  # noqa: BLE001 - the loop's own thread raises it
-            self.fail(error)
-
-    def _replace_during(self, sync: float) -> None:
-        while True:
-            with self._turn:
-                if self._inline_sync is not sync or self._trouble is not None or self._closing:
-                    return
-                self._take_input()
-                self._act(may_sync=False)
+    def _standby_round(self) -> bool:
+        if self._closing or self._trouble is not None:
+            return False
+        self._take_input()
+        self._act(may_sync=False)
+        return True
 
     def _take_input(self) -> None:
         """Wait for sockets or the next deadline, and pass what has happened to the core."""
@@ -589,7 +562,7 @@ class Loop:
             self._flush(self._filled.pop())
         if not begins:
             return False
-        if may_sync and self._syncer.last_seconds < _INLINE_SYNC_SECONDS and self._log.unsynced_bytes <= _INLINE_BYTES:
+        if may_sync and self._syncer.last_seconds < SHORT_SYNC_SECONDS and self._log.unsynced_bytes <= _INLINE_BYTES:
             return True
         self._syncer.request()
         return False

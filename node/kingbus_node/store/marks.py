@@ -2,9 +2,8 @@
 
 ``mark`` tells a torn tail from damage in the middle. After an fsync of the log (under load, some milliseconds later)
 the writer notes how far it reached, without an fsync of the note itself: when the note survives it is true, and when an
-older one survives, that one is true as well. Two slots are written in turn,
-so a torn note leaves the one before it. Only when the log is cut back is the note fsynced, *before* the cut: it must
-never claim more than there is.
+older one survives, that one is true as well. Two slots are written in turn, so a torn note leaves the one before it.
+Only when the log is cut back is the note fsynced, *before* the cut: it must never claim more than there is.
 
 ``hardstate`` is replaced as a whole (temporary file, fsync, rename, fsync of the directory), so a vote is durable
 before it is told.

@@ -1,0 +1,83 @@
+"""A second thread that runs the Raft loop while the first is held up in a sync.
+
+The loop does a short sync in its own thread, because waking the sync thread and being woken again would add to every
+commit. But a disk can hang, and heartbeats must go on then. The standby thread checks a few times per heartbeat
+interval, which costs a commit nothing, and runs the loop's rounds until the sync returns.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable
+from typing import Final
+
+SHORT_SYNC_SECONDS: Final = 0.01
+"""A sync that takes longer is slow: the standby thread may take over, and the next sync goes to the sync thread."""
+
+
+class Standby:
+    """The standby thread, and the turn that lets only one of the two threads run a round at a time.
+
+    :param run_round: runs one round without syncing, and returns False if the loop is ending
+    :param wake: ends the wait in the current round
+    :param fail: receives what `run_round` has raised
+    :param interval: seconds between two checks
+    """
+
+    def __init__(
+        self,
+        run_round: Callable[[], bool],
+        wake: Callable[[], None],
+        fail: Callable[[Exception], None],
+        interval: float,
+    ) -> None:
+        self._run_round = run_round
+        self._wake = wake
+        self._fail = fail
+        self._interval = interval
+        self._turn = threading.Lock()  # held by the loop's own thread, except during `cover`
+        self._turn.acquire()
+        self._sync_begun: float | None = None
+        self._stopped = threading.Event()
+        self._thread = threading.Thread(target=self._run, name="raft-standby", daemon=True)
+
+    def start(self) -> None:
+        """Start the thread."""
+        self._thread.start()
+
+    def stop(self) -> None:
+        """End the thread. For the loop's own thread, outside `cover`."""
+        self._stopped.set()
+        self._thread.join()
+
+    def cover(self, sync: Callable[[], bool]) -> bool:
+        """Call `sync` and return its result. If it is slow, the standby thread runs the rounds meanwhile."""
+        self._sync_begun = time.monotonic()
+        self._turn.release()
+        try:
+            return sync()
+        finally:
+            self._sync_begun = None
+            if not self._turn.acquire(blocking=False):
+                self._wake()
+                self._turn.acquire()
+
+    def _run(self) -> None:
+        try:
+            while not self._stopped.wait(self._interval):
+                begun = self._sync_begun
+                if begun is not None and time.monotonic() - begun > SHORT_SYNC_SECONDS:
+                    self._take_over(begun)
+        except Exception as error:  # noqa: BLE001 - the loop's own thread raises it
+            self._fail(error)
+
+    def _take_over(self, begun: float) -> None:
+        """Run rounds until the sync that began at `begun` has returned."""
+        # Waiting for the turn could take forever: once the sync has returned, the other thread keeps it.
+        while self._turn.acquire(blocking=False):
+            try:
+                if self._sync_begun != begun or not self._run_round():
+                    return
+            finally:
+                self._turn.release()
