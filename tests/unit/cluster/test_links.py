@@ -15,6 +15,7 @@ from kingbus_node.cluster.frames import (
     Framed,
     Ping,
     Pong,
+    encode_frame,
 )
 from kingbus_node.cluster.hello import (
     Hello,
@@ -83,13 +84,24 @@ def test_a_lane_that_takes_nothing_is_given_up(pair: tuple[socket.socket, socket
 
 
 def test_a_lane_says_that_the_peer_is_gone_after_all_that_it_said(pair: tuple[socket.socket, socket.socket]) -> None:
-    sender, receiver = Link(_connected(pair[0]), 1000, 0.0), lane(pair[1])
-    sender.send(TimeoutNow(1))
-    sender.control.flush()
+    sender, receiver = lane(pair[0]), lane(pair[1])
+    assert sender.send_now(encode_frame(TimeoutNow(1))) == []
     pair[0].close()
     assert drain(receiver) == [TimeoutNow(1)]
     with pytest.raises(LinkError, match="the peer closed the connection"):
         drain(receiver)
+
+
+def test_send_now_returns_what_the_socket_does_not_take_and_never_overtakes(
+    pair: tuple[socket.socket, socket.socket],
+) -> None:
+    sender, data = lane(pair[0], limit=8 << 20), bytes(range(256)) * 16384
+    rest = sender.send_now([data])
+    assert 0 < sender.sent_bytes < len(data)
+    assert rest == [data[sender.sent_bytes :]]
+    sender.queue(rest)
+    assert pair[1].recv(len(data)) == data[: sender.sent_bytes]
+    assert sender.send_now([b"later"]) == [b"later"]
 
 
 def test_a_lane_refuses_nonsense(pair: tuple[socket.socket, socket.socket]) -> None:
