@@ -175,5 +175,9 @@ def next_configurations(configuration: Configuration) -> Iterator[Configuration]
 
 
 def _remembers(node: Node, address: str, image: Image) -> bool:
+    """Return whether `node` can tell the disk that it was further. It reports no more than it knows of the log."""
     heard = node.heard.get((address, image.identity.incarnation))
-    return heard is not None and (image.last_index < heard.committed or image.hard_state.term < heard.term)
+    if heard is None:
+        return False
+    committed, term = min(heard.committed, node.raft.known_commit_index), min(heard.term, node.raft.term)
+    return image.last_index < committed or image.hard_state.term < term
