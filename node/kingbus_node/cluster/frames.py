@@ -66,11 +66,9 @@ def encode_frame(message: Framed) -> list[Part]:
     """
     tail: list[Part] = []
     match message:
-        case Append():
+        case Append() | AppendReply():
             first, *tail = encode(message)
             head = bytes(first)
-        case AppendReply():
-            head = bytes(encode(message)[0])
         case Ping(clock, standing):
             head = _BEAT.pack(_PING, clock)
             if standing is not None:

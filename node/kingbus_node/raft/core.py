@@ -458,7 +458,7 @@ class Raft:
         self.suspended = reason
 
     def messages(self, now: float, *, announce: bool = True) -> list[tuple[str, Message]]:
-        """What is to be sent, in order; call it after any input. State that the messages reveal is durable by now.
+        """Return the messages to send, in order. Call it after any input; the state that they reveal is durable.
 
         `announce`: see ``Leadership.flush``.
         """

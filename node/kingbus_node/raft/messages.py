@@ -45,7 +45,7 @@ class Kind(enum.IntEnum):
     """A ``Configuration`` (section 4.1)."""
 
 
-@dataclass(slots=True, unsafe_hash=True)  # never changed, but a frozen class takes four times as long to make
+@dataclass(slots=True, unsafe_hash=True)  # never changed, but a frozen class is slower to create
 class Entry:
     """One entry of the log as Raft carries it: where it belongs, and bytes that only the journal looks into.
 

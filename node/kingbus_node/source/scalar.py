@@ -14,7 +14,15 @@ from struct import Struct
 from typing import Final, NamedTuple
 
 from kingbus_node.binlog.checksum import CORRECT
-from kingbus_node.binlog.constants import CHECKSUM_LENGTH, HEADER_LENGTH, MAX_PACKET, EventFlag, EventType, Flavor
+from kingbus_node.binlog.constants import (
+    CHECKSUM_LENGTH,
+    HEADER_LENGTH,
+    MAX_PACKET,
+    EventFlag,
+    EventType,
+    Flavor,
+    MariadbGtidFlag,
+)
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import mysql_gtid
 from kingbus_node.binlog.executed import ExecutedSet
@@ -38,9 +46,9 @@ _WANTS_ACK: Final = bytes([0, SEMI_SYNC_MAGIC, 1])
 _STORED_HEADER: Final = Struct("<IB")  # length with sequence 0, status byte
 _MYSQL_GTID_SIZE: Final = 25  # flags, uuid, number
 _MARIADB_GTID: Final = Struct("<QIB")
-_STANDALONE: Final = 1
 
 # Plain integers: reading a member of an enum costs more than the comparison.
+_STANDALONE: Final = int(MariadbGtidFlag.STANDALONE)
 _ARTIFICIAL: Final = int(EventFlag.ARTIFICIAL)
 _QUERY: Final = int(EventType.QUERY)
 _XID: Final = int(EventType.XID)

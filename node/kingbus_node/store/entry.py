@@ -245,7 +245,7 @@ def parse_header(data: Buffer, offset: int = 0) -> Header | str:
     return header
 
 
-@dataclass(slots=True, eq=False)  # never changed, but a frozen class takes four times as long to make
+@dataclass(slots=True, eq=False)  # never changed, but a frozen class is slower to create
 class Entry:
     """One entry, as proposed (index and term 0) or as read back. Positions and counts as in `Header`.
 
