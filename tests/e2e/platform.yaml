@@ -1,7 +1,7 @@
 # What platform teams lay over the namespaces of others: objects are changed on their way in. IMAGE and MIRROR are filled in.
 ---
 # Images come from a mirror.
-apiVersion: admissionregistration.k8s.io/v1
+apiVersion: admissionregistration.k8s.io/v1beta1
 kind: MutatingAdmissionPolicy
 metadata: {name: e2e-images}
 spec:
@@ -18,13 +18,13 @@ spec:
       jsonPatch:
         expression: "[JSONPatch{op: 'replace', path: '/spec/template/spec/containers/0/image', value: 'MIRROR'}]"
 ---
-apiVersion: admissionregistration.k8s.io/v1
+apiVersion: admissionregistration.k8s.io/v1beta1
 kind: MutatingAdmissionPolicyBinding
 metadata: {name: e2e-images}
 spec: {policyName: e2e-images}
 ---
 # Pods may run on machines that are kept for somebody.
-apiVersion: admissionregistration.k8s.io/v1
+apiVersion: admissionregistration.k8s.io/v1beta1
 kind: MutatingAdmissionPolicy
 metadata: {name: e2e-tolerations}
 spec:
@@ -41,13 +41,13 @@ spec:
           (has(object.spec.tolerations) ? [] : [JSONPatch{op: 'add', path: '/spec/tolerations', value: []}])
           + [JSONPatch{op: 'add', path: '/spec/tolerations/-', value: Object.spec.tolerations{key: 'kept', operator: 'Exists'}}]
 ---
-apiVersion: admissionregistration.k8s.io/v1
+apiVersion: admissionregistration.k8s.io/v1beta1
 kind: MutatingAdmissionPolicyBinding
 metadata: {name: e2e-tolerations}
 spec: {policyName: e2e-tolerations}
 ---
 # Everything says whose it is.
-apiVersion: admissionregistration.k8s.io/v1
+apiVersion: admissionregistration.k8s.io/v1beta1
 kind: MutatingAdmissionPolicy
 metadata: {name: e2e-owners}
 spec:
@@ -78,7 +78,7 @@ spec:
           Object{metadata: Object.metadata{labels: {'platform.example/team': 'shop'},
           annotations: {'platform.example/cost-center': '4711'}}}
 ---
-apiVersion: admissionregistration.k8s.io/v1
+apiVersion: admissionregistration.k8s.io/v1beta1
 kind: MutatingAdmissionPolicyBinding
 metadata: {name: e2e-owners}
 spec: {policyName: e2e-owners}

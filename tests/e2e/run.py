@@ -28,14 +28,14 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import yaml
-from kube.binaries import BinariesError, ensure_all
-from tools import ToolMissing, helm
+from tools import ToolMissing
+from tools.fetch import fetch_all
 from tools.image import NAME, ROOT, Buildah, docker_answers
 
 from e2e import earlier
+from e2e.local import programs
 from e2e.local.cluster import Cluster, folder
 from e2e.local.node import CONTROL_PLANE, NodeFailed
-from kingbus_node.demo.servers import ensure as ensure_server
 
 NEXT = f"{NAME}-next"
 """Another name of the same image: what a rolling change of images changes to."""
@@ -57,7 +57,7 @@ class Unusable(Exception):
 def _local() -> Cluster:
     if os.geteuid() != 0:
         raise Unusable("expected root, or Docker and kind, or E2E_USE_KUBECONFIG=1 and KUBECONFIG")
-    return Cluster(folder(), ensure_all())
+    return Cluster(folder(), programs.ensure())
 
 
 def _kind() -> bool:
@@ -109,8 +109,7 @@ def _kind_up() -> None:
 
 def test(arguments: Sequence[str]) -> int:
     """Runs the tests. A cluster that is there is used and stays; one that has to be made ends with them."""
-    helm.ensure()
-    ensure_server("mysql-9.7")
+    fetch_all()  # the tests run in the cluster's network, from where nothing can be downloaded
     if os.environ.get("E2E_USE_KUBECONFIG") == "1":
         missing = [name for name in ("KUBECONFIG", "E2E_IMAGE", "E2E_IMAGE_NEXT") if not os.environ.get(name)]
         if missing:
@@ -214,7 +213,7 @@ def main() -> int:
         else:
             print(__doc__, file=sys.stderr)
             return 2
-    except (Unusable, BinariesError, NodeFailed, ToolMissing) as error:
+    except (Unusable, NodeFailed, ToolMissing) as error:
         print(error, file=sys.stderr)
         return 1
     return 0

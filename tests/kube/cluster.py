@@ -26,7 +26,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from kubernetes.aio.client import Configuration
 
 from kingbus_node.demo.ports import ReservedPort
-from kube.binaries import Binaries
+from kube.binaries import APISERVER_OPTIONS, Binaries
 
 DEADLINE = 180.0
 
@@ -100,6 +100,7 @@ def control_plane(binaries: Binaries, folder: Path) -> Iterator[ControlPlane]:
         f"--service-account-signing-key-file={folder / 'sa.key'}",
         "--disable-admission-plugins=ServiceAccount",  # it waits for ServiceAccounts that a controller would make
         "--endpoint-reconciler-type=none",
+        *APISERVER_OPTIONS,
     ]
     admin = Configuration(
         f"https://127.0.0.1:{port}",

@@ -17,7 +17,7 @@ from kingbus_operator.shell.reconcile import Reconciler, Settings
 from kube.test_reconciling import Scene, scene, secret
 from kube.world import Namespace, eventually
 
-_GROUP = "admissionregistration.k8s.io/v1"
+_GROUP = "admissionregistration.k8s.io/v1beta1"
 _IMAGE = "object.spec.template.spec.containers[0].image"
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from servers.documents import ROOT, blocks
 from tools import helm, unpacked
 
-from kube.binaries import ensure
+from kube.binaries import ensure, kubernetes
 from kube.cluster import control_plane, kubeconfig
 
 RELEASED = ROOT / "tests/unit/operator/data/released-crd.yaml"
@@ -29,8 +29,7 @@ def older_chart(folder: Path) -> Path:
 def test_it_is_typed_as_written(tmp_path: Path) -> None:
     """On an API server of its own: other tests would meet what the chart brings for all namespaces."""
     (tmp_path / "bin").mkdir()
-    kubectl = shutil.which("kubectl") or unpacked("kubectl", (), ("kubectl",)) / "usr/bin/kubectl"
-    for name, program in (("helm", helm.ensure()), ("kubectl", kubectl)):
+    for name, program in (("helm", helm.ensure()), ("kubectl", kubernetes() / "kubectl")):
         (tmp_path / "bin" / name).symlink_to(program)
     environment = {**os.environ, "PATH": f"{tmp_path}/bin:{os.environ['PATH']}", "KUBECONFIG": f"{tmp_path}/config"}
 

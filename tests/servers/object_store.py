@@ -8,26 +8,19 @@ import socket
 import subprocess
 import urllib.error
 import urllib.request
-from datetime import UTC, datetime
 from pathlib import Path
 
-from kingbus_node.demo import conda
+from tools import from_conda
+
 from kingbus_node.demo.ports import ReservedPort
-from kingbus_node.demo.servers import cache_folder, locked
 from kingbus_node.demo.waiting import wait_until
 
-_PACKAGE = "seaweedfs ==4.09"
-_AS_OF = datetime(2026, 6, 1, tzinfo=UTC)
 _KEY, _SECRET = "kingbus", "only-for-tests"
 
 
-def _program() -> Path:
-    folder = cache_folder() / "seaweedfs"
-    with locked(folder.with_name("seaweedfs.lock")):
-        if not (folder / "complete").exists():
-            conda.unpack([_PACKAGE], folder, lambda _: None, as_of=_AS_OF)
-            (folder / "complete").touch()
-    return folder / "bin" / "weed"
+def program() -> Path:
+    """Return the path of the server, fetching it on first use."""
+    return from_conda("seaweedfs", "4.09") / "weed"
 
 
 def _two_ports() -> ReservedPort:
@@ -61,7 +54,7 @@ class ObjectStore:
         ports = [f"-{name}.port={port.number}" for name, port in self._ports.items()]
         with (self._folder / "log").open("ab") as log:
             self._process = subprocess.Popen(
-                [_program(), "-logtostderr", "server", f"-dir={self._folder}", "-ip=127.0.0.1", "-s3",
+                [program(), "-logtostderr", "server", f"-dir={self._folder}", "-ip=127.0.0.1", "-s3",
                  "-s3.config=s3.json", "-master.volumeSizeLimitMB=64", "-volume.max=20", "-master.telemetry=false",
                  "-master.peers=none",  # or it waits 20 s for an election
                  "-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock", "-s3.port.iceberg=0", *ports],

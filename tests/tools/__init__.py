@@ -1,19 +1,24 @@
-"""Programs that tests run: from Debian's packages, or built from the Go module proxy.
+"""Programs that tests run, unpacked from Debian or conda-forge packages.
 
-Like the servers of the demo they are kept in a cache folder outside the tree and never installed.
+Like the database servers, they are kept in a cache folder outside the tree and are never installed.
 """
 
 from __future__ import annotations
 
 import os
+import shutil
 from collections.abc import Mapping, Sequence
+from datetime import UTC, datetime
 from pathlib import Path
 
+from kingbus_node.demo import conda
 from kingbus_node.demo.packages import PackageError, unpack
 from kingbus_node.demo.servers import locked
 
 SUITE = "trixie"
 """The Debian release whose packages are used."""
+_CONDA_AS_OF = datetime(2026, 6, 1, tzinfo=UTC)
+"""Newer conda-forge packages are ignored, so that every machine resolves the same dependencies."""
 
 
 class ToolMissing(Exception):
@@ -42,3 +47,21 @@ def unpacked(name: str, packages: Sequence[str], bare: Sequence[str] = ()) -> Pa
                     (new / folder).symlink_to(f"usr/{folder}")
             new.rename(root)
     return root
+
+
+def from_conda(name: str, version: str, *also: str) -> Path:
+    """Return the `bin` folder of a conda-forge package, fetching it on first use. Raises ToolMissing.
+
+    `also` names further packages of the same version.
+    """
+    root = cache_folder() / f"{name}-{version}"
+    with locked(root.with_name(root.name + ".lock")):
+        if not (root / "complete").exists():
+            shutil.rmtree(root, ignore_errors=True)
+            packages = [f"{package} =={version}" for package in (name, *also)]
+            try:
+                conda.unpack(packages, root, lambda _text: None, as_of=_CONDA_AS_OF)
+            except PackageError as error:
+                raise ToolMissing(f"could not fetch {name} {version}: {error}") from error
+            (root / "complete").touch()
+    return root / "bin"

@@ -89,10 +89,15 @@ class Page:
         return base64.b64decode(str(taken["data"]))
 
 
+def ensure() -> Path:
+    """Return the root of the unpacked packages, fetching them on first use."""
+    return unpacked("chromium", ("chromium-headless-shell",), ("fonts-dejavu-core",))
+
+
 @contextmanager
 def browser(log: Path) -> Iterator[Page]:
     """A browser with one tab, as long as the context lasts."""
-    root = unpacked("chromium", ("chromium-headless-shell",), ("fonts-dejavu-core",))
+    root = ensure()
     for folder in ("proc", "dev", "tmp"):
         (root / folder).mkdir(exist_ok=True)
     (orders, to), (answers, back) = os.pipe(), os.pipe()

@@ -10,10 +10,15 @@ from pathlib import Path
 from tools import unpacked
 
 
+def ensure() -> Path:
+    """Return the root of the unpacked packages, fetching them on first use."""
+    return unpacked("haproxy", ("haproxy",))
+
+
 @contextmanager
 def running(configuration: Path) -> Iterator[None]:
     """A HAProxy with this configuration, as long as the context lasts."""
-    root = unpacked("haproxy", ("haproxy",))
+    root = ensure()
     loader = next(root.glob("usr/lib/*/ld-linux*.so.*"))
     command = (loader, "--library-path", loader.parent, root / "usr/sbin/haproxy", "-db", "-f", configuration)
     with configuration.with_suffix(".log").open("wb") as output:

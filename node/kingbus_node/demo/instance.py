@@ -39,6 +39,7 @@ __all__ = [
     "ServerFailed",
     "Value",
     "connect",
+    "data_template",
     "text",
 ]
 
@@ -176,7 +177,7 @@ class Server:
         if self.running:
             return self
         if not self.data.is_dir():
-            _copy_tree(_template(self.binaries), self.data)
+            _copy_tree(data_template(self.binaries), self.data)
         with self.error_log.open("ab") as log:
             self._process = subprocess.Popen(
                 [self.binaries.server, *self._arguments()],
@@ -300,8 +301,8 @@ def _tail(path: Path) -> str:
         return handle.read().decode(errors="replace")
 
 
-def _template(binaries: ServerBinaries) -> Path:
-    """An initialised data directory for these programs, made on first use."""
+def data_template(binaries: ServerBinaries) -> Path:
+    """Return the initialised data directory that new servers copy, creating it on first use."""
     recipe = repr((binaries.version, _COMMON, _BY_FLAVOR, _MYSQL_USERS, _MARIADB_USERS)).encode()
     template = binaries.folder / f"template-{hashlib.sha256(recipe).hexdigest()[:12]}"
     with locked(binaries.folder / "template.lock"):

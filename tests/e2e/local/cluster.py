@@ -12,6 +12,8 @@ from pathlib import Path
 
 import yaml
 
+from kube.binaries import APISERVER_OPTIONS
+
 from e2e.local.images import write_archive
 from e2e.local.node import CONTROL_PLANE, Node, NodeFailed
 from e2e.local.pki import Authority
@@ -193,6 +195,7 @@ class Cluster:
             f"--service-account-key-file={pki / 'sa.pub'}",
             f"--service-account-signing-key-file={pki / 'sa.key'}",
             "--endpoint-reconciler-type=lease",
+            *APISERVER_OPTIONS,
         )
 
         def ready() -> bool:

@@ -1,0 +1,30 @@
+"""`make programs`: fetches every program that the tests run, so that no test has to download or initialise one."""
+
+from __future__ import annotations
+
+import os
+import sys
+
+from kube import binaries
+from servers import object_store
+
+from kingbus_node.demo import servers
+from kingbus_node.demo.instance import data_template
+from tools import ToolMissing, browser, haproxy, helm, prometheus
+
+
+def fetch_all() -> None:
+    """Fetch what is not in the cache yet. Raises ToolMissing or ServerMissing."""
+    for name in servers.RELEASES:
+        data_template(servers.ensure(name, print))
+    for fetch in (binaries.ensure, helm.ensure, object_store.program, prometheus.ensure, haproxy.ensure):
+        fetch()
+    if os.geteuid() == 0:  # only root can run it
+        browser.ensure()
+
+
+if __name__ == "__main__":
+    try:
+        fetch_all()
+    except (ToolMissing, servers.ServerMissing) as error:
+        sys.exit(str(error))
