@@ -28,7 +28,7 @@ from kingbus_node.admin.bodies import Birth
 from kingbus_node.admin.views import Founded
 from kingbus_node.archive.choosing import parcels_of
 from kingbus_node.archive.parcel import About, ParcelError, headers_in
-from kingbus_node.archive.parcels import FACT_ARCHIVE, Parcels
+from kingbus_node.archive.parcels import Parcels
 from kingbus_node.archive.shelf import unpack
 from kingbus_node.cluster.cluster import CLAIM_SECONDS, Cluster
 from kingbus_node.config import Config
@@ -39,7 +39,7 @@ from kingbus_node.source import settings
 from kingbus_node.store.entry import Entry, Flag, Json, Kind, Meta, parse, prepare
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.log import Log
-from kingbus_node.store.state import FACT_CLUSTER_UUID, FACT_SETTINGS, LogState
+from kingbus_node.store.state import FACT_ARCHIVE, FACT_CLUSTER_UUID, FACT_SETTINGS, LogState
 from kingbus_node.store.transfer import stage
 from kingbus_node.util.declined import Declined
 

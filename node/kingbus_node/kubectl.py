@@ -103,7 +103,7 @@ def _run(arguments: Sequence[str]) -> int:
     if not words or words[0] in ("-h", "--help"):
         parser().print_help()
         return 0
-    if words[0] not in kingbus.commands and words[0] != "logs":
+    if words[0] not in _commands() and words[0] != "logs":
         return _kingbus(words)  # which says what is wrong with it, or its version
     command = " ".join(words[:2])
     for name in (words[0], command):
@@ -255,11 +255,18 @@ def _fail(text: str) -> NoReturn:
     sys.exit(f"Error: {text}")
 
 
+def _commands() -> dict[str, click.Command]:
+    """Return the commands of ``kingbus`` by name."""
+    context = click.Context(kingbus)
+    found = {name: kingbus.get_command(context, name) for name in kingbus.list_commands(context)}
+    return {name: command for name, command in found.items() if command is not None}
+
+
 def complete() -> None:
     """The script ``kubectl_complete-kingbus``, by which kubectl completes the last word."""
     *before, last = sys.argv[1:] or [""]
     _, words = parser().parse_known_args(before)
-    commands = {name: command for name, command in kingbus.commands.items() if name not in ELSEWHERE}
+    commands = {name: command for name, command in _commands().items() if name not in ELSEWHERE}
     ours = click.Group("kingbus", {**commands, "logs": click.Command("logs", help="What the pods say.")})
     for item in ShellComplete(ours, {}, "kingbus", "").get_completions(words, last):
         sys.stdout.write(f"{item.value}\t{item.help or ''}\n")

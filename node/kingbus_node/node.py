@@ -21,6 +21,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from http import HTTPStatus
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from kingbus_node import __version__, logs
 from kingbus_node.admin import contents, download, snapshot
@@ -40,20 +41,15 @@ from kingbus_node.admin.views import (
     Status,
     Verdict,
 )
-from kingbus_node.archive.archive import Archive
-from kingbus_node.archive.parcels import FACT_ARCHIVE
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.bootstrap import Bootstrap
 from kingbus_node.cluster import asking
 from kingbus_node.cluster.cluster import Cluster
-from kingbus_node.cluster.options import ClusterOptions
-from kingbus_node.cluster.tls import PeerTlsError
+from kingbus_node.cluster.options import ClusterOptions, PeerTlsError
 from kingbus_node.config import Address, Config, ConfigError, load
 from kingbus_node.fence import Fence
 from kingbus_node.kube.leader_service import LeaderService
 from kingbus_node.kube.own_cluster import own_cluster
 from kingbus_node.kube.source_service import SourceService
-from kingbus_node.leader.archiving import Archiving
 from kingbus_node.leader.away import away
 from kingbus_node.leader.failover import Failover
 from kingbus_node.leader.floors import ReplicaFloors
@@ -82,11 +78,17 @@ from kingbus_node.store.errors import StoreError, UnknownLogError
 from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.scrub import Damages, Scrub
+from kingbus_node.store.state import FACT_ARCHIVE
 from kingbus_node.store.transfer import CopyError
 from kingbus_node.util.declined import Declined
 from kingbus_node.util.ending import Ending, told_to_end
 from kingbus_node.util.limits import allow_all_descriptors
 from kingbus_node.util.service import tell_service_manager
+
+if TYPE_CHECKING:  # only a node with an archive imports these
+    from kingbus_node.archive.archive import Archive
+    from kingbus_node.bootstrap import Bootstrap
+    from kingbus_node.leader.archiving import Archiving
 
 logger = logging.getLogger(__name__)
 
@@ -184,7 +186,7 @@ class Node:
         self._keeper: RetentionKeeper
         self._orders: Orders
         self._cluster: Cluster
-        self._bootstrap: Bootstrap
+        self._bootstrap: Bootstrap | None = None
         self._fence: Fence
         self._leader: LeaderWork
         self._failover: Failover
@@ -222,7 +224,6 @@ class Node:
         self._undo.callback(self._log_reader.close)
         self._cluster = cluster = self._join()
         self._undo.callback(cluster.close)
-        self._bootstrap = Bootstrap(config, self._log, cluster)
         self._fence = Fence(cluster, self._log, config.raft.isolation, barred=lambda: cluster.barred)
         self._undo.callback(self._fence.stop)
         self._leader = LeaderWork(
@@ -246,6 +247,10 @@ class Node:
             room=Room(cluster, self._log, config.storage.min_free_bytes),
         )
         if self._archive is not None:
+            from kingbus_node.bootstrap import Bootstrap
+            from kingbus_node.leader.archiving import Archiving
+
+            self._bootstrap = Bootstrap(config, self._log, cluster)
             purge, interval = self._keeper.give_up, config.archive.interval
             facts, source = self._leader.facts, self._leader.status
             self._archiving = Archiving(self._log, cluster, facts, self._archive, purge, interval, source)
@@ -378,6 +383,8 @@ class Node:
     def _archive_of(config: Config) -> Archive | None:
         if config.archive.url is None:
             return None
+        from kingbus_node.archive.archive import Archive
+
         log, least = config.node.data_dir / "log", config.storage.min_free_bytes
         return Archive(log, config.archive, least, config.log.level, config.log.format)
 
@@ -571,6 +578,8 @@ class Node:
 
     def begin_from_archive(self, order: Birth) -> Founded:
         """See `Bootstrap.begin`."""
+        if self._bootstrap is None:
+            raise Declined(HTTPStatus.CONFLICT, "archive.url is not set in this configuration")
         return self._bootstrap.begin(order)
 
     def mend(self, segment: str) -> Mended:

@@ -9,7 +9,7 @@ import subprocess
 from pathlib import Path
 
 from servers.documents import ROOT, blocks
-from tools import helm, unpacked
+from tools import helm
 
 from kube.binaries import ensure, kubernetes
 from kube.cluster import control_plane, kubeconfig

@@ -155,7 +155,7 @@ def _copy(thing: T, done: dict[int, Any]) -> T:
     return thing
 
 
-def _freeze(thing: Any, known: set[int]) -> Hashable:  # noqa: ANN401
+def _freeze(thing: Any, known: set[int]) -> Hashable:
     """A value that is equal for equal states, and can be hashed."""
     if isinstance(thing, _PARTS):
         if id(thing) in known:

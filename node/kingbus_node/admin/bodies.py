@@ -15,7 +15,7 @@ from kingbus_node.util.declined import Declined
 
 
 class _Body(BaseModel):
-    model_config = ConfigDict(extra="forbid", frozen=True)
+    model_config = ConfigDict(extra="forbid", frozen=True, defer_build=True)
 
 
 _BodyT = TypeVar("_BodyT", bound=_Body)

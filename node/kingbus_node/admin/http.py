@@ -25,14 +25,13 @@ from http import HTTPStatus
 from typing import Final, TypeVar
 
 from aiohttp import web
-from pydantic import TypeAdapter
 
 from kingbus_node.admin import bodies, page
 from kingbus_node.admin.auth import PROTECTED, refusal
 from kingbus_node.admin.doors import Doors
 from kingbus_node.admin.history import STEP, History, merged
 from kingbus_node.admin.metrics import CONTENT_TYPE, Metrics
-from kingbus_node.admin.openapi import REFERENCE, Route, document
+from kingbus_node.admin.openapi import Route, document
 from kingbus_node.admin.peers import HOP, Peers, cut_off, put_together
 from kingbus_node.admin.problems import Handler, keep_requests_out_of_the_log, problem, problems
 from kingbus_node.admin.verdict import judge
@@ -56,6 +55,7 @@ from kingbus_node.leader.promotion import Primary, Promoted
 from kingbus_node.leader.source_view import SourceDetails
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.store.errors import StoreError
+from kingbus_node.util.adapters import adapter
 from kingbus_node.util.declined import Declined
 from kingbus_node.util.files import stamp
 from kingbus_node.util.tokens import TokenError, TokenFile
@@ -83,19 +83,6 @@ BINLOG = "application/octet-stream"
 LINES = "application/x-ndjson"
 
 _T = TypeVar("_T")
-_STATUS = TypeAdapter(Status)
-_MEMBERS = TypeAdapter(list[Member])
-_REPLICAS = TypeAdapter(list[Replica])
-_HISTORY = TypeAdapter(list[Moment])
-_BINLOGS = TypeAdapter(list[Binlog])
-_FOUND = TypeAdapter(Found)
-_SOURCE = TypeAdapter(SourceDetails)
-_PRIMARY = TypeAdapter(Primary)
-_ARCHIVED = TypeAdapter(Archived)
-_PROMOTED = TypeAdapter(Promoted)
-_PURGED = TypeAdapter(Purged)
-_MENDED = TypeAdapter(Mended)
-_FOUNDED = TypeAdapter(Founded)
 _ALONE = {"local": "true: only what this node knows, without asking the others"}
 _QUERY = {"all": "true: also the replicas that are not connected now, as they were when they left"} | _ALONE
 _AWAY = {"away": "true: forget a replica that is not connected instead, as it does not come back"}
@@ -263,29 +250,6 @@ class AdminServer:
 
     def routes(self) -> list[Route]:
         """All that is served."""
-        adapters = (_STATUS, _HISTORY, _MEMBERS, _REPLICAS, _BINLOGS, _FOUND, _SOURCE, _PURGED, _MENDED, _FOUNDED)
-        status, history, members, replicas, binlogs, found, source, purged, mended, founded = (
-            adapter.json_schema(ref_template=REFERENCE) for adapter in adapters
-        )
-
-        primary, promoted, archived = (
-            one.json_schema(ref_template=REFERENCE) for one in (_PRIMARY, _PROMOTED, _ARCHIVED)
-        )
-        promotion, readmission = (
-            model.model_json_schema(ref_template=REFERENCE) for model in (bodies.Promotion, bodies.Readmission)
-        )
-        birth, new_member, changes, switch, transfer, purge, mend = (
-            model.model_json_schema(ref_template=REFERENCE)
-            for model in (
-                bodies.Birth,
-                bodies.NewMember,
-                bodies.SourceChanges,
-                bodies.Switch,
-                bodies.Transfer,
-                bodies.PurgeOrder,
-                bodies.MendOrder,
-            )
-        )
         new_leader: dict[str, object] = {"type": "object", "properties": {"leader": {"type": "string"}}}
         anything: dict[str, object] = {"type": "object"}
         start = {"from": "position of an event: the file's head, then from there on"}
@@ -296,46 +260,49 @@ class AdminServer:
             Route("GET", "/readyz", "Whether replicas should be sent here", self._readyz, anything),
             Route("GET", "/metrics", "Metrics in Prometheus' text format", self._metrics_text, media="text/plain"),
             Route("GET", "/openapi.json", "This description", self._openapi, anything),
-            Route("GET", "/v1/status", "Members, source, GTID sets, replicas, storage", self._status, status,
+            Route("GET", "/v1/status", "Members, source, GTID sets, replicas, storage", self._status, Status,
                   query=_QUERY, who="all"),
-            Route("GET", "/v1/history", "The last hour, as those who led remember it", self._last_hour, history,
+            Route("GET", "/v1/history", "The last hour, as those who led remember it", self._last_hour, list[Moment],
                   query=_ALONE, who="all"),
             Route("GET", "/v1/archive", "Up to which moment binlogs are stored beyond the disks", self._archive,
-                  archived, query=_ALONE, who="leader"),
-            Route("POST", "/v1/init", "Begin a new cluster on this node", self._init, founded, birth),
-            Route("GET", "/v1/members", "The members of the cluster", self._list_members, members,
-                  query=_ALONE, who="all"),
-            Route("POST", "/v1/members", "Add a member", self._add_member, members, new_member, who="leader"),
+                  Archived, query=_ALONE, who="leader"),
+            Route("POST", "/v1/init", "Begin a new cluster on this node", self._init, Founded, bodies.Birth),
+            Route("GET", "/v1/members", "The members of the cluster", self._list_members, list[Member], query=_ALONE,
+                  who="all"),
+            Route("POST", "/v1/members", "Add a member", self._add_member, list[Member], bodies.NewMember,
+                  who="leader"),
             Route("DELETE", "/v1/members/{name}", "Remove a member", self._remove_member, who="leader"),
-            Route("POST", "/v1/leader/transfer", "Hand the leadership over", self._transfer, new_leader, transfer,
+            Route("POST", "/v1/leader/transfer", "Hand the leadership over", self._transfer, new_leader,
+                  bodies.Transfer, who="leader"),
+            Route("GET", "/v1/source", "The source: its settings and how it goes", self._source, SourceDetails,
                   who="leader"),
-            Route("GET", "/v1/source", "The source: its settings and how it goes", self._source, source, who="leader"),
-            Route("PUT", "/v1/source", "Change settings of the source", self._set_source, source, changes,
-                  who="leader"),
+            Route("PUT", "/v1/source", "Change settings of the source", self._set_source, SourceDetails,
+                  bodies.SourceChanges, who="leader"),
             Route("POST", "/v1/source/stop", "Read no more until it is started", self._stop_source, who="leader"),
             Route("POST", "/v1/source/start", "Read again", self._start_source, who="leader"),
             Route("POST", "/v1/source/switch", "Read from another server, once it is known to hold all that is needed",
-                  self._switch_source, source, switch, who="leader"),
+                  self._switch_source, SourceDetails, bodies.Switch, who="leader"),
             Route("GET", "/v1/source/primary", "The server that clients write to, and who could take its place",
-                  self._primary, primary, who="leader"),
+                  self._primary, Primary, who="leader"),
             Route("GET", "/v1/source/primary/{server}", "200 if clients are to write to HOST:PORT, else 503",
                   self._is_primary, anything),
-            Route("POST", "/v1/source/promote", "Have another server take the source's place", self._promote, promoted,
-                  promotion, who="leader"),
+            Route("POST", "/v1/source/promote", "Have another server take the source's place", self._promote, Promoted,
+                  bodies.Promotion, who="leader"),
             Route("POST", "/v1/source/readmit", "Have a former source replicate from the cluster", self._readmit,
-                  body=readmission, who="leader"),
-            Route("GET", "/v1/replicas", "Connections that receive the binlog", self._replicas, replicas,
+                  body=bodies.Readmission, who="leader"),
+            Route("GET", "/v1/replicas", "Connections that receive the binlog", self._replicas, list[Replica],
                   query=_QUERY, who="all"),
             Route("DELETE", "/v1/replicas/{id}", "End a replica's connections", self._kill_replica, query=_AWAY,
                   who="all"),
-            Route("GET", "/v1/binlogs", "Binlog files that are served", self._binlogs, binlogs),
-            Route("GET", "/v1/binlogs/find", "Where a transaction begins, by time or by GTID", self._find, found,
+            Route("GET", "/v1/binlogs", "Binlog files that are served", self._binlogs, list[Binlog]),
+            Route("GET", "/v1/binlogs/find", "Where a transaction begins, by time or by GTID", self._find, Found,
                   query=place),
-            Route("POST", "/v1/binlogs/purge", "Drop old binlog files", self._purge, purged, purge, who="leader"),
+            Route("POST", "/v1/binlogs/purge", "Drop old binlog files", self._purge, Purged, bodies.PurgeOrder,
+                  who="leader"),
             Route("POST", "/v1/verify", "Read this node's log again: JSON in lines, the last is the report",
                   self._verify, media=LINES),
             Route("POST", "/v1/verify/mend", "Fetch a damaged segment of this node's log from another node",
-                  self._mend, mended, mend),
+                  self._mend, Mended, bodies.MendOrder),
             Route("GET", "/v1/binlogs/{name}", "A binlog file, as its source wrote it", self._binlog, query=start,
                   media=BINLOG),
         ]  # fmt: skip
@@ -381,7 +348,7 @@ class AdminServer:
         return web.json_response(await self._asked_status(request))
 
     async def _last_hour(self, request: web.Request) -> web.Response:
-        own: object = _HISTORY.dump_python(self._history.moments(), mode="json")
+        own: object = adapter(list[Moment]).dump_python(self._history.moments(), mode="json")
         if HOP in request.headers or request.query.get("local") == "true":
             return web.json_response(own)
         members = (await asyncio.to_thread(self._node.status)).members
@@ -392,7 +359,7 @@ class AdminServer:
 
     async def _archive(self, request: web.Request) -> web.Response:
         told = (await self._asked_status(request))["archive"]
-        return web.json_response(_ARCHIVED.dump_python(Archived(), mode="json") if told is None else told)
+        return web.json_response(adapter(Archived).dump_python(Archived(), mode="json") if told is None else told)
 
     async def _list_members(self, request: web.Request) -> web.Response:
         return web.json_response((await self._asked_status(request))["members"])
@@ -411,7 +378,7 @@ class AdminServer:
         if remembered or not alone:  # the verdict of all wants to know who was refused
             left = await asyncio.to_thread(self._node.remembered)
             status = replace(status, replicas=[*status.replicas, *left])
-        local: dict[str, object] = _STATUS.dump_python(status, mode="json")
+        local: dict[str, object] = adapter(Status).dump_python(status, mode="json")
         if alone:
             return local
         told, silent = await self._peers.ask_all(request, status.members, "/v1/status?local=true&all=true")
@@ -442,7 +409,7 @@ class AdminServer:
     # -- of this node ----------------------------------------------------------------------------------------------
 
     async def _binlogs(self, _request: web.Request) -> web.Response:
-        return _json(_BINLOGS.dump_json(list(await asyncio.to_thread(self._node.binlogs))))
+        return _json(adapter(list[Binlog]).dump_json(list(await asyncio.to_thread(self._node.binlogs))))
 
     async def _find(self, request: web.Request) -> web.Response:
         moment, gtid = request.query.get("time"), request.query.get("gtid")
@@ -451,7 +418,7 @@ class AdminServer:
         if moment is not None and not (moment.isdecimal() and len(moment) <= 18):
             return problem(HTTPStatus.BAD_REQUEST, f"time={moment}: expected seconds since 1970, a whole number")
         place = await self._carry_out(request, lambda: self._node.find(None if moment is None else int(moment), gtid))
-        return _json(_FOUND.dump_json(place))
+        return _json(adapter(Found).dump_json(place))
 
     async def _binlog(self, request: web.Request) -> web.StreamResponse:
         name, start = request.match_info["name"], request.query.get("from", "4")
@@ -483,11 +450,11 @@ class AdminServer:
             )
             return Founded(born.cluster_id, str(born.disk))
 
-        return _json(_FOUNDED.dump_json(await self._carry_out(request, found)))
+        return _json(adapter(Founded).dump_json(await self._carry_out(request, found)))
 
     async def _mend(self, request: web.Request) -> web.StreamResponse:
         order = await bodies.read_body(request, bodies.MendOrder)
-        return _json(_MENDED.dump_json(await self._carry_out(request, lambda: self._node.mend(order.segment))))
+        return _json(adapter(Mended).dump_json(await self._carry_out(request, lambda: self._node.mend(order.segment))))
 
     async def _verify(self, request: web.Request) -> web.StreamResponse:
         """In a process of its own, which ends with the request."""
@@ -537,11 +504,12 @@ class AdminServer:
 
     async def _source(self, _request: web.Request) -> web.StreamResponse:
         """Not one of the threads for orders: some may wait there for long."""
-        return _json(_SOURCE.dump_json(await asyncio.to_thread(lambda: self._orders.source())))
+        return _json(adapter(SourceDetails).dump_json(await asyncio.to_thread(lambda: self._orders.source())))
 
     async def _set_source(self, request: web.Request) -> web.StreamResponse:
         changes = (await bodies.read_body(request, bodies.SourceChanges)).changes()
-        return _json(_SOURCE.dump_json(await self._carry_out(request, lambda: self._orders.set_source(changes))))
+        details = await self._carry_out(request, lambda: self._orders.set_source(changes))
+        return _json(adapter(SourceDetails).dump_json(details))
 
     async def _stop_source(self, request: web.Request) -> web.StreamResponse:
         return await self._order(request, lambda: self._orders.stop_source())
@@ -557,10 +525,10 @@ class AdminServer:
                 order.changes(), force=order.force, accept_purged=order.accept_purged, begin_anew=order.begin_anew
             ),
         )
-        return _json(_SOURCE.dump_json(details))
+        return _json(adapter(SourceDetails).dump_json(details))
 
     async def _primary(self, _request: web.Request) -> web.StreamResponse:
-        return _json(_PRIMARY.dump_json(await asyncio.to_thread(lambda: self._orders.primary())))
+        return _json(adapter(Primary).dump_json(await asyncio.to_thread(lambda: self._orders.primary())))
 
     async def _is_primary(self, request: web.Request) -> web.Response:
         """For load balancers, which ask all the time: of what this node knows."""
@@ -575,7 +543,7 @@ class AdminServer:
         promoted = await self._carry_out(
             request, lambda: self._orders.promote(order.to, lossy=order.accept_loss, rehearse=order.dry_run)
         )
-        return _json(_PROMOTED.dump_json(promoted))
+        return _json(adapter(Promoted).dump_json(promoted))
 
     async def _readmit(self, request: web.Request) -> web.StreamResponse:
         order = await bodies.read_body(request, bodies.Readmission)
@@ -590,7 +558,7 @@ class AdminServer:
         done = await self._carry_out(request, lambda: self._orders.purge(order.to, order.before, dry_run=order.dry_run))
         purged = (await asyncio.to_thread(self._node.status)).gtid.purged
         if done is None or not done.purged:
-            return _json(_PURGED.dump_json(Purged(0, None, purged, held=0 if done is None else done.held)))
+            return _json(adapter(Purged).dump_json(Purged(0, None, purged, held=0 if done is None else done.held)))
         gone = list(itertools.takewhile(lambda file: file.name != done.oldest, files))
         told = Purged(
             done.purged,
@@ -600,7 +568,7 @@ class AdminServer:
             names=[file.name for file in gone],
             bytes=sum(file.size for file in gone),
         )
-        answer: dict[str, object] = _PURGED.dump_python(told, mode="json")
+        answer: dict[str, object] = adapter(Purged).dump_python(told, mode="json")
         status = await self._status_of_all(request, alone=False, remembered=True)
         return web.json_response(answer | {"cut_off": cut_off(status, gone), "silent": status["silent"]})
 

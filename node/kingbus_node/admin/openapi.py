@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -11,6 +12,7 @@ from aiohttp import web
 
 from kingbus_node import __version__
 from kingbus_node.admin.auth import PROTECTED
+from kingbus_node.util.adapters import adapter
 
 Who = Literal["any", "leader", "all"]
 
@@ -21,8 +23,8 @@ JSON = "application/json"
 class Route:
     """One operation.
 
-    :param answer: the JSON schema of its answer; None: no body, or one that is not JSON
-    :param body: the JSON schema of what it takes; None: nothing
+    :param answer: the type or the JSON schema of the response body; None if there is none, or it is not JSON
+    :param body: the type of the request body, if there is one
     :param query: names and meanings of its query parameters, none of them required
     :param media: the media type of its answer
     :param who: who answers: any node by itself, the leader (others pass the request on), or one for all nodes
@@ -32,11 +34,21 @@ class Route:
     path: str
     summary: str
     handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
-    answer: Mapping[str, object] | None = None
-    body: Mapping[str, object] | None = None
+    answer: type | Mapping[str, object] | None = None
+    body: type | None = None
     query: Mapping[str, str] | None = None
     media: str = JSON
     who: Who = "any"
+
+    @property
+    def answer_schema(self) -> Mapping[str, object] | None:
+        """The JSON schema of the response body. It is generated on demand, to keep a node's start short."""
+        return _schema(self.answer)
+
+    @property
+    def body_schema(self) -> Mapping[str, object] | None:
+        """The JSON schema of the request body."""
+        return _schema(self.body)
 
     @property
     def success(self) -> int:
@@ -74,7 +86,7 @@ def document(routes: Sequence[Route], *, secured: bool) -> dict[str, object]:
     paths: dict[str, dict[str, object]] = {}
     parts: dict[str, object] = {"Problem": _PROBLEM}
     for route in routes:
-        for schema in (route.answer, route.body):
+        for schema in (route.answer_schema, route.body_schema):
             definitions = (schema or {}).get("$defs", {})
             parts |= definitions if isinstance(definitions, dict) else {}
         paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, secured=secured and route.secured)
@@ -84,6 +96,15 @@ def document(routes: Sequence[Route], *, secured: bool) -> dict[str, object]:
         "paths": paths,
         "components": {"schemas": parts, "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}}},
     }
+
+
+@functools.cache
+def _generated(kind: type) -> Mapping[str, object]:
+    return adapter(kind).json_schema(ref_template=REFERENCE)
+
+
+def _schema(given: type | Mapping[str, object] | None) -> Mapping[str, object] | None:
+    return given if given is None or isinstance(given, Mapping) else _generated(given)
 
 
 def _operation(route: Route, *, secured: bool) -> dict[str, object]:
@@ -104,16 +125,16 @@ def _operation(route: Route, *, secured: bool) -> dict[str, object]:
         parameters.append({"name": name, "in": "query", "description": meaning, "schema": {"type": "string"}})
     if parameters:
         operation["parameters"] = parameters
-    if route.body is not None:
-        operation["requestBody"] = {"required": True, "content": {JSON: {"schema": _without_parts(route.body)}}}
+    if (body := route.body_schema) is not None:
+        operation["requestBody"] = {"required": True, "content": {JSON: {"schema": _without_parts(body)}}}
     if secured:
         operation["security"] = [{"token": []}]
     return operation
 
 
 def _answer(route: Route) -> dict[str, object]:
-    if route.answer is not None:
-        return {"description": "Answer", "content": {route.media: {"schema": _without_parts(route.answer)}}}
+    if (answer := route.answer_schema) is not None:
+        return {"description": "Answer", "content": {route.media: {"schema": _without_parts(answer)}}}
     if route.media == JSON:
         return {"description": "Done"}
     return {"description": "Answer", "content": {route.media: {"schema": {"type": "string"}}}}

@@ -9,11 +9,11 @@ from kingbus_node.archive.bucket import Bucket
 from kingbus_node.archive.checking import folded, when
 from kingbus_node.archive.ending import RestoreError
 from kingbus_node.archive.parcel import About, Keys, ParcelError
-from kingbus_node.archive.parcels import FACT_ARCHIVE, Parcels, Part
+from kingbus_node.archive.parcels import Parcels, Part
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.config import ArchiveSettings
-from kingbus_node.store.state import LogState
+from kingbus_node.store.state import FACT_ARCHIVE, LogState
 
 
 class _Found(NamedTuple):

@@ -32,10 +32,6 @@ from kingbus_node.store.catalogue import CatalogueReader, FileInfo
 from kingbus_node.store.entry import Json
 from kingbus_node.store.state import LogState
 
-FACT_ARCHIVE: Final = "archive"
-"""``{"cluster", "parts", "foreign"}``: which cluster writes to the newest of these `Part`s, and at which URL another
-history was found there: nothing is stored there ever after.
-"""
 _HEAD: Final = 16 << 10
 """Bytes that are asked for to learn what a parcel says of itself. With many servers in its GTIDs it says more."""
 _KEPT: Final = 128

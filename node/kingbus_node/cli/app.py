@@ -5,32 +5,54 @@ Exit codes: 0 done, 1 it failed (one sentence on standard error), 2 the command 
 
 from __future__ import annotations
 
+import importlib
 import sys
 from pathlib import Path
+from typing import Final
 
 import click
 
 from kingbus_node import __version__
-from kingbus_node.cli.archive import archive
-from kingbus_node.cli.binlogs import binlogs
-from kingbus_node.cli.certs import certs
 from kingbus_node.cli.client import says_which_node
-from kingbus_node.cli.cluster import init, leader, members
-from kingbus_node.cli.completion import completion
 from kingbus_node.cli.examples import add_examples
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.gtid import gtid
-from kingbus_node.cli.output import visible
-from kingbus_node.cli.replicas import replicas
-from kingbus_node.cli.restore import restore
-from kingbus_node.cli.setup import setup
-from kingbus_node.cli.source import source
-from kingbus_node.cli.status import status
-from kingbus_node.cli.verify import verify
+from kingbus_node.util.startup import limit_blas_threads, loading_modules
+
+_MODULES: Final = {
+    "archive": "archive",
+    "binlogs": "binlogs",
+    "certs": "certs",
+    "completion": "completion",
+    "gtid": "gtid",
+    "init": "cluster",
+    "leader": "cluster",
+    "members": "cluster",
+    "replicas": "replicas",
+    "restore": "restore",
+    "setup": "setup",
+    "source": "source",
+    "status": "status",
+    "verify": "verify",
+}
+"""For each command that is not defined here, the module of this package that defines it."""
 
 
 class _Commands(click.Group):
-    """What is printed as an error may be the words of anybody whom a node has asked."""
+    """Imports a command when it is needed, and escapes control characters in errors, which may quote remote text."""
+
+    def list_commands(self, ctx: click.Context) -> list[str]:
+        return sorted({*super().list_commands(ctx), *_MODULES})
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        if cmd_name not in self.commands:
+            # For a name that does not exist, click suggests similar ones among the commands that are loaded.
+            for name in [cmd_name] if cmd_name in _MODULES else _MODULES:
+                self.add_command(getattr(importlib.import_module(f"kingbus_node.cli.{_MODULES[name]}"), name))
+        return super().get_command(ctx, cmd_name)
+
+    def add_command(self, cmd: click.Command, name: str | None = None) -> None:
+        add_examples(cmd)
+        super().add_command(cmd, name)
 
     def invoke(self, ctx: click.Context) -> object:
         try:
@@ -38,6 +60,8 @@ class _Commands(click.Group):
         except click.UsageError:
             raise  # about words of the user's own
         except click.ClickException as error:
+            from kingbus_node.cli.output import visible
+
             raise click.ClickException(visible(error.message, lines=True)) from error
 
 
@@ -46,25 +70,7 @@ class _Commands(click.Group):
 @says_which_node
 def main(**_node: object) -> None:
     """A binlog server: a replica to one MySQL or MariaDB source, a source to many replicas."""
-
-
-for command in (
-    setup,
-    init,
-    certs,
-    status,
-    members,
-    leader,
-    source,
-    replicas,
-    gtid,
-    binlogs,
-    archive,
-    restore,
-    verify,
-    completion,
-):
-    main.add_command(command)
+    limit_blas_threads()
 
 
 @main.command()
@@ -81,7 +87,7 @@ def node(path: Path) -> None:
 
     SIGTERM and SIGINT end it in order (exit code 0); a second signal ends it at once.
     """
-    with needs_node_extra():
+    with needs_node_extra(), loading_modules():
         from kingbus_node.node import run
     sys.exit(run(path))
 
@@ -115,6 +121,3 @@ def demo(check: bool, flavor: str, seconds: float | None, failover: bool) -> Non
     if failover:
         sys.exit(lost_source.run(flavor="mariadb" if flavor == "mariadb" else "mysql", seconds=seconds))
     sys.exit(run(flavor="mariadb" if flavor == "mariadb" else "mysql", check=check, seconds=seconds))
-
-
-add_examples(main)

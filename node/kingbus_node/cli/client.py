@@ -19,7 +19,7 @@ from typing import Final, ParamSpec, TypeVar
 import click
 from click.core import ParameterSource
 
-from kingbus_node.cli.output import waiting
+from kingbus_node.cli.spinner import waiting
 from kingbus_node.util.tls_errors import forget_tls_errors
 
 DEFAULT_URL = "http://127.0.0.1:8080"

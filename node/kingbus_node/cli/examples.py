@@ -46,11 +46,14 @@ kingbus verify --repair
 """
 
 
-def add_examples(main: click.Group) -> None:
-    """Give each command its own."""
+def add_examples(top: click.Command) -> None:
+    """Add the examples to a top-level command and its subcommands."""
     for line in EXAMPLES.strip().splitlines():
-        command: click.Command = main
-        for word in line.split()[1:]:
+        _, name, *words = line.split()
+        if name != top.name:
+            continue
+        command = top
+        for word in words:
             if not isinstance(command, click.Group):
                 break
             command = command.commands[word]

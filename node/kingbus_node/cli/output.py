@@ -6,12 +6,10 @@ table, the columns go that matter least: half a word helps nobody.
 
 from __future__ import annotations
 
-import contextlib
 import datetime
 import json
 import re
-import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Literal
 
 import click
@@ -161,16 +159,6 @@ def tell(answer: object, form: Format, sentence: str) -> None:
         click.echo(sentence)
     else:
         show(answer, form, lambda _: Report())
-
-
-@contextlib.contextmanager
-def waiting(what: str) -> Iterator[None]:
-    """Say so while something takes its time, on standard error, and only where somebody looks."""
-    if sys.stderr.isatty():
-        with Console(stderr=True).status(Text(what)):
-            yield
-    else:
-        yield
 
 
 def _styled(value: str) -> Text:

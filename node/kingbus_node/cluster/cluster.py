@@ -38,7 +38,6 @@ from kingbus_node.cluster.mender import Mender
 from kingbus_node.cluster.options import ClusterOptions
 from kingbus_node.cluster.reign import CommitListener, Reign, ReignListener, Reigns
 from kingbus_node.cluster.roster import MemberKind, MemberStatus, Roster
-from kingbus_node.cluster.tls import PeerTls
 from kingbus_node.cluster.transport import (
     StreamHandler,
     Transport,
@@ -64,9 +63,11 @@ logger = logging.getLogger(__name__)
 
 CLOSE_SECONDS = 5.0
 """How long `Cluster.close` waits for what was proposed to be committed."""
-CLAIM_SECONDS = CONNECT_SECONDS + 2.0
-"""How long members of a cluster get to connect to a node before another one begins on it: longer than an attempt that
-was under way takes to fail, and the pause before the next.
+RECONNECT_SECONDS = 2.0
+"""Longer than the longest pause between a peer's attempts to connect."""
+CLAIM_SECONDS = CONNECT_SECONDS + RECONNECT_SECONDS
+"""How long the members of an existing cluster get to reach a node before a new cluster is initialised on it: the time
+for a pending connection attempt to fail, and for the next one to start.
 """
 ASK_SECONDS = 5.0
 """How long a node may take to answer that is to become a member."""
@@ -105,7 +106,11 @@ class Cluster:
         socket that listens already, in the place of ``options.listen``. OSError: that cannot be used; PeerTlsError;
         StoreError.
         """
-        tls = PeerTls(options.tls) if options.tls is not None else None
+        tls = None
+        if options.tls is not None:
+            from kingbus_node.cluster.tls import PeerTls  # slow to import
+
+            tls = PeerTls(options.tls)
         journal = Journal(log, min_free_bytes=options.min_free_bytes)
         _know_cluster(log, journal)
         listening = listener or (_listen(options.listen) if options.listen is not None else None)
@@ -200,8 +205,10 @@ class Cluster:
         return self._founded(deadline)
 
     def _await_peers(self, deadline: float) -> None:
-        """Whoever knows this node gets time to connect: the network may have been away until now."""
-        time.sleep(max(0.0, min(CLAIM_SECONDS, deadline - time.monotonic())))
+        """Give the nodes that count this one as a member time to connect: the network may have been down until now."""
+        # On loopback no attempt is left pending: a connection is accepted or refused at once.
+        direct = self.listens_at.is_loopback and self._address == str(self.listens_at)
+        time.sleep(max(0.0, min(RECONNECT_SECONDS if direct else CLAIM_SECONDS, deadline - time.monotonic())))
 
     def _await_fewer(self, voters: int, deadline: float) -> None:
         """Whoever has changed his mind about how many there are to be need not wait for all that he wanted first."""

@@ -8,8 +8,13 @@ from pathlib import Path
 
 from kingbus_node.cluster.journal import DEFAULT_MIN_FREE
 from kingbus_node.config import Address, RaftSettings
+from kingbus_node.raft.errors import RaftError
 
 DEFAULT_IN_FLIGHT = 64 << 20
+
+
+class PeerTlsError(RaftError):
+    """A file of raft.tls cannot be used; the text names it and never shows what is in it."""
 
 
 @dataclass(frozen=True, slots=True)

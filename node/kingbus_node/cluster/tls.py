@@ -24,16 +24,12 @@ from kingbus_node.cluster.certificates import (
     BOTH_SIDES,
     purposes,
 )
-from kingbus_node.cluster.options import TlsFiles
+from kingbus_node.cluster.options import PeerTlsError, TlsFiles
 from kingbus_node.config import Address
-from kingbus_node.raft.errors import ProtocolError, RaftError
+from kingbus_node.raft.errors import ProtocolError
 from kingbus_node.util.followed import Followed
 
 logger = logging.getLogger(__name__)
-
-
-class PeerTlsError(RaftError):
-    """A file of raft.tls cannot be used; the text names it and never shows what is in it."""
 
 
 class _Made(NamedTuple):

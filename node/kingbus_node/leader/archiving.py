@@ -20,7 +20,7 @@ from itertools import islice
 from typing import Final
 
 from kingbus_node.archive.archive import Archive
-from kingbus_node.archive.parcels import FACT_ARCHIVE, Part, unlisted
+from kingbus_node.archive.parcels import Part, unlisted
 from kingbus_node.archive.writing import CHECK
 from kingbus_node.cluster import asking
 from kingbus_node.cluster.cluster import Cluster
@@ -31,6 +31,7 @@ from kingbus_node.store.catalogue import CatalogueReader, FileInfo
 from kingbus_node.store.entry import Flag, Json, Kind
 from kingbus_node.store.errors import LaterError, StoreError
 from kingbus_node.store.log import Log
+from kingbus_node.store.state import FACT_ARCHIVE
 
 logger = logging.getLogger(__name__)
 

@@ -19,11 +19,10 @@ from collections.abc import Callable, Iterable, Iterator
 from http import HTTPStatus
 from typing import Final, ParamSpec, TypeVar, get_type_hints
 
-from pydantic import TypeAdapter
-
 from kingbus_node.cluster import asking
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.raft.errors import NotLeaderError, UndecidedError
+from kingbus_node.util.adapters import adapter
 from kingbus_node.util.declined import Declined
 
 logger = logging.getLogger(__name__)
@@ -67,8 +66,8 @@ class ByLeader:
         self._seconds = seconds
         self._proof = proof
         self._orders = {_name(order): order for order in orders}
-        self._answers: dict[str, TypeAdapter[object]] = {
-            name: TypeAdapter(get_type_hints(order)["return"]) for name, order in self._orders.items()
+        self._answers: dict[str, type[object]] = {
+            name: get_type_hints(order)["return"] for name, order in self._orders.items()
         }
         asking.answer(cluster, stream, self._answer)
 
@@ -105,7 +104,7 @@ class ByLeader:
         match told:
             case {"answer": answer, "index": int(index)}:
                 cluster.wait_readable(index, time.monotonic() + _FOLLOW_SECONDS)
-                return self._answers[name].validate_python(answer)
+                return adapter(self._answers[name]).validate_python(answer)
             case {"declined": [int(status), str(text), dict(facts)]}:
                 raise Declined(status, text, **facts)
             case {"leads": False, "begun": False}:
@@ -135,7 +134,8 @@ class ByLeader:
         except Exception:  # the border between two nodes: logged here, and the other one gets an answer
             logger.exception("the order %s of another node failed", name)
             return {"declined": [HTTPStatus.INTERNAL_SERVER_ERROR, "the leader could not do it; its log says why", {}]}
-        return {"answer": self._answers[name].dump_python(answer, mode="json"), "index": self._cluster.commit_index}
+        encoded = adapter(self._answers[name]).dump_python(answer, mode="json")
+        return {"answer": encoded, "index": self._cluster.commit_index}
 
     def _check(self, proof: str) -> None:
         wanted = self._proof()

@@ -8,25 +8,21 @@ the place of the made one.
 
 from __future__ import annotations
 
-import datetime
-import ipaddress
 import logging
 import os
-import socket
+import ssl
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
-from cryptography.x509.oid import NameOID
+from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 
 logger = logging.getLogger(__name__)
 
 _BITS: Final = 2048
-_YEARS: Final = 10
 PRIVATE_KEY: Final = "private_key.pem"
 PUBLIC_KEY: Final = "public_key.pem"
 CA_CERTIFICATE: Final = "ca.pem"
@@ -48,11 +44,12 @@ def ensure_keys(folder: Path, *, certificate: bool) -> None:
     if not public.exists() or public.read_bytes() != pem:
         _write(public, pem, secret=False)
     if certificate and not _usable(folder, _check_certificate):
+        from kingbus_node.serve.self_signed import issue  # slow to import, and needed on the first start only
+
         ca_key, server_key = rsa.generate_private_key(65537, _BITS), rsa.generate_private_key(65537, _BITS)
-        ca = _certificate("Kingbus_Auto_Generated_CA_Certificate", ca_key, None, ca_key)
-        server = _certificate("Kingbus_Auto_Generated_Server_Certificate", server_key, ca, ca_key)
-        _write(folder / CA_CERTIFICATE, ca.public_bytes(serialization.Encoding.PEM), secret=False)
-        _write(folder / SERVER_CERTIFICATE, server.public_bytes(serialization.Encoding.PEM), secret=False)
+        ca, server = issue(ca_key, server_key)
+        _write(folder / CA_CERTIFICATE, ca, secret=False)
+        _write(folder / SERVER_CERTIFICATE, server, secret=False)
         _write(folder / SERVER_KEY, _private_pem(server_key), secret=True)
 
 
@@ -61,7 +58,7 @@ def _usable(folder: Path, read: Callable[[Path], object]) -> bool:
         read(folder)
     except FileNotFoundError:
         return False
-    except (ValueError, TypeError, UnsupportedAlgorithm) as error:
+    except (ValueError, TypeError, UnsupportedAlgorithm, ssl.SSLError) as error:
         logger.warning(
             "keys in %s are damaged, and made anew; who has copied them needs the new ones: %s", folder, error
         )
@@ -70,11 +67,34 @@ def _usable(folder: Path, read: Callable[[Path], object]) -> bool:
 
 
 def _check_certificate(folder: Path) -> None:
-    """ValueError and others if the server's certificate and key are damaged, or not of one pair."""
-    certificate = x509.load_pem_x509_certificate((folder / SERVER_CERTIFICATE).read_bytes())
-    key = serialization.load_pem_private_key((folder / SERVER_KEY).read_bytes(), None)
-    if certificate.public_key() != key.public_key():
-        raise ValueError(f"{SERVER_CERTIFICATE} is not of {SERVER_KEY}")
+    """Raise ValueError, TypeError or SSLError if the server's certificate and key are damaged or do not match."""
+    _load_private_key(folder / SERVER_KEY)
+    ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(folder / SERVER_CERTIFICATE, folder / SERVER_KEY)
+
+
+def _load_private_key(path: Path) -> PrivateKeyTypes:
+    """Read a private key. Raises ValueError or TypeError if it is damaged.
+
+    OpenSSL's check of an RSA key spends about 50 ms on primality tests. These keys are the node's own and can only be
+    damaged, which the relations between their numbers (RFC 8017, section 3.2) show as well.
+    """
+    key = serialization.load_pem_private_key(path.read_bytes(), None, unsafe_skip_rsa_key_validation=True)
+    if isinstance(key, rsa.RSAPrivateKey) and not _is_consistent(key.private_numbers()):
+        raise ValueError(f"{path.name} is not a valid RSA key")
+    return key
+
+
+def _is_consistent(key: rsa.RSAPrivateNumbers) -> bool:
+    public = key.public_numbers
+    return (
+        min(key.p, key.q) > 2
+        and key.p * key.q == public.n
+        and key.iqmp * key.q % key.p == 1
+        and all(
+            key.d % (prime - 1) == exponent and public.e * exponent % (prime - 1) == 1
+            for prime, exponent in ((key.p, key.dmp1), (key.q, key.dmq1))
+        )
+    )
 
 
 def _public_pem(key: rsa.RSAPrivateKey) -> bytes:
@@ -99,43 +119,12 @@ def _write(path: Path, data: bytes, *, secret: bool) -> None:
     made.replace(path)
 
 
-def _certificate(
-    name: str, key: rsa.RSAPrivateKey, issuer: x509.Certificate | None, issuer_key: rsa.RSAPrivateKey
-) -> x509.Certificate:
-    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
-    now = datetime.datetime.now(datetime.UTC)
-    authority = issuer is None
-    names = x509.SubjectAlternativeName(
-        [
-            x509.DNSName(socket.gethostname()),
-            x509.DNSName("localhost"),
-            x509.IPAddress(ipaddress.ip_address("127.0.0.1")),
-            x509.IPAddress(ipaddress.ip_address("::1")),
-        ]
-    )
-    builder = (
-        x509.CertificateBuilder()
-        .subject_name(subject)
-        .issuer_name(subject if issuer is None else issuer.subject)
-        .public_key(key.public_key())
-        .serial_number(x509.random_serial_number())
-        .not_valid_before(now - datetime.timedelta(days=1))
-        .not_valid_after(now + datetime.timedelta(days=365 * _YEARS))
-        .add_extension(x509.BasicConstraints(ca=authority, path_length=None), critical=True)
-        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
-        .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer_key.public_key()), critical=False)
-    )
-    if not authority:
-        builder = builder.add_extension(names, critical=False)
-    return builder.sign(issuer_key, hashes.SHA256())
-
-
 class RsaPair:
     """The key pair of caching_sha2_password's full authentication without TLS."""
 
     def __init__(self, folder: Path) -> None:
         """Reads the pair that `ensure_keys` made."""
-        key = serialization.load_pem_private_key((folder / PRIVATE_KEY).read_bytes(), None)
+        key = _load_private_key(folder / PRIVATE_KEY)
         if not isinstance(key, rsa.RSAPrivateKey):
             raise ValueError(f"{folder / PRIVATE_KEY}: expected an RSA private key")
         self._key = key

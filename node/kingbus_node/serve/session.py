@@ -57,7 +57,6 @@ from kingbus_node.wire.errors import (
     access_denied,
     bad_handshake,
     error,
-    sqlstate_of,
     unknown_command,
 )
 from kingbus_node.wire.handshake import (
@@ -536,10 +535,3 @@ def _held_for(answer: Answer) -> int:
 
 def _new_scramble() -> bytes:
     return make_scramble(os.urandom(SCRAMBLE_LENGTH))
-
-
-def too_many_connections() -> bytes:
-    """The payload that a connection beyond the limit gets instead of a greeting."""
-    return err_packet(
-        MySQLError(ErrorCode.CON_COUNT, sqlstate_of(ErrorCode.CON_COUNT), "Too many connections"), sqlstate=False
-    )

@@ -42,15 +42,14 @@ from kingbus_node.serve.connections import (
 from kingbus_node.serve.keys import ensure_keys
 from kingbus_node.serve.latency import LatencyHistogram
 from kingbus_node.serve.progress_table import ProgressTable
-from kingbus_node.serve.session import too_many_connections
 from kingbus_node.serve.settings import ServeOptions, WorkerSettings
 from kingbus_node.serve.sql.view import (
     ConnectedReplica,
     KillOutcome,
     PurgeOutcome,
 )
+from kingbus_node.serve.tls import tls_context
 from kingbus_node.serve.users import load_users
-from kingbus_node.serve.worker import tls_context
 from kingbus_node.store.errors import StoreError, UnknownLogError
 from kingbus_node.util.backoff import Backoff
 from kingbus_node.util.control import (
@@ -61,7 +60,9 @@ from kingbus_node.util.control import (
     owner_in,
     text_of,
 )
+from kingbus_node.wire.errors import too_many_connections
 from kingbus_node.wire.packet import frame
+from kingbus_node.wire.resultset import err_packet
 
 logger = logging.getLogger(__name__)
 
@@ -395,7 +396,7 @@ class Supervisor:
         return True
 
     def _refuse(self, sock: socket.socket) -> None:
-        pieces, _ = frame(too_many_connections(), 0)
+        pieces, _ = frame(err_packet(too_many_connections(), sqlstate=False), 0)
         with contextlib.suppress(OSError):  # the client may be gone: nothing is lost then
             sock.setblocking(False)
             sock.send(b"".join(pieces))

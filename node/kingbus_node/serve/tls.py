@@ -12,6 +12,8 @@ import ssl
 from pathlib import Path
 from typing import Final
 
+from kingbus_node.serve.keys import SERVER_CERTIFICATE, SERVER_KEY
+from kingbus_node.serve.settings import ServeOptions
 from kingbus_node.util.followed import Followed
 
 logger = logging.getLogger(__name__)
@@ -66,6 +68,13 @@ class TlsContext:
                 raise TlsError(f"{self._files[2]}: expected CA certificates in PEM: {problem}") from problem
             context.verify_mode = ssl.CERT_OPTIONAL
         return context
+
+
+def tls_context(options: ServeOptions) -> TlsContext:
+    """The configured certificate's context, or the made one's. Raises `TlsError`."""
+    if options.tls_certificate is not None and options.tls_key is not None:
+        return TlsContext(options.tls_certificate, options.tls_key, options.tls_ca)
+    return TlsContext(options.keys_dir / SERVER_CERTIFICATE, options.keys_dir / SERVER_KEY, options.tls_ca)
 
 
 def _no_passphrase() -> str:

@@ -45,7 +45,7 @@ from kingbus_node.serve.dump.stream import (
     run_dump,
 )
 from kingbus_node.serve.facts import SessionFacts
-from kingbus_node.serve.keys import SERVER_CERTIFICATE, SERVER_KEY, RsaPair
+from kingbus_node.serve.keys import RsaPair
 from kingbus_node.serve.progress_table import ProgressTable, private_cell
 from kingbus_node.serve.session import Session, Shared, Timeouts
 from kingbus_node.serve.settings import ServeOptions, WorkerSettings
@@ -56,7 +56,7 @@ from kingbus_node.serve.sql.view import (
     Process,
     PurgeOutcome,
 )
-from kingbus_node.serve.tls import TlsContext
+from kingbus_node.serve.tls import tls_context
 from kingbus_node.serve.users import Users
 from kingbus_node.store.errors import CorruptLogError, LaterError, StoreError
 from kingbus_node.store.reader import LogReader
@@ -93,13 +93,6 @@ _STACK_BYTES: Final = 1 << 20
 
 # By connection: file, position, index, acknowledgements, index of the reported GTID set.
 _Places = dict[int, tuple[str, int, int, int, int]]
-
-
-def tls_context(options: ServeOptions) -> TlsContext:
-    """The configured certificate's context, or the made one's. Raises `TlsError`."""
-    if options.tls_certificate is not None and options.tls_key is not None:
-        return TlsContext(options.tls_certificate, options.tls_key, options.tls_ca)
-    return TlsContext(options.keys_dir / SERVER_CERTIFICATE, options.keys_dir / SERVER_KEY, options.tls_ca)
 
 
 def _dump_settings(options: ServeOptions) -> DumpSettings:

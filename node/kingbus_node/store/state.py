@@ -43,6 +43,9 @@ FACT_ACCEPTED_PURGED = "accepted_purged"
 FACT_ANEW = "anew"
 FACT_GIVEN_UP = "given_up"  # GTIDs of a MySQL that the log once held, before it began anew
 FACT_UNTOLD = "untold"  # what the present source knows and its binlogs do not say: see `source.witness.Witness.untold`
+# {"cluster", "parts", "foreign"}: the cluster that writes to the newest of these `archive.parcels.Part`s, and the URL
+# at which another history was found. Nothing is ever stored at that URL again.
+FACT_ARCHIVE = "archive"
 FACT_CLUSTER_UUID = "cluster_uuid"  # the server_uuid under which the whole cluster is a server to replicas and source
 
 

@@ -7,8 +7,6 @@ from collections.abc import Iterable
 from functools import lru_cache
 from pathlib import Path
 
-from cryptography import x509
-
 from kingbus_node.util.files import Stamp, stamp
 
 _SHORT = 56 * 86400.0
@@ -32,6 +30,8 @@ def _counts(begin: int, end: int) -> bool:
 def _life(file: Path, _: Stamp) -> tuple[int, int] | None:
     """From when to when it is valid. The file is read again when its stamp is another one."""
     try:
+        from cryptography import x509  # slow to import, and a node may have no certificate to watch
+
         found = x509.load_pem_x509_certificate(file.read_bytes())
     except (OSError, ValueError):
         return None

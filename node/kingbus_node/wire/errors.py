@@ -190,6 +190,11 @@ def shutting_down() -> MySQLError:
     return error(ErrorCode.SERVER_SHUTDOWN, "Server shutdown in progress")
 
 
+def too_many_connections() -> MySQLError:
+    """Return the error that a connection beyond the limit gets instead of a greeting."""
+    return error(ErrorCode.CON_COUNT, "Too many connections")
+
+
 def unknown_command() -> MySQLError:
     """ER_UNKNOWN_COM_ERROR: a command byte that a node does not carry out."""
     return error(ErrorCode.UNKNOWN_COM, "Unknown command")

@@ -11,7 +11,6 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import yaml
-
 from kube.binaries import APISERVER_OPTIONS
 
 from e2e.local.images import write_archive

@@ -94,12 +94,12 @@ def page(routes: list[Route]) -> str:
         lines = [f"## `{route.method} {route.path}`", f"{route.summary}. Answered by {WHO[route.who]}."]
         if route.query:
             lines.append("Query: " + "; ".join(f"`{name}`: {meaning}" for name, meaning in route.query.items()) + ".")
-        for schema in (route.body, route.answer):
+        for schema in (route.body_schema, route.answer_schema):
             definitions = (schema or {}).get("$defs", {})
             assert isinstance(definitions, dict)
             parts |= definitions
-        if route.body is not None:
-            lines += [f"Takes: {described(route.body)}", fields(route.body)]
+        if route.body_schema is not None:
+            lines += [f"Takes: {described(route.body_schema)}", fields(route.body_schema)]
         lines.append(answer(route, parts))
         sections.append("\n\n".join(line for line in lines if line))
     sections += [f"### {name}\n\n{described(part)}\n\n{fields(part)}".rstrip() for name, part in sorted(parts.items())]
@@ -107,7 +107,7 @@ def page(routes: list[Route]) -> str:
 
 
 def answer(route: Route, parts: dict[str, Mapping[str, object]]) -> str:
-    schema = route.answer
+    schema = route.answer_schema
     if schema is None:
         return f"Answers {route.success}" + (
             f", `{route.media}`." if route.media != "application/json" else ", no body."

@@ -188,8 +188,9 @@ def test_kubectl_completes_commands(kubectl: Kubectl) -> None:
 
 def commands(command: click.Command, path: str = "") -> Iterator[tuple[str, click.Command]]:
     yield path.strip(), command
-    for name, below in command.commands.items() if isinstance(command, click.Group) else ():
-        yield from commands(below, f"{path} {name}")
+    context = click.Context(command)
+    for name in command.list_commands(context) if isinstance(command, click.Group) else ():
+        yield from commands(command.get_command(context, name), f"{path} {name}")
 
 
 def test_options_and_refusals_fit_the_command_line() -> None:

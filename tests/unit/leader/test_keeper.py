@@ -80,7 +80,7 @@ class Node:
         self.floors: list[int] = []
         self.source_clock: Callable[[], float | None] = time.time
 
-    def keeper(self, policy: RetentionPolicy, interval: float = 0.01, **more: Any) -> RetentionKeeper:  # noqa: ANN401
+    def keeper(self, policy: RetentionPolicy, interval: float = 0.01, **more: Any) -> RetentionKeeper:
         return RetentionKeeper(
             self.log,
             self.cluster,

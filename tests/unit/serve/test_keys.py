@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import errno
 import logging
 import shutil
@@ -73,6 +74,22 @@ def test_what_is_damaged_is_made_anew(keys: Path, tmp_path: Path, name: str, dam
     assert RsaPair(folder).public_pem == (folder / PUBLIC_KEY).read_bytes()
     untouched = SERVER_KEY if name in (PRIVATE_KEY, PUBLIC_KEY) else PRIVATE_KEY
     assert (folder / untouched).read_bytes() == (keys / untouched).read_bytes()
+
+
+@pytest.mark.parametrize("number", ["n", "e", "d", "p", "q", "dmp1", "dmq1", "iqmp"])
+def test_a_private_key_with_one_flipped_bit_is_refused(keys, tmp_path, number):
+    key = serialization.load_pem_private_key((keys / PRIVATE_KEY).read_bytes(), None)
+    private = key.private_numbers()
+    value = getattr(private.public_numbers if number in "ne" else private, number)
+    encoded = value.to_bytes((value.bit_length() + 7) // 8)
+    der = bytearray(
+        key.private_bytes(serialization.Encoding.DER, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+    )
+    der[der.index(encoded) + len(encoded) - 1] ^= 2
+    lines = [b"-----BEGIN PRIVATE KEY-----\n", base64.encodebytes(der), b"-----END PRIVATE KEY-----\n"]
+    (tmp_path / PRIVATE_KEY).write_bytes(b"".join(lines))
+    with pytest.raises(ValueError, match="not a valid RSA key"):
+        RsaPair(tmp_path)
 
 
 def test_no_certificate_is_made_when_one_is_configured(tmp_path: Path) -> None:

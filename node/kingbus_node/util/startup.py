@@ -1,0 +1,30 @@
+"""Keeps the start of a Kingbus process cheap. `make bench-startup` measures it."""
+
+from __future__ import annotations
+
+import contextlib
+import gc
+import os
+from collections.abc import Iterator
+
+
+def limit_blas_threads() -> None:
+    """Keep numpy's BLAS from starting a thread per core, in this process and its children. Call before numpy loads.
+
+    Kingbus does no linear algebra, and each of those threads spins for about 0.1 s before it goes to sleep.
+    """
+    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
+
+
+@contextlib.contextmanager
+def loading_modules() -> Iterator[None]:
+    """Suspend garbage collection while a long-running process imports its code.
+
+    Modules live until the process ends, so they are left out of later collections too.
+    """
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.freeze()
+        gc.enable()
