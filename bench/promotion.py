@@ -78,7 +78,7 @@ def beside(binaries: ServerBinaries, folder: Path, cleanup: ExitStack) -> Server
         cleanup.enter_context(Server(binaries, folder / f"beside-{number}", server_id=number, options=options))
         for number in (11, 12)
     )
-    source.sql(*accounts(Flavor.MYSQL))
+    source.sql(*accounts(source.binaries))
     replicate(replica, Upstream(source.port))
     source.sql("SET GLOBAL rpl_semi_sync_source_timeout = 3600000", "SET GLOBAL rpl_semi_sync_source_enabled = ON")
     return source

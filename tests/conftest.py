@@ -5,8 +5,10 @@ from __future__ import annotations
 import pytest
 from hypothesis import HealthCheck, settings
 
+from kingbus_node.util.startup import limit_blas_threads
+
 pytest.register_assert_rewrite("servers", "clusters")  # so that a failure there tells the values too
-pytest_plugins = ["servers.fixtures", "servers.compatibility"]
+pytest_plugins = ["servers.fixtures", "servers.compatibility", "costs"]
 
 # `make test` tries the same examples on every run, so that what is red is red again; `make fuzz` looks for new ones.
 settings.register_profile(
@@ -14,6 +16,8 @@ settings.register_profile(
 )
 settings.register_profile("fuzz", settings.get_profile("kingbus"), max_examples=20_000, derandomize=False)
 settings.load_profile("kingbus")
+
+limit_blas_threads()  # for this process, and the many that it starts
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

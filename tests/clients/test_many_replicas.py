@@ -110,7 +110,7 @@ def _received(sock: socket.socket) -> bytes:
 
 @pytest.mark.thorough
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("release", ["mysql-9.7", "mariadb-10.11"])
+@pytest.mark.parametrize("release", ["mysql-8.4", "mariadb-10.11"])
 def test_two_hundred_replicas_get_everything(release: str, pool: Pool, works: Note) -> None:
     source = pool.server(release)
     chain = Chain(pool, Workload(source).create(), pool.node(source))

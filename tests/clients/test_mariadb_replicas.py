@@ -91,7 +91,7 @@ def test_a_mariadb_replica_of_a_mysql_source_by_file_and_position(
     release: str, semi_sync: bool, pool: Pool, works: Note
 ) -> None:
     """The source writes what MariaDB can read: no collations of MySQL's own in the context of statements."""
-    source = pool.server("mysql-9.7", {"collation-server": "utf8mb4_general_ci"})
+    source = pool.server("mysql-8.4", {"collation-server": "utf8mb4_general_ci"})
     node = pool.node(source)
     replica = pool.server(release, SEMI_SYNC if semi_sync else {})
     replicate(replica, Upstream(node.port), FilePosition(source.binary_logs()[0]))

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import yaml
 from servers.chain import Chain
-from servers.compatibility import OLDER_MYSQL, Note
+from servers.compatibility import OTHER_MYSQL, Note
 from servers.fixtures import Pool
 from servers.workload import Workload
 
@@ -75,7 +75,7 @@ def name_of(server: Server) -> str:
     return f"MySQL {server.binaries.version.partition('-')[0]}"
 
 
-@pytest.fixture(scope="module", params=["mysql-9.7", *OLDER_MYSQL])
+@pytest.fixture(scope="module", params=["mysql-8.4", *OTHER_MYSQL])
 def release(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 
@@ -108,7 +108,7 @@ def show(chain: Chain, replica: Server) -> list[dict[str, object]]:
 @pytest.mark.parametrize(
     "mode", [pytest.param(mode, id=mode.name, marks=() if mode.quick else pytest.mark.thorough) for mode in MODES]
 )
-@pytest.mark.long(but="mysql-9.7-semi-sync")
+@pytest.mark.long(but="mysql-8.4-semi-sync")
 def test_a_replica_converges(mode: Mode, release: str, chain: Chain, works: Note) -> None:
     replica = chain.pool.server(release, mode.options)
     upstream = replace(mode.user or chain.upstream, port=chain.node.port)

@@ -72,7 +72,7 @@ class Pair:
 @pytest.fixture(scope="module", params=list(Flavor), ids=str)
 def pair(request: pytest.FixtureRequest, module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Pair:
     mysql = request.param is Flavor.MYSQL
-    source = module_pool.server("mysql-9.7" if mysql else "mariadb-10.11")
+    source = module_pool.server("mysql-8.4" if mysql else "mariadb-10.11")
     users: list[dict[str, object]] = [{"user": REPLICATION_USER, "password": REPLICATION_PASSWORD}]
     for user, privileges in USERS.items():
         users.append({"user": user, "password": PASSWORD, "privileges": privileges})

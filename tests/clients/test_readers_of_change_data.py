@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from servers.chain import Chain
-from servers.compatibility import OLDER_MYSQL, Limit, Note
+from servers.compatibility import OTHER_MYSQL, Limit, Note
 from servers.fixtures import Pool
 from servers.workload import Workload
 
@@ -19,7 +19,7 @@ from clients.programs import Order, Program, go_mysql, mysql_binlog_connector_ja
 from clients.reading import Read, ReaderFailed, assert_equal, mark, order, reading
 from kingbus_node.demo.servers import Flavor
 
-RELEASES = ("mysql-9.7", "mariadb-10.11", "mariadb-11.8")
+RELEASES = ("mysql-8.4", "mariadb-10.11", "mariadb-11.8")
 NOTHING = "11111111-2222-3333-4444-555555555555:1"
 """A GTID that no source has: python-mysql-replication takes an empty set for "no GTIDs wanted"."""
 
@@ -39,7 +39,7 @@ every_reader = pytest.mark.parametrize(
     "reader", ["python", *(pytest.param(name, marks=pytest.mark.thorough) for name in READERS if name != "python")]
 )
 every_release = pytest.mark.parametrize(
-    "release", [*RELEASES[:2], *(pytest.param(name, marks=pytest.mark.thorough) for name in RELEASES[2:]), *OLDER_MYSQL]
+    "release", [*RELEASES[:2], *(pytest.param(name, marks=pytest.mark.thorough) for name in RELEASES[2:]), *OTHER_MYSQL]
 )
 
 
@@ -116,9 +116,9 @@ def test_it_reads_over_tls(reader: str, release: str, chains: Chains, tmp_path: 
 @pytest.mark.parametrize(
     ("release", "kind"),
     [
-        ("mysql-9.7", "compressed"),
-        ("mysql-9.7", "tagged"),
-        ("mysql-9.7", "xa"),
+        ("mysql-8.4", "compressed"),
+        ("mysql-8.4", "tagged"),
+        ("mysql-8.4", "xa"),
         ("mariadb-10.11", "compressed_events"),
         ("mariadb-10.11", "xa"),
     ],

@@ -55,9 +55,9 @@ def checkpointed(source: Server, file: str) -> bool:
 @pytest.mark.parametrize(
     ("release", "by"),
     [
-        ("mysql-9.7", "UUID, and GTID set"),
-        ("mysql-9.7", "UUID"),
-        ("mysql-9.7", "server_id"),
+        ("mysql-8.4", "UUID, and GTID set"),
+        ("mysql-8.4", "UUID"),
+        ("mysql-8.4", "server_id"),
         ("mariadb-10.11", "server_id"),
     ],
 )

@@ -34,7 +34,7 @@ class MixedCluster:
         self._numbers = itertools.count(1)
         self._servers = [pool.server(MYSQL, BEGIN_CLOSED[Flavor.MYSQL]) for _ in range(2)]
         source, replica = self._servers
-        source.sql(*accounts(Flavor.MYSQL))
+        source.sql(*accounts(source.binaries))
         self.workload = Workload(source).create()
         self._settings: dict[str, dict[str, object]] = {
             "source": failover_settings(pool.folder, self._servers, [source.port, replica.port], "manual"),

@@ -97,7 +97,7 @@ class Databases:
 def databases(stage: Stage) -> Iterator[Databases]:
     if os.environ.get("E2E_USE_KUBECONFIG") == "1":
         pytest.skip("the servers' programs are on this machine, and not on that cluster's")
-    made = Databases(f"{stage.where}-databases", ensure("mysql-9.7"))
+    made = Databases(f"{stage.where}-databases", ensure("mysql-8.4"))
     try:
         yield made
     finally:
@@ -106,7 +106,7 @@ def databases(stage: Stage) -> Iterator[Databases]:
 
 def test_an_application_survives_the_loss_of_the_source_s_pod(stage: Stage, databases: Databases) -> None:
     stage.wait(lambda: databases.answers(0) and databases.answers(1), "two servers")
-    databases.sql(1, *accounts(Flavor.MYSQL), "CREATE DATABASE ledger")
+    databases.sql(1, *accounts(ensure("mysql-8.4")), "CREATE DATABASE ledger")
     databases.sql(1, f"CREATE TABLE {TABLE} (list INT, entry BIGINT, PRIMARY KEY (list, entry))")
     stage.secret("orders-source", username=REPLICATION_USER, password=REPLICATION_PASSWORD, publicKey=databases.key)
     stage.secret("orders-source-admin", username=ADMINISTRATOR, password=ADMINISTRATORS_PASSWORD)

@@ -189,7 +189,7 @@ class Stage:
 
     def server(self, port: int | None = None) -> Server:
         """Another server, that pods can reach."""
-        return self.pool.server("mysql-9.7", {"bind-address": "*", "replica-net-timeout": 6}, port)
+        return self.pool.server("mysql-8.4", {"bind-address": "*", "replica-net-timeout": 6}, port)
 
     def _name_source(self) -> None:
         """Pods find the source as `mysql-0.mysql`, as they would find a pod of a StatefulSet `mysql`."""

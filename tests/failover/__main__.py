@@ -12,13 +12,14 @@ import time
 from collections import Counter
 from pathlib import Path
 
+from servers.chain import SOURCE
 from servers.running import own_pool, teller
 
 from failover.faults import FAULTS
 from failover.stage import Stage
 from kingbus_node.demo.ledger import Ledger
 from kingbus_node.demo.managed import APPLICATION
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers import RELEASES, Flavor
 from kingbus_node.demo.waiting import wait_until
 
 _MORE = 3
@@ -60,18 +61,20 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=100)
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 20))
     parser.add_argument("--flavor", type=Flavor, choices=list(Flavor), default=Flavor.MYSQL)
+    parser.add_argument("--release", choices=RELEASES, help="default: mysql-8.4 or mariadb-10.11, by --flavor")
     parser.add_argument("--only", default="", help="faults whose names hold this text")
     parser.add_argument("--pause", type=float, default=0.005, help="seconds between two commits of a client")
     chosen = parser.parse_args()
+    release = chosen.release or SOURCE[chosen.flavor]
     say, dice = teller(), random.Random(chosen.seed)
     names = [name for name in FAULTS if chosen.only in name]
-    say(f"{chosen.rounds} rounds, seed {chosen.seed}, {chosen.flavor}")
+    say(f"{chosen.rounds} rounds, seed {chosen.seed}, {release}")
     times: dict[str, list[float]] = {name: [] for name in names}
     told: Counter[str] = Counter()
     missing, deck = 0, list[str]()
     for begun in range(0, chosen.rounds, _ROUNDS):
         with own_pool("failover") as pool:
-            stage = Stage.start(pool, chosen.flavor, Path(pool.folder) / "stage", servers=3)
+            stage = Stage.start(pool, release, Path(pool.folder) / "stage", servers=3)
             Ledger.create(stage.wait_source())
             say("all is protected")
             direct = [server.port for server in stage.servers]

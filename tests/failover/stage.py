@@ -16,10 +16,8 @@ from kingbus_node.demo.instance import Server
 from kingbus_node.demo.managed import BEGIN_CLOSED, accounts, failover_settings
 from kingbus_node.demo.node_process import NodeProcess
 from kingbus_node.demo.replication import Upstream, replicate, status
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers import RELEASES, Flavor
 from kingbus_node.demo.waiting import wait_until
-
-RELEASES = {Flavor.MYSQL: "mysql-9.7", Flavor.MARIADB: "mariadb-10.11"}
 
 
 @dataclass(frozen=True)
@@ -46,12 +44,12 @@ class Stage:
 
     @classmethod
     def start(
-        cls, pool: Pool, flavor: Flavor, folder: Path, *, servers: int = 2, nodes: int = 3, mode: str = "manual"
+        cls, pool: Pool, release: str, folder: Path, *, servers: int = 2, nodes: int = 3, mode: str = "manual"
     ) -> Stage:
         """All of it, ready: the source is protected."""
-        ours = [pool.server(RELEASES[flavor], BEGIN_CLOSED[flavor]) for _ in range(servers)]
+        ours = [pool.server(release, BEGIN_CLOSED[RELEASES[release].flavor]) for _ in range(servers)]
         lines = [pool.proxy(server.port) for server in ours]
-        ours[0].sql(*accounts(flavor))
+        ours[0].sql(*accounts(ours[0].binaries))
         seen = Behind(lines[0].port, ours[0].public_key)
         settings = failover_settings(folder, ours, [line.port for line in lines], mode)
         cluster = pool.cluster(seen, nodes, {"source": settings})

@@ -32,11 +32,18 @@ from kingbus_node.demo.waiting import wait_until
 from kingbus_node.source.managed import SERVERS
 
 UNGUARDED = Path(__file__).parent / "unguarded"
+MYSQL_8_0, MYSQL, MARIADB = "mysql-8.0", "mysql-8.4", "mariadb-10.11"
 
 
-@pytest.fixture(params=list(Flavor), ids=str)
-def flavor(request: pytest.FixtureRequest) -> Flavor:
-    return Flavor(request.param)
+@pytest.fixture(params=[MYSQL, MYSQL_8_0, MARIADB])
+def release(request):
+    return request.param
+
+
+@pytest.fixture(params=[MYSQL, pytest.param(MYSQL_8_0, marks=pytest.mark.long)])
+def mysql(request):
+    """The release, for a test that runs on MySQL only."""
+    return request.param
 
 
 @pytest.fixture
@@ -44,8 +51,8 @@ def begin(pool: Pool, tmp_path: Path) -> Iterator[Callable[..., Stage]]:
     """Makes stages, and ends their ways."""
     made: list[Stage] = []
 
-    def start(flavor: Flavor, servers: int = 2, mode: str = "manual") -> Stage:
-        made.append(Stage.start(pool, flavor, tmp_path / "stage", servers=servers, mode=mode))
+    def start(release: str, servers: int = 2, mode: str = "manual") -> Stage:
+        made.append(Stage.start(pool, release, tmp_path / "stage", servers=servers, mode=mode))
         Ledger.create(made[-1].servers[0])
         return made[-1]
 
@@ -55,10 +62,11 @@ def begin(pool: Pool, tmp_path: Path) -> Iterator[Callable[..., Stage]]:
 
 
 @pytest.mark.timeout(600)
+@pytest.mark.parametrize("release", [MYSQL, MYSQL_8_0, pytest.param("mysql-9.7", marks=pytest.mark.long), MARIADB])
 def test_whatever_happens_to_a_source_no_commit_is_missing_that_a_client_has_seen(
-    begin: Callable[..., Stage], flavor: Flavor
+    begin: Callable[..., Stage], release: str
 ) -> None:
-    stage, dice = begin(flavor, servers=3), random.Random(17)
+    stage, dice = begin(release, servers=3), random.Random(17)
     with Ledger(stage.way.port, APPLICATION, direct=[server.port for server in stage.servers]) as ledger:
         for fault in (
             "planned",
@@ -71,8 +79,8 @@ def test_whatever_happens_to_a_source_no_commit_is_missing_that_a_client_has_see
     assert ledger.missing(stage.wait_source()) == []
 
 
-def test_a_source_that_is_gone_is_replaced_by_itself(begin: Callable[..., Stage]) -> None:
-    stage = begin(Flavor.MYSQL, mode="automatic")
+def test_a_source_that_is_gone_is_replaced_by_itself(begin: Callable[..., Stage], mysql: str) -> None:
+    stage = begin(mysql, mode="automatic")
     source, other = stage.servers
     with Ledger(stage.way.port, APPLICATION) as ledger:
         wait_until(lambda: ledger.progress > 3, 60, "clients to write")
@@ -81,9 +89,11 @@ def test_a_source_that_is_gone_is_replaced_by_itself(begin: Callable[..., Stage]
     assert ledger.missing(other) == []
 
 
-def test_a_source_that_another_server_reaches_is_not_replaced_by_itself(begin: Callable[..., Stage]) -> None:
+def test_a_source_that_another_server_reaches_is_not_replaced_by_itself(
+    begin: Callable[..., Stage], mysql: str
+) -> None:
     """The nodes are cut off from it, and the server that would take its place is not: the network is to be mended."""
-    stage = begin(Flavor.MYSQL, mode="automatic")
+    stage = begin(mysql, mode="automatic")
     source = stage.servers[0]
     stage.line(source).admits = b"kingbus_probe"
     stage.line(source).cut_now()
@@ -95,9 +105,9 @@ def test_a_source_that_another_server_reaches_is_not_replaced_by_itself(begin: C
     assert stage.source() is source
 
 
-def test_a_source_that_refuses_the_cluster_is_not_replaced_by_itself(begin: Callable[..., Stage]) -> None:
+def test_a_source_that_refuses_the_cluster_is_not_replaced_by_itself(begin: Callable[..., Stage], mysql: str) -> None:
     """Somebody has changed a password."""
-    stage = begin(Flavor.MYSQL, mode="automatic")
+    stage = begin(mysql, mode="automatic")
     source = stage.servers[0]
     lock, unlock = (
         [f"ALTER USER {one}@'%' ACCOUNT {how}" for one in (ADMINISTRATOR, REPLICATION_USER)]
@@ -116,12 +126,12 @@ def wait_told(stage: Stage, text: str) -> None:
     wait_until(lambda: text in str(stage.view()["protected"]), 90, text, found=lambda: str(stage.view()))
 
 
-@pytest.mark.long(but="mysql")
+@pytest.mark.long(but=MYSQL)
 def test_a_commit_that_waits_when_the_leader_dies_is_acknowledged_by_the_next_one(
-    begin: Callable[..., Stage], flavor: Flavor
+    begin: Callable[..., Stage], release: str
 ) -> None:
     """With no further traffic: nothing else makes the next leader look."""
-    stage = begin(flavor)
+    stage = begin(release)
     source = stage.servers[0]
     stage.cut_off(source)
     told: list[str] = []
@@ -148,8 +158,9 @@ def waits(source: Server) -> bool:
 
 def test_a_source_that_was_not_protected_is_replaced_only_by_somebody_who_accepts_a_loss(
     begin: Callable[..., Stage],
+    mysql: str,
 ) -> None:
-    stage = begin(Flavor.MYSQL)
+    stage = begin(mysql)
     source, other = stage.servers
     checksums = "SET @source_binlog_checksum = @@GLOBAL.binlog_checksum"
     command = file_command(source.binary_logs()[0], flags=0, server_id=77)
@@ -162,8 +173,10 @@ def test_a_source_that_was_not_protected_is_replaced_only_by_somebody_who_accept
     assert stage.promote(accept_loss=True)["to"] == stage.name(other)
 
 
-def test_what_was_protected_before_failover_was_off_for_a_while_is_not_any_more(begin: Callable[..., Stage]) -> None:
-    stage = begin(Flavor.MYSQL)
+def test_what_was_protected_before_failover_was_off_for_a_while_is_not_any_more(
+    begin: Callable[..., Stage], mysql: str
+) -> None:
+    stage = begin(mysql)
     source, managed = stage.servers[0], dict(stage.settings)
     stage.restart_with(public_key_file=managed["public_key_file"])
     wait_until(lambda: stage.view()["protected"] == {"state": "off", "reasons": []}, 60, "failover to be off")
@@ -184,11 +197,11 @@ def refusal(stage: Stage) -> str:
     return ""
 
 
-@pytest.mark.long(but="mysql")
+@pytest.mark.long(but=MYSQL)
 def test_what_only_the_former_source_has_is_listed_and_it_stays_closed(
-    begin: Callable[..., Stage], flavor: Flavor
+    begin: Callable[..., Stage], release: str
 ) -> None:
-    stage = begin(flavor)
+    stage = begin(release)
     source = stage.servers[0]
     stage.cut_off(source)
     with closing(connect(source.port, user=APPLICATION, password="")) as connection:
@@ -200,7 +213,7 @@ def test_what_only_the_former_source_has_is_listed_and_it_stays_closed(
     stage.heal()
     with pytest.raises(Refusal, match="has transactions that nobody else has") as refused:
         wait_until(lambda: stage.readmitted(source), 60, "an answer", interval=0.2)
-    last = "0-1-" if flavor is Flavor.MARIADB else str(source.value("SELECT @@server_uuid"))
+    last = "0-1-" if source.flavor is Flavor.MARIADB else str(source.value("SELECT @@server_uuid"))
     assert last in str(refused.value)
     with pytest.raises(pymysql.err.OperationalError, match=r"offline mode|init_connect"):
         connect(source.port, user=APPLICATION, password="").cursor().execute("SELECT 1")
@@ -240,7 +253,7 @@ def pausing(monkeypatch: pytest.MonkeyPatch, folder: Path, at: str | None = None
 def late_leader(begin: Callable[..., Stage], monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> bool:
     """Whether there are two open servers for a moment."""
     pause = pausing(monkeypatch, tmp_path)
-    stage = begin(Flavor.MYSQL, servers=3)
+    stage = begin(MYSQL, servers=3)
     _, second, third = stage.servers
     leader = stage.cluster.wait_leader()
     pause.touch()
@@ -301,11 +314,10 @@ def watch(server: Server, opened: threading.Event) -> None:
 @pytest.mark.long(but="closed before SIGTERM")
 def test_each_guard_is_needed(begin: Callable[..., Stage], monkeypatch: pytest.MonkeyPatch, guard: str) -> None:
     """Without it clients have evidence of commits that are missing afterwards: the ledger finds what it has to."""
-    flavor = Flavor.MARIADB if guard == "together" else Flavor.MYSQL
     if guard == "together":
         monkeypatch.setenv("PYTHONPATH", str(UNGUARDED))
         monkeypatch.setenv("FAILOVER_UNGUARDED", guard)
-    stage = begin(flavor)
+    stage = begin(MARIADB if guard == "together" else MYSQL)
     with Ledger(stage.way.port, APPLICATION, direct=[server.port for server in stage.servers] * 4) as ledger:
         for _ in range(6):  # it depends on who waits for whom
             source = stage.wait_source()
@@ -350,9 +362,9 @@ def wait_writing(ledger: Ledger) -> None:
 
 
 def test_haproxy_leads_applications_to_the_source_as_the_document_says(
-    begin: Callable[..., Stage], tmp_path: Path
+    begin: Callable[..., Stage], mysql: str, tmp_path: Path
 ) -> None:
-    stage = begin(Flavor.MYSQL)
+    stage = begin(mysql)
     (text,) = blocks("docs/failover.md", "## Lead applications to the source", "haproxy")
     port, nodes = ReservedPort(), ReservedPort()
     text = text.replace("127.0.0.1:3306", f"127.0.0.1:{port.number}").replace("8079", str(nodes.number))
@@ -374,8 +386,8 @@ def test_haproxy_leads_applications_to_the_source_as_the_document_says(
 
 def test_a_server_that_is_no_part_of_this_stays_as_it_is(begin: Callable[..., Stage], pool: Pool) -> None:
     """Somebody has named it by mistake, and the administrator's account is the same there."""
-    stage, stranger = begin(Flavor.MARIADB), pool.server("mariadb-10.11")
-    stranger.sql(*accounts(Flavor.MARIADB))
+    stage, stranger = begin(MARIADB), pool.server("mariadb-10.11")
+    stranger.sql(*accounts(stranger.binaries))
     managed = dict(stage.settings)
     named = dict(managed["failover"])  # type: ignore[call-overload]
     stage.restart_with(**managed | {"failover": named | {"candidates": [f"127.0.0.1:{stranger.port}"]}})
@@ -389,7 +401,7 @@ def test_events_run_where_the_source_is_though_the_leader_is_lost_before_it_enab
     begin: Callable[..., Stage], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     pause = pausing(monkeypatch, tmp_path, "ALTER DEFINER")
-    stage = begin(Flavor.MARIADB)
+    stage = begin(MARIADB)
     source, other = stage.servers
     source.sql(
         "SET GLOBAL event_scheduler = 1",
@@ -412,9 +424,9 @@ def test_the_document_grants_what_is_needed(flavor: Flavor, number: int) -> None
     assert f"GRANT {', '.join(SERVERS[flavor].privileges)} ON *.* TO {ADMINISTRATOR}@'%'" in text
 
 
-def test_a_replica_that_lags_applies_all_before_it_is_opened(begin: Callable[..., Stage]) -> None:
+def test_a_replica_that_lags_applies_all_before_it_is_opened(begin: Callable[..., Stage], mysql: str) -> None:
     """The one that takes over need not have been up to date."""
-    stage = begin(Flavor.MYSQL)
+    stage = begin(mysql)
     source, other = stage.servers
     other.sql("STOP REPLICA SQL_THREAD")
     source.sql(*(f"INSERT INTO {TABLE} VALUES (5, {number})" for number in range(1, 200)))
@@ -431,14 +443,14 @@ def test_that_a_mariadb_begins_closed_is_noted_before_it_is_opened(
 ) -> None:
     monkeypatch.setenv("PYTHONPATH", str(UNGUARDED))
     monkeypatch.setenv("FAILOVER_UNGUARDED", "looks")
-    stage = begin(Flavor.MARIADB)
+    stage = begin(MARIADB)
     wait_until(lambda: stage.view()["protected"] == {"state": "protected", "reasons": []}, 60, "it to be protected")
 
 
-@pytest.mark.long(but="mariadb")
-def test_an_event_that_was_disabled_stays_so(begin: Callable[..., Stage], flavor: Flavor) -> None:
+@pytest.mark.long(but=MARIADB)
+def test_an_event_that_was_disabled_stays_so(begin: Callable[..., Stage], release: str) -> None:
     """A replica gives it the same status as those that run."""
-    stage = begin(flavor)
+    stage = begin(release)
     source, other = stage.servers
     event = f"CREATE EVENT ledger.{{}} ON SCHEDULE EVERY 1 DAY {{}} DO DELETE FROM {TABLE}"
     source.sql(event.format("runs", "ENABLE"), event.format("rests", "DISABLE"))
@@ -448,7 +460,7 @@ def test_an_event_that_was_disabled_stays_so(begin: Callable[..., Stage], flavor
 
 def test_a_cluster_that_goes_on_from_one_log_does_not_say_that_nothing_is_missing(begin: Callable[..., Stage]) -> None:
     """The source is lost together with the majority that has acknowledged its last commit."""
-    stage = begin(Flavor.MARIADB)
+    stage = begin(MARIADB)
     source, other = stage.servers
     left = stage.cluster.followers(stage.cluster.wait_leader())[0]
     wait_until(lambda: left.executed() == executed(source), 60, "it to have what the other server may have")
@@ -466,7 +478,7 @@ def test_a_cluster_that_goes_on_from_one_log_does_not_say_that_nothing_is_missin
 
 def test_a_source_that_would_come_back_without_rows_is_not_protected(begin: Callable[..., Stage]) -> None:
     """Its binlog has their GTIDs after a crash, so it would be opened again."""
-    stage = begin(Flavor.MARIADB)
+    stage = begin(MARIADB)
     stage.servers[0].sql("SET GLOBAL innodb_flush_log_at_trx_commit = 2")
     wait_told(stage, "may lose rows in a crash")
 
@@ -476,7 +488,7 @@ def test_a_server_that_the_log_names_is_opened_though_a_later_order_is_refused(
 ) -> None:
     """The leader is lost while that server is a replica still, and somebody repeats his order."""
     pause = pausing(monkeypatch, tmp_path, "RESET SLAVE")
-    stage = begin(Flavor.MARIADB)
+    stage = begin(MARIADB)
     source, other = stage.servers
     leader = stage.cluster.wait_leader()
     pause.touch()
@@ -491,8 +503,10 @@ def test_a_server_that_the_log_names_is_opened_though_a_later_order_is_refused(
     assert stage.wait_source() in (source, other)
 
 
-def test_a_source_that_is_back_does_not_wait_for_a_server_that_is_held_up(begin: Callable[..., Stage]) -> None:
-    stage = begin(Flavor.MYSQL)
+def test_a_source_that_is_back_does_not_wait_for_a_server_that_is_held_up(
+    begin: Callable[..., Stage], mysql: str
+) -> None:
+    stage = begin(mysql)
     source, other = stage.servers
     wait_caught_up(source, other)
     with closing(other.connect()) as backup:
@@ -508,7 +522,7 @@ def test_a_source_that_is_back_does_not_wait_for_a_server_that_is_held_up(begin:
 
 def test_a_server_is_not_made_a_replica_of_whom_another_one_replicates_from(begin: Callable[..., Stage]) -> None:
     """It would go there with the password of this cluster's account."""
-    stage = begin(Flavor.MARIADB, servers=3)
+    stage = begin(MARIADB, servers=3)
     source, second, third = stage.servers
     wait_caught_up(source, third)
     replicate(second, Upstream(source.port))
@@ -519,9 +533,9 @@ def test_a_server_is_not_made_a_replica_of_whom_another_one_replicates_from(begi
     assert source.port not in [row["Master_Port"] for row in third.table("SHOW SLAVE STATUS")]
 
 
-@pytest.mark.long(but="mysql")
-def test_a_source_that_filters_its_binlog_is_not_protected(begin: Callable[..., Stage], flavor: Flavor) -> None:
-    stage = begin(flavor)
+@pytest.mark.long(but=MYSQL)
+def test_a_source_that_filters_its_binlog_is_not_protected(begin: Callable[..., Stage], release: str) -> None:
+    stage = begin(release)
     source = stage.servers[0]
     source.kill()
     source.options["binlog-ignore-db"] = "shop"
@@ -532,7 +546,7 @@ def test_a_source_that_filters_its_binlog_is_not_protected(begin: Callable[..., 
 
 
 def test_two_orders_at_once_are_answered_and_leave_no_server_out(begin: Callable[..., Stage]) -> None:
-    stage = begin(Flavor.MARIADB, servers=3)
+    stage = begin(MARIADB, servers=3)
     leader = stage.cluster.wait_leader()
     with ThreadPoolExecutor() as people:
         assert any(list(people.map(lambda to: quiet_order(stage, leader, to), stage.servers[1:], timeout=120)))
@@ -541,12 +555,12 @@ def test_two_orders_at_once_are_answered_and_leave_no_server_out(begin: Callable
     wait_until(lambda: all(map(status, others)), 60, "the others to replicate", found=lambda: str(stage.view()))
 
 
-@pytest.mark.long(but="mariadb")
+@pytest.mark.long(but=MARIADB)
 def test_a_server_whose_scheduler_is_disabled_becomes_the_source_and_ends_to_be(
-    begin: Callable[..., Stage], flavor: Flavor
+    begin: Callable[..., Stage], release: str
 ) -> None:
     """Nobody can turn it on or off there, and a MariaDB refuses to tell its events."""
-    stage = begin(flavor)
+    stage = begin(release)
     source, other = stage.servers
     source.sql("SET GLOBAL event_scheduler = ON")
     other.kill()
@@ -561,7 +575,7 @@ def test_a_server_whose_scheduler_is_disabled_becomes_the_source_and_ends_to_be(
 
 def test_a_source_whose_events_are_locked_is_looked_at(begin: Callable[..., Stage]) -> None:
     """As while mariadb-dump has that table, and an event is due."""
-    stage = begin(Flavor.MARIADB)
+    stage = begin(MARIADB)
     source = stage.servers[0]
     with closing(source.connect()) as dump:
         dump.cursor().execute("LOCK TABLES mysql.event WRITE")
@@ -570,11 +584,11 @@ def test_a_source_whose_events_are_locked_is_looked_at(begin: Callable[..., Stag
 
 
 def test_a_server_that_is_lost_before_it_is_opened_is_replaced_by_itself(
-    begin: Callable[..., Stage], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    begin: Callable[..., Stage], mysql: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """The log names it already, so its promotion can't be taken back."""
     pause = pausing(monkeypatch, tmp_path)
-    stage = begin(Flavor.MYSQL, mode="automatic")
+    stage = begin(mysql, mode="automatic")
     source, other = stage.servers
     leader = stage.cluster.wait_leader()
     pause.touch()

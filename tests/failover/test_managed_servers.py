@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pymysql
 import pytest
+from servers.chain import SOURCE
 from servers.fixtures import Pool
 
-from failover.stage import RELEASES
 from kingbus_node.config import Address, SourceSettings
 from kingbus_node.demo.instance import Server, connect
 from kingbus_node.demo.managed import ADMINISTRATOR, ADMINISTRATORS_PASSWORD, APPLICATION, accounts
@@ -33,8 +33,8 @@ def managed(server: Server, folder: Path) -> ManagedServer:
 def test_a_server_is_closed_and_opened_whatever_its_sessions_begin_with(
     pool: Pool, tmp_path: Path, flavor: Flavor, default: str
 ) -> None:
-    server = pool.server(RELEASES[flavor])
-    server.sql(*accounts(flavor), f"SET GLOBAL {default}")
+    server = pool.server(SOURCE[flavor])
+    server.sql(*accounts(server.binaries), f"SET GLOBAL {default}")
     with closing(connect(server.port, user=APPLICATION, password="")) as client, managed(server, tmp_path) as ours:
         assert ours.look().door is Door.OPEN
         ours.refuse_writes()
@@ -47,8 +47,8 @@ def test_a_server_is_closed_and_opened_whatever_its_sessions_begin_with(
 
 def test_a_mariadb_whose_table_of_events_is_damaged_is_closed_and_opened(pool: Pool, tmp_path: Path) -> None:
     """Its scheduler is off, and can't be set to anything."""
-    server = pool.server(RELEASES[Flavor.MARIADB])
-    server.sql(*accounts(Flavor.MARIADB), "ALTER TABLE mysql.event DROP COLUMN body_utf8")
+    server = pool.server(SOURCE[Flavor.MARIADB])
+    server.sql(*accounts(server.binaries), "ALTER TABLE mysql.event DROP COLUMN body_utf8")
     server.stop()
     server.start()
     with managed(server, tmp_path) as ours:

@@ -115,7 +115,7 @@ def test_the_refusal_says_what_was_asked_for_and_the_three_ways_out(tmp_path: Pa
 
 def test_who_may_give_orders_to_a_node_can_not_have_the_password_sent_to_him(pool: Pool, tmp_path: Path) -> None:
     """Even where the configuration trusts whoever answers at its own endpoints."""
-    source = pool.server("mysql-9.7")
+    source = pool.server("mysql-8.4")
     node = pool.node(source, {"source": {"get_public_key": True, "public_key_file": None}})
     for ask, folder in ((Ask.CACHING, None), (Ask.SHA256, tmp_path / "his")):
         with Thief(ask, folder) as thief:

@@ -179,7 +179,7 @@ def _data(secret: Object) -> dict[str, str]:
 @pytest.fixture(scope="module")
 def deployed(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Deployed]:
     folder = tmp_path_factory.mktemp("pods")
-    source = module_pool.server("mysql-9.7")
+    source = module_pool.server("mysql-8.4")
     body: Object = {
         "metadata": {"namespace": NAMES.namespace, "name": NAMES.cluster, "uid": "u"},
         "spec": {
@@ -285,7 +285,7 @@ def test_a_replica_reads_over_tls_with_a_user_of_the_secret(deployed: Deployed, 
     deployed.source.sql(
         "CREATE DATABASE shop", "CREATE TABLE shop.t (id INT PRIMARY KEY)", "INSERT INTO shop.t VALUES (1)"
     )
-    replica = module_pool.server("mysql-9.7")
+    replica = module_pool.server("mysql-8.4")
     options = f", SOURCE_SSL = 1, SOURCE_SSL_CA = '{deployed.folder / 'tls' / 'ca.crt'}'"
     replicate(replica, Upstream(deployed.mysql["orders-2"].number, "reader", "reading"), options=options)
     wait_caught_up(deployed.source, replica, 90)

@@ -110,7 +110,7 @@ def test_a_source_that_was_replaced_in_the_last_seconds_is_not_opened(
     pool: Pool, store: ObjectStore, tmp_path: Path
 ) -> None:
     old, new = servers = [pool.server(SOURCE[Flavor.MYSQL], BEGIN_CLOSED[Flavor.MYSQL]) for _ in range(2)]
-    old.sql(*accounts(old.flavor))
+    old.sql(*accounts(old.binaries))
     to_store = pool.proxy(store.port)
     failover = failover_settings(tmp_path, servers, [old.port, new.port], "manual")
     node = pool.node(old, {"archive": store.settings(to_store.port, url="s3://binlogs/managed"), "source": failover})

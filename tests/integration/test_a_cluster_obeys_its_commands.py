@@ -260,7 +260,7 @@ def test_settings_are_those_of_the_cluster_and_outlive_the_leader(shared: Ensemb
 
 def test_the_source_is_switched_to_a_replica_of_it_and_not_to_one_that_lacks_something(pool: Pool) -> None:
     ensemble = Ensemble.start(pool, Flavor.MYSQL, settings=SETTINGS)
-    second, stranger = pool.server("mysql-9.7", {"log-replica-updates": "ON"}), pool.server("mysql-9.7")
+    second, stranger = pool.server("mysql-8.4", {"log-replica-updates": "ON"}), pool.server("mysql-8.4")
     replicate(second, Upstream(ensemble.source.port))
     wait_caught_up(ensemble.source, second)
     ensemble.settle()

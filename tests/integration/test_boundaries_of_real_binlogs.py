@@ -19,7 +19,7 @@ from kingbus_node.binlog.scan import EVENT_AT, Events, packet_offsets
 from kingbus_node.binlog.transactions import TransactionTracker
 from kingbus_node.demo.instance import Server, text
 
-RELEASES = ("mysql-9.7", "mariadb-10.11", "mariadb-11.8")
+RELEASES = ("mysql-8.4", "mysql-9.7", "mariadb-10.11", "mariadb-11.8")
 MYSQL_ONLY = """
 set binlog_rows_query_log_events=1; insert into shapes.t values (1, 'a'); set binlog_rows_query_log_events=0
 create table shapes.copy as select * from shapes.t

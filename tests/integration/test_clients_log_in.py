@@ -63,7 +63,7 @@ class Setting:
 
 
 def start(pool: Pool, users: Path, flavor: Flavor) -> Setting:
-    source = pool.server("mysql-9.7" if flavor is Flavor.MYSQL else "mariadb-10.11")
+    source = pool.server("mysql-8.4" if flavor is Flavor.MYSQL else "mariadb-10.11")
     Workload(source).create().everything()
     node = pool.node(source, {"serve": {"users_file": str(users)}})
     Chain(pool, Workload(source), node).wait_node()
@@ -88,7 +88,7 @@ def test_the_mysql_client_logs_in(setting: Setting, user: str, tls: str) -> None
     options = [f"--ssl-mode={tls}", "--get-server-public-key"]
     if tls.startswith("VERIFY"):
         options.append(f"--ssl-ca={setting.node.data / 'keys' / 'ca.pem'}")
-    assert setting.ask(ensure("mysql-9.7"), user, *options) == f"{user}@127.0.0.1"
+    assert setting.ask(ensure("mysql-8.4"), user, *options) == f"{user}@127.0.0.1"
 
 
 @pytest.mark.parametrize("release", ["mariadb-10.11", "mariadb-11.8"])
@@ -105,7 +105,7 @@ def test_the_mariadb_client_logs_in(setting: Setting, release: str, user: str, t
 
 
 def test_wrong_passwords_and_unknown_users_get_the_servers_answer(setting: Setting) -> None:
-    for release, user in (("mysql-9.7", "stored_sha2"), ("mysql-9.7", "nobody"), ("mariadb-10.11", "native")):
+    for release, user in (("mysql-8.4", "stored_sha2"), ("mysql-8.4", "nobody"), ("mariadb-10.11", "native")):
         said = setting.ask(ensure(release), user, password="wrong")
         assert "ERROR 1045 (28000)" in said
         assert f"Access denied for user '{user}'@'127.0.0.1' (using password: YES)" in said
@@ -166,7 +166,7 @@ def test_the_binlog_tool_fetches_over_tls(setting: Setting, user: str, tmp_path:
 @pytest.mark.long(but="both-")
 def test_a_mysql_replica_logs_in_and_catches_up(settings: dict[Flavor, Setting], user: str, options: str) -> None:
     setting = settings[Flavor.MYSQL]
-    replica = setting.pool.server("mysql-9.7")
+    replica = setting.pool.server("mysql-8.4")
     ca = setting.node.data / "keys" / "ca.pem"
     replicate(replica, Upstream(setting.node.port, user, PASSWORD), options=options.format(ca=ca))
     wait_caught_up(setting.source, replica)

@@ -113,7 +113,7 @@ class Running:
 @pytest.fixture(scope="module")
 def running(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
     command = [option.removeprefix("--").partition("=") for option in strings(services()["source"]["command"])]
-    source = module_pool.server("mysql-9.7", {name: value for name, _, value in command if name != "server-id"})
+    source = module_pool.server("mysql-8.4", {name: value for name, _, value in command if name != "server-id"})
     accounts = (COMPOSE / "source" / "accounts.sql").read_text()
     lines = [line for line in accounts.splitlines() if not line.startswith("--")]
     source.sql(*(statement for part in "\n".join(lines).split(";") if (statement := part.strip())))
@@ -171,7 +171,7 @@ def test_the_readers_account_replicates_and_survives_the_leader(running: Running
     leader = wait_until(running.leader, 90, "a leader", interval=0.1)
     other = next(node for node in NODES if node != leader)
     (user,) = yaml.safe_load((COMPOSE / "node" / "users.yaml").read_text())
-    replica = module_pool.server("mysql-9.7")
+    replica = module_pool.server("mysql-8.4")
     replicate(replica, Upstream(running.ports[other].number, user["user"], user["password"]))
     running.source.sql(
         "CREATE DATABASE shop", "CREATE TABLE shop.t (id INT PRIMARY KEY)", "INSERT INTO shop.t VALUES (1)"

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from clusters.certificates import Authority
-from servers.compatibility import OLDER_MYSQL, Reads
+from servers.compatibility import OTHER_MYSQL, Reads
 from servers.fixtures import Pool
 from servers.ingest import SEMI_SYNC, Ingest
 from servers.workload import PACKET_LIMIT, Workload
@@ -17,7 +17,7 @@ from kingbus_node.demo.instance import Options
 from kingbus_node.demo.servers import Flavor
 from kingbus_node.source.reader import SourceState
 
-RELEASES = ("mysql-9.7", "mariadb-10.11", "mariadb-11.8")
+RELEASES = ("mysql-8.4", "mariadb-10.11", "mariadb-11.8")
 BEST = ["zstd", "zlib", "uncompressed"]
 
 
@@ -28,13 +28,13 @@ def flavor_of(release: str) -> Flavor:
 @pytest.mark.parametrize(
     ("release", "algorithm", "tls"),
     [
-        ("mysql-9.7", "zstd", "required"),
-        ("mysql-9.7", "zlib", "disabled"),
+        ("mysql-8.4", "zstd", "required"),
+        ("mysql-8.4", "zlib", "disabled"),
         ("mariadb-10.11", "zlib", "required"),
         ("mariadb-11.8", "zlib", "disabled"),
     ],
 )
-@pytest.mark.long(but="mysql-9.7-zstd-required")
+@pytest.mark.long(but="mysql-8.4-zstd-required")
 def test_a_compressed_stream_is_stored_as_it_was(
     release: str, algorithm: str, tls: str, pool: Pool, tmp_path: Path, reads: Reads
 ) -> None:
@@ -60,7 +60,7 @@ def test_a_compressed_stream_is_stored_as_it_was(
 @pytest.mark.parametrize("algorithm", ["zstd", "zlib"])
 @pytest.mark.long(but="zstd")
 def test_a_compressed_stream_cut_anywhere_leaves_no_gap(algorithm: str, pool: Pool, tmp_path: Path) -> None:
-    source = pool.server("mysql-9.7")
+    source = pool.server("mysql-8.4")
     work = Workload(source).create()
     work.everything()
     proxy = pool.proxy(source.port)
@@ -76,7 +76,7 @@ def test_a_compressed_stream_cut_anywhere_leaves_no_gap(algorithm: str, pool: Po
 
 
 def test_the_best_that_a_mysql_source_offers_is_used(pool: Pool, tmp_path: Path, reads: Reads) -> None:
-    source = pool.server("mysql-9.7")
+    source = pool.server("mysql-8.4")
     work = Workload(source).create()
     ingest = Ingest(tmp_path / "ingest", source)
     for offered, allowed, used in (
@@ -144,7 +144,7 @@ def outcome(ingest: Ingest, mode: str, **files: Path) -> str:
         return status.tls or "in clear"
 
 
-@pytest.mark.parametrize("release", [*RELEASES, *OLDER_MYSQL])
+@pytest.mark.parametrize("release", [*RELEASES, *OTHER_MYSQL])
 def test_each_tls_mode_lets_in_what_it_should(release: str, pool: Pool, tmp_path: Path, reads: Reads) -> None:
     """As MySQL's --ssl-mode; at a source with a certificate for its address, and one for another name."""
     right, other = certificate(tmp_path / "right", ["127.0.0.1"]), certificate(tmp_path / "other", ["db.example"])
@@ -168,7 +168,7 @@ def test_each_tls_mode_lets_in_what_it_should(release: str, pool: Pool, tmp_path
         reads(ingest.source, f"TLS: {mode}")
 
 
-@pytest.mark.parametrize("release", [*RELEASES, *OLDER_MYSQL])
+@pytest.mark.parametrize("release", [*RELEASES, *OTHER_MYSQL])
 def test_a_source_without_tls_is_refused_by_all_modes_that_need_it(
     release: str, pool: Pool, tmp_path: Path, reads: Reads
 ) -> None:
@@ -181,7 +181,7 @@ def test_a_source_without_tls_is_refused_by_all_modes_that_need_it(
     reads(ingest.source, "TLS: a source that has none, in clear or refused as the mode says")
 
 
-@pytest.mark.parametrize("release", [*RELEASES, *OLDER_MYSQL])
+@pytest.mark.parametrize("release", [*RELEASES, *OTHER_MYSQL])
 def test_an_account_that_needs_a_certificate_is_let_in_with_one(
     release: str, pool: Pool, tmp_path: Path, reads: Reads
 ) -> None:
@@ -206,7 +206,7 @@ def test_a_source_that_has_forgotten_the_account_is_told_the_password_if_it_is_k
     demand: str, pool: Pool, tmp_path: Path
 ) -> None:
     """As a MySQL has after each start: it asks for the password itself then, in clear where there is TLS."""
-    source = pool.server("mysql-9.7")
+    source = pool.server("mysql-8.4")
     Workload(source).create().small(5)
     ingest = Ingest(tmp_path / "ingest", source)
     unknown = {"public_key_file": None}
@@ -238,7 +238,7 @@ def test_a_source_that_has_forgotten_the_account_is_told_the_password_if_it_is_k
 
 
 def test_a_wrong_password_is_told_as_such_by_a_source_that_is_known(pool: Pool, tmp_path: Path) -> None:
-    source = pool.server("mysql-9.7")
+    source = pool.server("mysql-8.4")
     ingest = Ingest(tmp_path / "ingest", source)
     (ingest.folder / "password").write_text("wrong")
     with ingest.running() as running:

@@ -46,7 +46,7 @@ TOKENS = (
 
 @pytest.fixture(scope="module")
 def mysql(module_pool: Pool) -> Iterator[Cursor]:
-    connection: Connection[Cursor] = module_pool.server("mysql-9.7").connect()
+    connection: Connection[Cursor] = module_pool.server("mysql-8.4").connect()
     with connection, connection.cursor() as cursor:
         yield cursor
 

@@ -118,7 +118,7 @@ def _filled(pool: Pool, release: str) -> Server:
 
 @pytest.fixture(scope="module")
 def mysql(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Origin:
-    server = _filled(module_pool, "mysql-9.7")
+    server = _filled(module_pool, "mysql-8.4")
     server.sql(f"PURGE BINARY LOGS TO '{server.binary_logs()[2]}'")
     return Origin(server, tmp_path_factory.mktemp("mysql"))
 

@@ -35,7 +35,7 @@ def wait_connected(node: NodeProcess) -> None:
 
 
 def test_a_source_without_gtids_is_refused_until_it_has_them(pool: Pool, reads: Reads) -> None:
-    source = pool.server("mysql-9.7", {"gtid-mode": "OFF_PERMISSIVE"})
+    source = pool.server("mysql-8.4", {"gtid-mode": "OFF_PERMISSIVE"})
     node = pool.node(source, ready=False)
     wait_refused(node, "gtid_mode = OFF_PERMISSIVE: expected ON")
     source.sql("SET GLOBAL gtid_mode = ON_PERMISSIVE", "SET GLOBAL gtid_mode = ON")

@@ -52,7 +52,7 @@ def test_its_commands_make_three_nodes_and_a_replica_behind_haproxy_outlives_its
     (text,) = blocks("docs/clients.md", "## When a node dies", "haproxy")
     text = re.sub(r"node-(\d)\.example", rf"{shell.network}\1", text).replace("127.0.0.1", f"{shell.network}9")
     (shell.folder / "haproxy.cfg").write_text(text.replace("/etc/haproxy/kingbus.crt", f"{first}/peer/ca.crt"))
-    replica = pool.server("mysql-9.7")
+    replica = pool.server("mysql-8.4")
     password = (first / "repl.password").read_text()
     assert re.search(rf"{password}|reads-the-source", told) is None
     with haproxy.running(shell.folder / "haproxy.cfg"):
@@ -90,7 +90,7 @@ def test_after_a_failure_it_can_be_typed_again(tmp_path: Path) -> None:
 
 
 def test_what_would_not_work_is_said_and_nothing_written(pool: Pool, flavor: Flavor, tmp_path: Path) -> None:
-    source = pool.server({Flavor.MYSQL: "mysql-9.7", Flavor.MARIADB: "mariadb-10.11"}[flavor])
+    source = pool.server({Flavor.MYSQL: "mysql-8.4", Flavor.MARIADB: "mariadb-10.11"}[flavor])
     source.sql("CREATE USER kingbus IDENTIFIED BY 'secret'", "GRANT REPLICATION SLAVE ON *.* TO kingbus")
     folder = tmp_path / "cluster"
 

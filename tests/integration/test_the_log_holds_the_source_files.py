@@ -10,7 +10,7 @@ import random
 from pathlib import Path
 
 import pytest
-from servers.compatibility import OLDER_MYSQL, Reads
+from servers.compatibility import OTHER_MYSQL, Reads
 from servers.fixtures import Pool
 from servers.ingest import SEMI_SYNC, Ingest, Running
 from servers.workload import PACKET_LIMIT, Workload
@@ -24,7 +24,7 @@ from kingbus_node.source.reader import SourceState
 from kingbus_node.store.entry import Flag
 from kingbus_node.store.reader import LogReader
 
-RELEASES = ("mysql-9.7", "mariadb-10.11", "mariadb-11.8")
+RELEASES = ("mysql-8.4", "mariadb-10.11", "mariadb-11.8")
 
 
 def purge_to_last(source: Server) -> None:
@@ -38,7 +38,7 @@ def purge_to_last(source: Server) -> None:
     wait_until(purged, 60, f"all files before {last} to be purged")
 
 
-@pytest.fixture(params=[*RELEASES, *OLDER_MYSQL])
+@pytest.fixture(params=[*RELEASES, *OTHER_MYSQL])
 def source(request: pytest.FixtureRequest, pool: Pool) -> Server:
     return pool.server(str(request.param), SEMI_SYNC[Flavor.MYSQL if "mysql" in request.param else Flavor.MARIADB])
 
@@ -92,7 +92,7 @@ def test_every_event_is_found_at_its_position(source: Server, ingest: Ingest) ->
 
 
 @pytest.mark.parametrize("semi_sync", [False, True], ids=["asynchronous", "semi-sync"])
-@pytest.mark.long(but="mysql-9.7-asynchronous")
+@pytest.mark.long(but="mysql-8.4-asynchronous")
 def test_events_around_the_packet_limit_are_stored_as_they_are(source: Server, ingest: Ingest, semi_sync: bool) -> None:
     work = Workload(source).create()
     with ingest.running(semi_sync=semi_sync, tls={"mode": "disabled"}) as running:
@@ -104,7 +104,7 @@ def test_events_around_the_packet_limit_are_stored_as_they_are(source: Server, i
         running.assert_holds_the_source_files()
 
 
-@pytest.mark.long(but="mysql-9.7")
+@pytest.mark.long(but="mysql-8.4")
 def test_restarts_and_crashes_of_the_source_leave_no_gap(source: Server, ingest: Ingest, reads: Reads) -> None:
     work = Workload(source).create()
     with ingest.running() as running:
@@ -121,7 +121,7 @@ def test_restarts_and_crashes_of_the_source_leave_no_gap(source: Server, ingest:
     reads(source, "stopped, and crashed: its file ends without a ROTATE")
 
 
-@pytest.mark.long(but="mysql-9.7")
+@pytest.mark.long(but="mysql-8.4")
 def test_a_source_killed_under_load_leaves_no_gap(source: Server, ingest: Ingest) -> None:
     work = Workload(source).create()
     with ingest.running() as running:
@@ -276,7 +276,7 @@ def test_current_and_a_gtid_set_as_start_begin_in_the_middle(source: Server, tmp
 
 
 def test_a_mysql_source_with_tls_is_verified_as_asked(pool: Pool, tmp_path: Path) -> None:
-    source = pool.server("mysql-9.7")
+    source = pool.server("mysql-8.4")
     Workload(source).create().small(5)
     ingest = Ingest(tmp_path / "ingest", source)
     authority = source.data / "ca.pem"
@@ -303,7 +303,7 @@ def test_an_account_without_the_privilege_is_refused_by_name(source: Server, ing
 
 
 def test_a_mysql_source_with_gtid_mode_off_is_refused(pool: Pool, tmp_path: Path) -> None:
-    source = pool.server("mysql-9.7", {"gtid-mode": "OFF", "enforce-gtid-consistency": "OFF"})
+    source = pool.server("mysql-8.4", {"gtid-mode": "OFF", "enforce-gtid-consistency": "OFF"})
     with Ingest(tmp_path / "ingest", source).running() as running:
         assert "gtid_mode = OFF" in (running.wait_for(SourceState.REFUSED).error or "")
 
@@ -343,7 +343,7 @@ def sizes_at(source: Server) -> dict[str, int]:
 
 @pytest.mark.long
 def test_a_transaction_of_a_gigabyte_passes_in_bounded_memory(pool: Pool, tmp_path: Path) -> None:
-    source = pool.server("mysql-9.7", {"innodb-redo-log-capacity": "2G", "binlog-cache-size": "16M"})
+    source = pool.server("mysql-8.4", {"innodb-redo-log-capacity": "2G", "binlog-cache-size": "16M"})
     source.sql("CREATE DATABASE w", "CREATE TABLE w.t (id INT PRIMARY KEY, b LONGBLOB) ROW_FORMAT = DYNAMIC")
     ingest = Ingest(tmp_path / "ingest", source)
     with ingest.running(tls={"mode": "disabled"}) as running:

@@ -137,7 +137,7 @@ def test_a_replica_that_was_promoted_is_not_away(chain: Chain) -> None:
 
 def test_what_only_a_former_source_has_is_told_when_it_comes_back(pool: Pool) -> None:
     """As a native source, the cluster takes it for a replica: nothing is missing there. But its rows are other ones."""
-    former = pool.server("mysql-9.7")
+    former = pool.server("mysql-8.4")
     work = Workload(former).create()
     node = pool.node(former)
     second = copy_of(former, pool)

@@ -26,7 +26,7 @@ def test_one_node_with_a_replica_then_three(shell: Shell, pool: Pool) -> None:
     environment = "KINGBUS_ADMIN__LISTEN=127.0.0.1:8080 "  # on this test's own network
     shell.type(f"{files}\n{environment}{node} &")
     shell.wait("the one node to serve", ready=True)
-    replica = pool.server("mysql-9.7")
+    replica = pool.server("mysql-8.4")
     replica.sql(
         *(one.replace("127.0.0.1", f"{shell.network}1") for one in statements("README.md", "## Five minutes")[1])
     )

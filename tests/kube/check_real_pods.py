@@ -86,8 +86,8 @@ class Story:
 def test_the_life_of_a_cluster(
     account: Configuration, namespace: Namespace, pods: Pods, module_pool: Pool, tmp_path: Path
 ) -> None:
-    source = module_pool.server("mysql-9.7")
-    replica = module_pool.server("mysql-9.7")
+    source = module_pool.server("mysql-8.4")
+    replica = module_pool.server("mysql-8.4")
     source.sql("CREATE DATABASE shop", "CREATE TABLE shop.t (id INT PRIMARY KEY AUTO_INCREMENT)")
     body = changed(plain(), "spec.source.endpoints", [{"host": "127.0.0.1", "port": source.port}])
     body = changed(body, "spec.storage.size", "1Gi")
@@ -153,7 +153,7 @@ def test_a_cluster_outlives_its_volumes_and_its_binlogcluster(
     account: Configuration, namespace: Namespace, pods: Pods, module_pool: Pool, tmp_path: Path
 ) -> None:
     """Release 0.1.0 made a second cluster of the empty disk, each time."""
-    source = module_pool.server("mysql-9.7")
+    source = module_pool.server("mysql-8.4")
     source.sql("CREATE DATABASE shop", "CREATE TABLE shop.t (id INT PRIMARY KEY AUTO_INCREMENT)")
     body = changed(plain(replicas=1), "spec.source.endpoints", [{"host": "127.0.0.1", "port": source.port}])
     body = changed(body, "spec.storage.size", "1Gi")
@@ -163,7 +163,7 @@ def test_a_cluster_outlives_its_volumes_and_its_binlogcluster(
 
     def converges(pod: str) -> None:
         """A replica that begins with nothing gets everything from this pod."""
-        replica = module_pool.server("mysql-9.7")
+        replica = module_pool.server("mysql-8.4")
         host = f", SOURCE_HOST = '{pods.ip(pod)}'"
         replicate(replica, Upstream(3306, "reader", "reading"), options=host)
         source.sql("INSERT INTO shop.t VALUES ()")

@@ -165,7 +165,7 @@ def cluster(pool: Pool, store: ObjectStore, say: Say) -> None:
     found: dict[str, list[float]] = defaultdict(list)
     for name in ("without", "with", "with", "without"):
         source, replica = pool.server(_MYSQL, semi_sync.OPTIONS[Flavor.MYSQL]), pool.server(_MYSQL)
-        source.sql(*accounts(Flavor.MYSQL))
+        source.sql(*accounts(source.binaries))
         Ledger.create(source)
         nodes = pool.cluster(source, 3, _settings(store) if name == "with" else None)
         failover = Failover(source, replica, nodes)
@@ -235,7 +235,7 @@ def files(pool: Pool, _store: ObjectStore, say: Say) -> None:
         begun = time.monotonic()
         node.start()
         ready = time.monotonic() - begun
-        wait_until(lambda: int(str(archived(node)["parcels"])) >= count, 120, "the end of the archive to be found")
+        wait_until(lambda: int(str(archived(node)["parcels"])) >= count, 120, "the archive's end", interval=0.02)
         known, memory = time.monotonic() - begun, usage(node).resident / 2**20
         say(f"{count} files: ready after {ready:.1f} s, stores after {known:.1f} s, {memory:.0f} MiB in all processes")
         node.stop()

@@ -16,10 +16,10 @@ from servers.workload import Workload
 if TYPE_CHECKING:
     from servers.fixtures import Pool
 
-SOURCE = {Flavor.MYSQL: "mysql-9.7", Flavor.MARIADB: "mariadb-10.11"}
+SOURCE = {Flavor.MYSQL: "mysql-8.4", Flavor.MARIADB: "mariadb-10.11"}
 _ENCRYPTION_HEADER = 512
 """Bytes of an encrypted file of MySQL that its positions do not count."""
-REPLICAS = {Flavor.MYSQL: ("mysql-9.7",), Flavor.MARIADB: ("mariadb-10.11", "mariadb-11.8")}
+REPLICAS = {Flavor.MYSQL: ("mysql-8.4", "mysql-9.7"), Flavor.MARIADB: ("mariadb-10.11", "mariadb-11.8")}
 
 
 @dataclass(frozen=True, slots=True)

@@ -26,8 +26,8 @@ Reads = Callable[[Server, str], None]
 Limit = Callable[[str, str, str, str], None]
 """Called with client, mode, source, and the client's own error."""
 
-OLDER_MYSQL = [pytest.param(release, marks=pytest.mark.thorough) for release in ("mysql-8.0", "mysql-8.4")]
-"""What `make test` does with them is in test_older_mysql.py."""
+OTHER_MYSQL = [pytest.param(release, marks=pytest.mark.thorough) for release in ("mysql-8.0", "mysql-9.7")]
+"""The releases beside the default one. `make test` covers them in test_mysql_releases.py."""
 
 _WORKS = "compatibility: works"
 _READS = "compatibility: reads"

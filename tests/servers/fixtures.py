@@ -5,7 +5,9 @@ When a test fails, the ends of the logs of everything that its pools hold are pa
 
 from __future__ import annotations
 
+import functools
 import signal
+import tempfile
 from collections.abc import Generator, Iterator, Sequence
 from pathlib import Path
 
@@ -14,10 +16,27 @@ import pytest
 from kingbus_node.demo.cluster_process import ClusterProcess
 from kingbus_node.demo.instance import Options, Server
 from kingbus_node.demo.node_process import Listening, NodeProcess, Place, Settings
-from kingbus_node.demo.servers import ensure
+from kingbus_node.demo.servers import Flavor, ensure
+from kingbus_node.serve.keys import ensure_keys
 from servers.proxy import CuttingProxy
 
 _OPEN_POOLS = pytest.StashKey[list["Pool"]]()
+
+_LEAN_MYSQL: Options = {
+    "innodb-doublewrite": "OFF",
+    "innodb-log-writer-threads": "OFF",
+    "innodb-log-buffer-size": "8M",
+    "innodb-buffer-pool-load-at-startup": "OFF",
+}
+"""Saves CPU time. Tests kill servers, but never cut their machine's power, so no page is ever torn."""
+
+
+@functools.cache
+def _key_files(number: int) -> dict[str, bytes]:
+    """Return the files of the `number`th set of a node's keys. Generating them takes a fifth of a node's start."""
+    with tempfile.TemporaryDirectory(suffix=f"-{number}") as folder:
+        ensure_keys(Path(folder), certificate=True)
+        return {path.name: path.read_bytes() for path in Path(folder).iterdir()}
 
 
 class Pool:
@@ -34,7 +53,9 @@ class Pool:
         """A running server of a release of `kingbus_node.demo.servers.RELEASES`, on a free port if none is given."""
         server_id = len(self._servers) + 1
         folder = self.folder / f"{release}-{server_id}"
-        return self.add(Server(ensure(release), folder, server_id=server_id, port=port, options=options))
+        binaries = ensure(release)
+        options = {**(_LEAN_MYSQL if binaries.flavor is Flavor.MYSQL else {}), **(options or {})}
+        return self.add(Server(binaries, folder, server_id=server_id, port=port, options=options))
 
     def add(self, server: Server) -> Server:
         """Start a server that a test has made itself, and end it with the pool."""
@@ -45,7 +66,7 @@ class Pool:
         """A running node that reads from `source`."""
         name = f"node-{len(self._nodes) + 1}"
         node = NodeProcess(source, self.folder / name, name=name, settings=settings)
-        self._nodes.append(node)
+        self._adopt(node)
         return node.start(ready=ready)
 
     def cluster(
@@ -55,8 +76,18 @@ class Pool:
         self._clusters += 1
         folder = self.folder / f"cluster-{self._clusters}"
         cluster = ClusterProcess(source, folder, size=size, settings=settings, places=places)
-        self._nodes += cluster.nodes
+        for node in cluster.nodes:
+            self._adopt(node)
         return cluster.start()
+
+    def _adopt(self, node: NodeProcess) -> None:
+        """End the node with the pool, and give it ready-made keys that no other node of the pool has."""
+        keys = node.data / "keys"
+        keys.mkdir(parents=True, mode=0o700)
+        for name, content in _key_files(len(self._nodes)).items():
+            (keys / name).touch(mode=0o600)
+            (keys / name).write_bytes(content)
+        self._nodes.append(node)
 
     def proxy(self, target_port: int, host: str = "127.0.0.1") -> CuttingProxy:
         """A proxy before a port of loopback, which listens on `host`."""

@@ -106,7 +106,7 @@ class Stage:
     """A node that leads and has a log of many megabytes, and its observer."""
 
     def __init__(self, pool: Pool, folder: Path, megabytes: int, *, election_timeout: float = ELECTION_TIMEOUT) -> None:
-        source = pool.server("mysql-9.7")
+        source = pool.server("mysql-8.4")
         workload = Workload(source).create()
         workload.blobs((1_000_000,) * megabytes)
         port = ReservedPort()

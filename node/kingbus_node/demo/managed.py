@@ -12,7 +12,7 @@ from kingbus_node.demo.instance import REPLICATION_USER, Options, Server
 from kingbus_node.demo.replication import Upstream, replicate
 from kingbus_node.demo.servers import Flavor, ServerBinaries
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.source.managed import CLOSED, SERVERS
+from kingbus_node.source.managed import CLOSED, OLD_PRIVILEGE_NAMES, SERVERS
 
 __all__ = [
     "ADMINISTRATOR",
@@ -38,9 +38,11 @@ BEGIN_CLOSED: Mapping[Flavor, Options] = {
 """Options of servers that nobody but Kingbus opens. A MySQL is told by Kingbus, and remembers it."""
 
 
-def accounts(flavor: Flavor) -> list[str]:
-    """The statements that make the accounts."""
-    privileges = ", ".join(SERVERS[flavor].privileges)
+def accounts(binaries: ServerBinaries) -> list[str]:
+    """Return the statements that create the accounts on a server of this release."""
+    flavor = binaries.flavor
+    renamed = OLD_PRIVILEGE_NAMES if binaries.version.startswith("8.0.") else {}
+    privileges = ", ".join(renamed.get(name, name) for name in SERVERS[flavor].privileges)
     admits = "CONNECTION_ADMIN" if flavor is Flavor.MYSQL else "CONNECTION ADMIN"
     return [
         f"CREATE USER {ADMINISTRATOR}@'%' IDENTIFIED BY '{ADMINISTRATORS_PASSWORD}'",
@@ -82,7 +84,7 @@ class Managed:
             for number, name in enumerate(("source", "replica"), 1)
         ]
         source, replica = self.servers
-        source.sql(*accounts(source.flavor))
+        source.sql(*accounts(binaries))
         settings = failover_settings(folder, self.servers, [one.port for one in self.servers], mode)
         self.cluster = cleanup.enter_context(ClusterProcess(source, folder, settings={"source": settings}))
         follows = Forwarder(self._reader)

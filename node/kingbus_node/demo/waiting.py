@@ -10,6 +10,9 @@ __all__ = ["Timeout", "wait_until"]
 
 T = TypeVar("T")
 
+_SHORTEST_PAUSE = 0.02
+_LONGEST_PAUSE = 0.2
+
 
 class Timeout(Exception):
     """What was waited for did not come in time; the text says what, for how long, and what was there instead."""
@@ -20,18 +23,20 @@ def wait_until(
     timeout: float,
     what: str,
     *,
-    interval: float = 0.02,
+    interval: float | None = None,
     found: Callable[[], str] | None = None,
 ) -> T:
     """Ask `condition` until it gives something true and return that; Timeout after `timeout` seconds.
 
     `what` completes the sentence "waited n s for ...", `found` says for the error what there is instead.
+    Without an `interval`, the pause between two checks grows with the time waited, so that a long wait costs little.
     """
-    deadline = time.monotonic() + timeout
+    begun = time.monotonic()
     while True:
         answer = condition()
         if answer:
             return answer
-        if time.monotonic() >= deadline:
+        waited = time.monotonic() - begun
+        if waited >= timeout:
             raise Timeout(f"waited {timeout:g} s for {what}" + (f"; found {found()}" if found else ""))
-        time.sleep(interval)
+        time.sleep(min(max(_SHORTEST_PAUSE, waited / 15), _LONGEST_PAUSE) if interval is None else interval)

@@ -71,7 +71,7 @@ FILTERED: Final = "leaves writes out of its binlog"
 """So begins the one of `Look.lapses` that does not go away when the server is closed."""
 _SEMI_SYNC: Final = "rpl_semi_sync_source_"
 _FLUSH: Final = "innodb_flush_log_at_trx_commit"
-_BEFORE: Final = {"SET_ANY_DEFINER": "SET_USER_ID"}
+OLD_PRIVILEGE_NAMES: Final = {"SET_ANY_DEFINER": "SET_USER_ID"}
 """Privileges that had another name, before MySQL 8.2."""
 _NOT_PEOPLE: Final = frozenset({"system user", "event_scheduler"})
 _DUMP: Final = "Binlog Dump"
@@ -428,7 +428,8 @@ class ManagedServer(ABC):
 
     def _missing_privileges(self) -> Iterable[str]:
         given = _privileges(self._statements)
-        if missing := [one for one in self.privileges if not given & {one, _BEFORE.get(one, one), "ALL PRIVILEGES"}]:
+        accepted = {one: {one, OLD_PRIVILEGE_NAMES.get(one, one), "ALL PRIVILEGES"} for one in self.privileges}
+        if missing := [one for one, names in accepted.items() if not given & names]:
             yield f"gives the administrator's account too little: GRANT {', '.join(missing)} ON *.* is missing"
 
     @classmethod

@@ -1,4 +1,4 @@
-"""MySQL 8.0 and 8.4, which most people have, as source and as replica; and how they become newer ones."""
+"""Each MySQL release as source and as replica, and upgrades from one to the next."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from kingbus_node.demo.servers import Flavor, ensure
 TLS = ", SOURCE_SSL = 1, GET_SOURCE_PUBLIC_KEY = 0, SOURCE_COMPRESSION_ALGORITHMS = 'zstd'"
 
 
-@pytest.mark.parametrize("release", ["mysql-8.0", "mysql-8.4"])
+@pytest.mark.parametrize("release", ["mysql-8.0", "mysql-8.4", "mysql-9.7"])
 def test_it_is_a_source_and_a_replica(release: str, pool: Pool) -> None:
     """TLS, zstd and semi-sync on both sides; one replica comes by file and position, and asks for the public key."""
     source = pool.server(release, OPTIONS[Flavor.MYSQL])
