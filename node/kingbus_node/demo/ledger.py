@@ -8,10 +8,11 @@ must be there in the end, and no list may have a hole.
 
 from __future__ import annotations
 
+import socket
 import threading
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import closing
+from contextlib import ExitStack, closing
 
 import pymysql
 from pymysql.connections import Connection
@@ -21,6 +22,7 @@ from kingbus_node.demo.instance import Server
 
 TABLE = "ledger.entries"
 _AGAIN = 0.05
+_CONNECT_SECONDS = 5.0
 _DUPLICATE = 1062
 
 
@@ -136,7 +138,15 @@ class Ledger:
             self._note(int(one), int(entry), "read")
 
     def _connect(self, port: int) -> Connection[Cursor]:
-        return pymysql.connect(
-            host=self._host, port=port, user=self._user, password="", autocommit=True, connect_timeout=5,
-            read_timeout=120, ssl_disabled=True,
-        )  # fmt: skip
+        with ExitStack() as on_failure:
+            sock = on_failure.enter_context(socket.create_connection((self._host, port), _CONNECT_SECONDS))
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            # A proxy may accept a connection and never connect it. PyMySQL's own connect_timeout does not cover the
+            # wait for the server's greeting.
+            sock.recv(1, socket.MSG_PEEK)
+            on_failure.pop_all()
+        connection = pymysql.connect(
+            user=self._user, password="", autocommit=True, read_timeout=120, ssl_disabled=True, defer_connect=True
+        )
+        connection.connect(sock)
+        return connection
