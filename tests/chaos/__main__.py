@@ -17,7 +17,7 @@ import signal
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from datetime import UTC, datetime
 from pathlib import Path
@@ -26,7 +26,7 @@ from servers.running import Say, own_pool, teller
 from sites.sites import Sites
 
 from chaos.faults import FAULTS
-from chaos.play import deck, play
+from chaos.play import deck, play, select
 from chaos.report import Round, Run, table, write_into
 from chaos.stage import Stage
 from kingbus_node.demo.servers import Flavor
@@ -42,6 +42,8 @@ def main() -> int:
     parser.add_argument("--flavor", type=Flavor, choices=list(Flavor), default=Flavor.MYSQL)
     parser.add_argument("--nodes", type=int, choices=(3, 5), default=3)
     parser.add_argument("--only", default="", help="faults whose names hold this text, and no pairs")
+    parser.add_argument("--rounds", type=int, help="play each fault this many times, instead of for --minutes")
+    parser.add_argument("--kills", action="store_true", help="only kills, pauses and partitions, and no pairs")
     parser.add_argument("--report", type=Path, help="a file for the results, as JSON")
     parser.add_argument("--write", type=Path, help="play nothing: put the figures of REPORTS into this document")
     parser.add_argument("reports", type=Path, nargs="*")
@@ -49,7 +51,13 @@ def main() -> int:
     if chosen.write:
         write_into(chosen.write, [Run.read(path) for path in chosen.reports], list(FAULTS))
         return 0
-    arguments = f"--minutes {chosen.minutes:g} --seed {chosen.seed} --flavor {chosen.flavor} --nodes {chosen.nodes}"
+    root = os.geteuid() == 0
+    names = select(chosen.only, kills=chosen.kills, root=root)
+    if not names:
+        parser.error(f"no fault has {chosen.only!r} in its name; the faults are: {'; '.join(FAULTS)}")
+    arguments = f"--minutes {chosen.minutes:g}" if chosen.rounds is None else f"--rounds {chosen.rounds}"
+    arguments += f" --seed {chosen.seed} --flavor {chosen.flavor} --nodes {chosen.nodes}"
+    arguments += " --kills" if chosen.kills else ""
     arguments += f' --only "{chosen.only}"' if chosen.only else ""
     begun = datetime.now(UTC).strftime("%Y-%m-%d %H:%M")
     run = Run(f"make chaos ARGS='{arguments}'", begun, str(chosen.flavor), chosen.nodes, chosen.seed)
@@ -59,12 +67,17 @@ def main() -> int:
         signal.signal(number, signal.default_int_handler)
     begin = time.monotonic()
     dice = random.Random(chosen.seed)
-    root = os.geteuid() == 0
     if not root:
         say("network namespaces can be made by root only: nodes are not cut off from one another")
-    plan = deck(dice, chosen.only, root=root)
-    while time.monotonic() < begin + chosen.minutes * 60:
-        for one in _rounds(plan, dice, chosen, say, until=begin + chosen.minutes * 60):
+    plan = deck(dice, names, pairs=not (chosen.only or chosen.kills or chosen.rounds))
+
+    def is_over() -> bool:
+        if chosen.rounds is None:
+            return time.monotonic() >= begin + chosen.minutes * 60
+        return len(run.rounds) >= chosen.rounds * len(names)
+
+    while not is_over():
+        for one in _rounds(plan, dice, chosen, say, is_over):
             run.rounds.append(one)
             run.seconds = time.monotonic() - begin
             if chosen.report:
@@ -74,7 +87,7 @@ def main() -> int:
 
 
 def _rounds(
-    plan: Iterator[list[str]], dice: random.Random, chosen: argparse.Namespace, say: Say, *, until: float
+    plan: Iterator[list[str]], dice: random.Random, chosen: argparse.Namespace, say: Say, is_over: Callable[[], bool]
 ) -> Iterator[Round]:
     """Those of one cluster, which a round that fails is the last of."""
     with ExitStack() as stack:
@@ -96,7 +109,7 @@ def _rounds(
                 say("\n".join([one.failure, *verdict.examples]))
                 _keep(stage, chosen.report, say)
                 return
-            if time.monotonic() >= until:
+            if is_over():
                 return
 
 

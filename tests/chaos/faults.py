@@ -348,6 +348,8 @@ def _member_replaced(scene: Scene) -> Iterator[None]:
     node, cluster = scene.followers[0], scene.stage.ensemble.cluster
 
     def ordered(method: str, path: str, body: Mapping[str, object] | None, *, member: bool) -> bool:
+        for other in cluster.nodes:
+            other.launch()  # another fault may have ended one, and a removal that would lose the quorum is refused
         leader = cluster.wait_leader(PATIENCE)
         if (node.raft_address in {one["address"] for one in members(leader)}) is member:
             return True

@@ -18,16 +18,27 @@ _LEAST = 40  # transactions that a round is about: a slow machine takes longer f
 _HOLD = (0.5, 3.0, 7.0)  # seconds: less than an election takes, and more than until a node that is cut off says so
 
 
-def deck(dice: random.Random, only: str = "", *, root: bool = True) -> Iterator[list[str]]:
-    """What to play, without end: every fault, and after each a pair of which nothing forbids that they meet."""
-    names = [name for name, fault in FAULTS.items() if only in name and (root or not fault.root)]
-    pairs = [[one, other] for one in names for other in names if one != other and FAULTS[one].may_meet(FAULTS[other])]
-    while names:
-        dice.shuffle(names)
-        for name in names:
+def select(only: str = "", *, kills: bool = False, root: bool = True) -> list[str]:
+    """Return the faults whose names contain `only`. `kills`: just kills, pauses and partitions."""
+    return [
+        name
+        for name, fault in FAULTS.items()
+        if only in name
+        and (root or not fault.root)
+        and (not kills or Touches.LINES in fault.touches or "kill -9" in name or "hangs" in name)
+    ]
+
+
+def deck(dice: random.Random, names: Sequence[str], *, pairs: bool = True) -> Iterator[list[str]]:
+    """Yield rounds without end: every fault in turn, and after each a pair of faults that may occur together."""
+    allowed = [[a, b] for a in names for b in names if a != b and FAULTS[a].may_meet(FAULTS[b])]
+    order = list(names)
+    while order:
+        dice.shuffle(order)
+        for name in order:
             yield [name]
-            if not only:
-                yield dice.choice(pairs)
+            if pairs:
+                yield dice.choice(allowed)
 
 
 def play(stage: Stage, names: Sequence[str], number: int, dice: random.Random) -> Round:
