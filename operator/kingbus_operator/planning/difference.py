@@ -8,7 +8,6 @@ annotation.
 
 from __future__ import annotations
 
-import copy
 from collections.abc import Iterator, Mapping
 
 from kingbus_operator.api.quantity import same_quantity
@@ -22,12 +21,11 @@ Differences = Mapping[str, object]
 
 
 def stamped(manifest: Json) -> Json:
-    """The manifest with its own digest as an annotation."""
-    result = copy.deepcopy(manifest)
-    metadata = result["metadata"]
+    """Return a shallow copy of the manifest, annotated with its digest."""
+    metadata = manifest["metadata"]
     assert isinstance(metadata, dict)
-    metadata["annotations"] = {**metadata.get("annotations", {}), APPLIED_ANNOTATION: digest(manifest)}
-    return result
+    annotations = {**metadata.get("annotations", {}), APPLIED_ANNOTATION: digest(manifest)}
+    return {**manifest, "metadata": {**metadata, "annotations": annotations}}
 
 
 def differences(manifest: Json, live: Json) -> Differences:
