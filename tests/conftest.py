@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gc
+
 import pytest
 from hypothesis import HealthCheck, settings
 
@@ -22,6 +24,10 @@ limit_blas_threads()  # for this process, and the many that it starts
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--slice", action="store_true", help="leave out what is marked `long`, as `make test` does")
+
+
+def pytest_collection_finish() -> None:
+    gc.freeze()  # otherwise every full garbage collection walks thousands of tests and modules
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

@@ -1,4 +1,4 @@
-"""``pytest --costs FILE``: writes the CPU and wall time of every test and fixture, and prints the largest.
+"""``pytest --costs=FILE``: writes the CPU and wall time of every test and fixture, and prints the largest.
 
 CPU time includes servers and nodes: the test process, the children it has waited for, and those that still run. A
 process that is orphaned between two measurements is missed. FILE gets one JSON object per line.
@@ -9,9 +9,9 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-import time
 from collections import Counter
 from pathlib import Path
+from time import monotonic  # bound early: some tests replace `time.monotonic`
 
 import pytest
 from servers.processes import children
@@ -46,11 +46,11 @@ class Costs:
 
     @contextlib.contextmanager
     def _measuring(self, kind, name):
-        cpu, wall = tree_seconds(os.getpid()), time.monotonic()
+        cpu, wall = tree_seconds(os.getpid()), monotonic()
         try:
             yield
         finally:
-            cpu, wall = max(0.0, tree_seconds(os.getpid()) - cpu), time.monotonic() - wall
+            cpu, wall = max(0.0, tree_seconds(os.getpid()) - cpu), monotonic() - wall
             with self._path.open("a") as file:
                 print(json.dumps({"kind": kind, "name": name, "cpu": round(cpu, 2), "wall": round(wall, 2)}), file=file)
 

@@ -27,6 +27,8 @@ from kingbus_node.demo.servers import Flavor
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.wire.compression import Algorithm
 
+pytestmark = pytest.mark.exec_nodes
+
 CLIENTS = 200
 MARKER = b"the last row of the test"
 MEMORY = 400 << 20

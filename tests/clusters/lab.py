@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 import shutil
 import struct
 import threading
@@ -126,6 +127,7 @@ class Lab:
         self.segment_bytes = segment_bytes
         self.network = Network()
         self.nodes: dict[str, Node] = {}
+        self._unelected: list[Node] = []
         # Long enough that nobody is elected but when a test brings it about, however busy the machine is.
         self.options = ClusterOptions(listen=Address("127.0.0.1", 0), election_timeout=3.0, min_free_bytes=1 << 20)
 
@@ -143,7 +145,18 @@ class Lab:
         nodes = [self.add(address, addresses, **changes).start() for address in addresses]
         if count == 1:
             nodes[0].lead()
+        else:
+            self._unelected = list(nodes)
         return nodes
+
+    def _skip_first_timeout(self) -> None:
+        """Have a node of a new cluster stand for election as soon as it is connected to all others."""
+        nodes = self._unelected
+        if any(not node.running or node.cluster.term for node in nodes):
+            self._unelected = []
+        elif nodes and all(len(node.cluster._raft.peers) == len(nodes) - 1 for node in nodes):
+            self._unelected = []
+            random.choice(nodes).lead()
 
     def add(self, address: str, members: Sequence[str] = (), **changes: object) -> Node:
         """A node that is not started yet. Its disk is new, or with `members` that of one of them."""
@@ -163,6 +176,7 @@ class Lab:
         found: list[Node] = []
 
         def leads() -> bool:
+            self._skip_first_timeout()
             nodes = [n for n in (among or list(self.up())) if n.running and n.cluster.is_leader and n.ready]
             found[:] = sorted(nodes, key=lambda n: -n.cluster.term)
             return bool(found)

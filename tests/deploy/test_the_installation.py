@@ -19,7 +19,6 @@ UNIT = ROOT / "deploy/systemd/kingbus.service"
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.long
 def test_the_wheel_brings_a_node_that_runs_as_the_unit_says(tmp_path: Path) -> None:
     places = {"/opt/kingbus": f"{tmp_path}/opt", "/usr/local/bin": f"{tmp_path}/bin", "/etc/kingbus": f"{tmp_path}/etc"}
 

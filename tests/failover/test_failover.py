@@ -67,7 +67,7 @@ def test_whatever_happens_to_a_source_no_commit_is_missing_that_a_client_has_see
     begin: Callable[..., Stage], release: str
 ) -> None:
     stage, dice = begin(release, servers=3), random.Random(17)
-    with Ledger(stage.way.port, APPLICATION, direct=[server.port for server in stage.servers]) as ledger:
+    with Ledger(stage.way.port, APPLICATION, direct=[server.port for server in stage.servers], pause=0.02) as ledger:
         for fault in (
             "planned",
             "killed-with-the-leader",

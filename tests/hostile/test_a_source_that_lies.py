@@ -28,6 +28,8 @@ from kingbus_node.source.connection import SourceConnection
 from kingbus_node.source.errors import Disconnected
 from kingbus_node.util.wakeup import Wakeup
 
+pytestmark = pytest.mark.exec_nodes
+
 MOST = 300 << 20
 """Bytes that a process of a node has at most, whatever it is told."""
 

@@ -28,6 +28,8 @@ from kingbus_node.demo.node_process import NodeProcess
 from kingbus_node.demo.servers import Flavor
 from kingbus_node.demo.waiting import wait_until
 
+pytestmark = pytest.mark.exec_nodes
+
 TOKEN = "canary-of-the-admin-token"
 Operation = schemathesis.schemas.APIOperation[Any, Any, Any, Any]
 ALLOWED = {"Authorization": f"Bearer {TOKEN}"}

@@ -92,7 +92,6 @@ def secrets(api: ApiServer) -> Iterator[bytes]:
                 yield from (base64.b64decode(value), value.encode())
 
 
-@pytest.mark.long
 def test_the_operator_outlives_all_answers(api: ApiServer, operator: subprocess.Popen[bytes], tmp_path: Path) -> None:
     log = tmp_path / "operator.log"
     cluster(api, "first")

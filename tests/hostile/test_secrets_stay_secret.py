@@ -31,6 +31,8 @@ from kingbus_node.demo.servers import Flavor
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.errors import RaftError
 
+pytestmark = pytest.mark.exec_nodes
+
 HOST = "127.0.0.1"
 USER = "canary"
 ASKED = (

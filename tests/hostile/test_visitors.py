@@ -21,6 +21,8 @@ from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER, c
 from kingbus_node.demo.servers import Flavor
 from kingbus_node.demo.waiting import wait_until
 
+pytestmark = pytest.mark.exec_nodes
+
 MOST = 450 << 20
 """Bytes that a process of a node has at most, whatever clients do: what `wire.limits` allows, and its threads."""
 

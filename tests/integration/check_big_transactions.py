@@ -13,6 +13,8 @@ from kingbus_node.demo.replication import wait_caught_up
 from kingbus_node.demo.servers import Flavor
 from kingbus_node.demo.waiting import wait_until
 
+pytestmark = pytest.mark.exec_nodes
+
 ROW = 8 << 20
 ROWS = 128
 CORE_MEMORY = 300 << 20

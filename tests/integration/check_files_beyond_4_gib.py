@@ -23,6 +23,8 @@ from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER, O
 from kingbus_node.demo.replication import FilePosition, executed, replicate, wait_caught_up
 from kingbus_node.demo.servers import Flavor
 
+pytestmark = pytest.mark.exec_nodes
+
 ROW = 12 << 20
 BEFORE, ROWS = 80, 310
 """Rows in transactions of their own, then in one."""

@@ -230,7 +230,6 @@ def test_the_last_moment_is_not_that_at_which_the_cluster_caught_up(pool: Pool, 
     wait_stored(chain.node)
 
 
-@pytest.mark.long
 def test_a_store_that_never_answers_is_told(pool: Pool, tmp_path: Path) -> None:
     (folder := tmp_path / "shared").mkdir()
     archive: dict[str, object] = {"url": f"file://{folder}", "interval": "200ms"}

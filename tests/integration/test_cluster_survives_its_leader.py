@@ -33,6 +33,7 @@ def replicas(shared: Ensemble) -> list[Server]:
     return [shared.replica(node) for node in shared.cluster.nodes]
 
 
+@pytest.mark.long(but="mysql")
 def test_the_leader_is_killed(shared: Ensemble, replicas: list[Server]) -> None:
     with shared.workload.in_background():
         for round_ in range(ROUNDS):

@@ -80,7 +80,6 @@ def test_the_window_covers_what_the_line_holds_and_no_election_disturbs_it(apart
     assert (now["role"], now["term"]) == ("leader", before), "lost packets are no reason to elect another leader"
 
 
-@pytest.mark.long
 def test_the_next_best_site_takes_over_and_gives_back_under_load(apart: Ensemble) -> None:
     near, following, _ = apart.cluster.nodes
     replicas = [apart.replica(node) for node in apart.cluster.nodes]

@@ -46,7 +46,8 @@ TOKENS = (
 
 @pytest.fixture(scope="module")
 def mysql(module_pool: Pool) -> Iterator[Cursor]:
-    connection: Connection[Cursor] = module_pool.server("mysql-8.4").connect()
+    # MySQL 8.4 reads 0101 as octal and accepts a trailing colon. Servers never print either; Kingbus follows 9.7.
+    connection: Connection[Cursor] = module_pool.server("mysql-9.7").connect()
     with connection, connection.cursor() as cursor:
         yield cursor
 

@@ -11,7 +11,7 @@ from kingbus_node.demo.servers import Flavor
 SEED = 4
 
 
-@pytest.mark.long
+@pytest.mark.long(but="mariadb")
 def test_no_replica_notices_that_the_source_changes_again_and_again(pool: Pool, flavor: Flavor) -> None:
     done: list[str] = []
     try:

@@ -20,7 +20,7 @@ from kingbus_node.demo.servers import Flavor, ensure
 TLS = ", SOURCE_SSL = 1, GET_SOURCE_PUBLIC_KEY = 0, SOURCE_COMPRESSION_ALGORITHMS = 'zstd'"
 
 
-@pytest.mark.parametrize("release", ["mysql-8.0", "mysql-8.4", "mysql-9.7"])
+@pytest.mark.parametrize("release", ["mysql-8.0", pytest.param("mysql-8.4", marks=pytest.mark.long), "mysql-9.7"])
 def test_it_is_a_source_and_a_replica(release: str, pool: Pool) -> None:
     """TLS, zstd and semi-sync on both sides; one replica comes by file and position, and asks for the public key."""
     source = pool.server(release, OPTIONS[Flavor.MYSQL])
@@ -43,7 +43,6 @@ def test_it_is_a_source_and_a_replica(release: str, pool: Pool) -> None:
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.long
 def test_a_source_is_upgraded_where_it_is_and_then_replaced_by_a_newer_replica(
     pool: Pool, tmp_path: Path, reads: Reads
 ) -> None:

@@ -128,7 +128,6 @@ def mariadb(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Orig
     return Origin(_filled(module_pool, "mariadb-10.11"), tmp_path_factory.mktemp("mariadb"))
 
 
-@pytest.mark.long
 def test_mysql_gtid_sets(mysql: Origin) -> None:
     random = Random(SEED)
     everything, purged = GtidSet.parse(executed(mysql.server)), GtidSet.parse(mysql.purged)
@@ -152,7 +151,6 @@ def _mariadb_gtids(origin: Origin) -> list[str]:
     return out
 
 
-@pytest.mark.long
 def test_mariadb_gtid_positions(mariadb: Origin) -> None:
     random = Random(SEED)
     gtids = _mariadb_gtids(mariadb)

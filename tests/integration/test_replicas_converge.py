@@ -101,6 +101,7 @@ def test_events_around_the_packet_limit_arrive(chain: Chain) -> None:
 
 
 @pytest.mark.long(but="mysql")
+@pytest.mark.exec_nodes
 def test_huge_blobs_arrive_and_memory_stays_bounded(chain: Chain) -> None:
     """15.9 MiB, exactly 16,777,215 bytes, 17 and 64 MiB, to a live replica and to one that comes later."""
     live = chain.replica()

@@ -44,6 +44,7 @@ def assert_nothing_is_left(folder: Path) -> None:
 
 
 @pytest.mark.parametrize("flavor", list(Flavor))
+@pytest.mark.long(but="mysql")
 def test_it_ends_with_equal_tables_and_code_0(flavor: Flavor, tmp_path: Path) -> None:
     with start(flavor, tmp_path, "--seconds", "6") as demo:
         said, _ = demo.communicate(timeout=150)

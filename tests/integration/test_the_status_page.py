@@ -52,7 +52,7 @@ def test_the_page_says_how_it_is(pool: Pool, tmp_path: Path) -> None:
             points = page.ask("document.querySelector('polyline')?.points.length")
             return isinstance(points, int) and points > (20 if PICTURES else 1)
 
-        wait_until(plotted, 300, "a plot", found=page.text)
+        wait_until(plotted, 300, "a plot", interval=0.5, found=page.text)
         assert fits(page)
         keep(page, "healthy")
         page.screen(*PHONE, dark=True)

@@ -134,7 +134,7 @@ def test_a_mysql_source_whose_binlog_is_encrypted_at_rest(pool: Pool, tmp_path: 
 
 def with_keyring(programs: Path, folder: Path) -> Server:
     """A MySQL server with component_keyring_file and binlog_encryption."""
-    binaries = ensure("mysql-8.4")
+    binaries = ensure("mysql-9.7")  # Debian's build, whose loader lets us choose where it looks for its manifest
     script = binaries.server.read_text()
     (plugins,) = re.findall(r"--plugin-dir=(\S+)", script)
     (name,) = re.findall(r"--argv0 (\S+)", script)

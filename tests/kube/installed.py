@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from pathlib import Path
 
 import yaml
@@ -58,6 +59,7 @@ async def until_operator(account: Configuration) -> None:
         )
 
 
+@functools.cache
 def _documents() -> list[Json]:
     found: list[Json] = []
     for file in ("namespace.yaml", "operator.yaml"):

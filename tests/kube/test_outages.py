@@ -63,7 +63,6 @@ def _quietly(question: Callable[[], Json | None]) -> Json | None:
         return None
 
 
-@pytest.mark.long
 def test_a_killed_operator_is_followed_by_the_other_and_an_outage_is_outlived(
     own_plane: ControlPlane, operators: dict[str, subprocess.Popen[bytes]]
 ) -> None:

@@ -67,12 +67,22 @@ class Scene:
         await self.reconciler.reconcile(self.namespace.name, self.name)
 
     async def settle(self, rounds: int = 12) -> None:
-        """Rounds of everybody."""
+        """Let operator, controller and kubelet take turns, until two turns in a row have changed nothing."""
+        seen = []
         for _ in range(rounds):
+            seen.append(await self._state())
+            if seen[-3:] == seen[-1:] * 3:
+                break
             await self.round()
             await statefulset_controller(self.admin, self.namespace.name, self.name)
             await kubelet(self.admin, self.namespace.name, self.name, self.nodes)
         await self.round()
+
+    async def _state(self):
+        """Return a value that changes with every write to the API server, order to a node, or change of members."""
+        listed = await self.admin._call("GET", f"/api/v1/namespaces/{self.namespace.name}/configmaps", {"limit": "1"})
+        rafts = [(raft.leader, raft.term, raft.awaited, repr(raft.members)) for raft in self.nodes.rafts.clusters]
+        return listed["metadata"]["resourceVersion"], len(self.nodes.orders), rafts
 
     async def get(self, kind: str, name: str) -> Json:
         found = await self.admin.get(kind, self.namespace.name, name)

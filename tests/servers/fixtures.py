@@ -5,9 +5,7 @@ When a test fails, the ends of the logs of everything that its pools hold are pa
 
 from __future__ import annotations
 
-import functools
 import signal
-import tempfile
 from collections.abc import Generator, Iterator, Sequence
 from pathlib import Path
 
@@ -15,35 +13,31 @@ import pytest
 
 from kingbus_node.demo.cluster_process import ClusterProcess
 from kingbus_node.demo.instance import Options, Server
-from kingbus_node.demo.node_process import Listening, NodeProcess, Place, Settings
+from kingbus_node.demo.node_process import Listening, NodeProcess, Place, Settings, execute
 from kingbus_node.demo.servers import Flavor, ensure
-from kingbus_node.serve.keys import ensure_keys
+from servers import preloaded
+from servers.keys import install_keys
 from servers.proxy import CuttingProxy
 
 _OPEN_POOLS = pytest.StashKey[list["Pool"]]()
 
 _LEAN_MYSQL: Options = {
     "innodb-doublewrite": "OFF",
+    "innodb-flush-method": "nosync",
     "innodb-log-writer-threads": "OFF",
     "innodb-log-buffer-size": "8M",
     "innodb-buffer-pool-load-at-startup": "OFF",
 }
-"""Saves CPU time. Tests kill servers, but never cut their machine's power, so no page is ever torn."""
-
-
-@functools.cache
-def _key_files(number: int) -> dict[str, bytes]:
-    """Return the files of the `number`th set of a node's keys. Generating them takes a fifth of a node's start."""
-    with tempfile.TemporaryDirectory(suffix=f"-{number}") as folder:
-        ensure_keys(Path(folder), certificate=True)
-        return {path.name: path.read_bytes() for path in Path(folder).iterdir()}
+"""Saves CPU time. Tests kill servers, but never cut their machine's power, so no write is lost or torn."""
 
 
 class Pool:
     """Servers, nodes and proxies in one folder, with distinct server ids and free ports."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, *, fork_nodes: bool = False) -> None:
+        """`fork_nodes`: start nodes the cheap way, see `servers.preloaded`."""
         self.folder = folder
+        self._fork_nodes = fork_nodes
         self._servers: list[Server] = []
         self._nodes: list[NodeProcess] = []
         self._proxies: list[CuttingProxy] = []
@@ -66,7 +60,7 @@ class Pool:
         """A running node that reads from `source`."""
         name = f"node-{len(self._nodes) + 1}"
         node = NodeProcess(source, self.folder / name, name=name, settings=settings)
-        self._adopt(node)
+        self.adopt(node)
         return node.start(ready=ready)
 
     def cluster(
@@ -77,16 +71,14 @@ class Pool:
         folder = self.folder / f"cluster-{self._clusters}"
         cluster = ClusterProcess(source, folder, size=size, settings=settings, places=places)
         for node in cluster.nodes:
-            self._adopt(node)
+            self.adopt(node)
         return cluster.start()
 
-    def _adopt(self, node: NodeProcess) -> None:
+    def adopt(self, node: NodeProcess) -> None:
         """End the node with the pool, and give it ready-made keys that no other node of the pool has."""
-        keys = node.data / "keys"
-        keys.mkdir(parents=True, mode=0o700)
-        for name, content in _key_files(len(self._nodes)).items():
-            (keys / name).touch(mode=0o600)
-            (keys / name).write_bytes(content)
+        install_keys(node.data / "keys", len(self._nodes))
+        if self._fork_nodes:
+            node.execute = _fork_or_execute
         self._nodes.append(node)
 
     def proxy(self, target_port: int, host: str = "127.0.0.1") -> CuttingProxy:
@@ -111,9 +103,13 @@ class Pool:
             server.kill()
 
 
-def _pool(config: pytest.Config, folder: Path) -> Iterator[Pool]:
-    pool = Pool(folder)
-    pools = config.stash.setdefault(_OPEN_POOLS, [])
+def _fork_or_execute(command, environment, log):
+    return (preloaded.Forked if preloaded.can_fork(command, environment) else execute)(command, environment, log)
+
+
+def _pool(request: pytest.FixtureRequest, folder: Path) -> Iterator[Pool]:
+    pool = Pool(folder, fork_nodes=request.node.get_closest_marker("exec_nodes") is None)
+    pools = request.config.stash.setdefault(_OPEN_POOLS, [])
     pools.append(pool)
     try:
         yield pool
@@ -125,13 +121,13 @@ def _pool(config: pytest.Config, folder: Path) -> Iterator[Pool]:
 @pytest.fixture
 def pool(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Pool]:
     """Servers and nodes for one test."""
-    yield from _pool(request.config, tmp_path)
+    yield from _pool(request, tmp_path)
 
 
 @pytest.fixture(scope="module")
 def module_pool(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pool]:
     """Servers and nodes that the tests of a module share."""
-    yield from _pool(request.config, tmp_path_factory.mktemp("pool"))
+    yield from _pool(request, tmp_path_factory.mktemp("pool"))
 
 
 @pytest.hookimpl(wrapper=True)

@@ -1,11 +1,10 @@
-"""Two hundred stories of trouble, each from its seed, and none may break a promise."""
+"""Random fault schedules, each made from a seed. None may break a promise."""
 
 from __future__ import annotations
 
 import os
 import subprocess
 import sys
-from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -15,14 +14,14 @@ from .plots import PLOTS
 from .story import Story
 from .world import Rules
 
-SEEDS = 200
 ROOT = Path(__file__).parents[2]
 
 
 @pytest.mark.timeout(1800)
-def test_no_promise_is_broken_in_two_hundred_seeds() -> None:
-    with ProcessPoolExecutor(min(2, os.cpu_count() or 1)) as pool:
-        results = list(pool.map(play, range(SEEDS), chunksize=5))
+@pytest.mark.parametrize("seeds", [range(50), range(50, 200)], ids=["0-49", "50-199"])
+@pytest.mark.long(but="0-49")
+def test_no_seed_breaks_a_promise(seeds) -> None:
+    results = [play(seed) for seed in seeds]
     failed = [played for played in results if played.violation is not None]
     report = [
         line
@@ -33,11 +32,11 @@ def test_no_promise_is_broken_in_two_hundred_seeds() -> None:
             f"replay: python -m tests.simulation --seed {one.seed}",
         )
     ]
-    assert not failed, "\n".join([f"{len(failed)} of {SEEDS} seeds fail", *report])
+    assert not failed, "\n".join([f"{len(failed)} of {len(seeds)} seeds fail", *report])
     hardly = "hardly anything was committed: the stories test nothing"
-    assert sum(played.entries for played in results) > 50 * SEEDS, hardly
-    assert sum(played.transactions for played in results) > 10 * SEEDS, hardly
-    assert sum(played.cancelled for played in results) > SEEDS, "hardly a transaction was cut"
+    assert sum(played.entries for played in results) > 50 * len(seeds), hardly
+    assert sum(played.transactions for played in results) > 10 * len(seeds), hardly
+    assert sum(played.cancelled for played in results) > len(seeds), "hardly a transaction was cut"
 
 
 @pytest.mark.parametrize("name", PLOTS)

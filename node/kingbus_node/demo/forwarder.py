@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import socket
 import threading
+import time
 from collections.abc import Callable
 
 from kingbus_node.demo.waiting import Timeout, wait_until
@@ -17,6 +18,7 @@ __all__ = ["Forwarder"]
 
 _BLOCK = 1 << 16
 _PATIENCE = 15.0
+_RETRY = 0.05
 
 
 class Forwarder:
@@ -26,6 +28,8 @@ class Forwarder:
         self._target = target
         self._closing = threading.Event()
         self._lock = threading.Lock()
+        self._asking = threading.Lock()
+        self._ask_again = 0.0
         self._open: set[socket.socket] = set()
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.port: int = self._listener.getsockname()[1]
@@ -55,7 +59,7 @@ class Forwarder:
     def _serve(self, client: socket.socket) -> None:
         with client:
             try:
-                server = wait_until(self._reach, _PATIENCE, "a leader that answers", interval=0.05)
+                server = wait_until(self._reach, _PATIENCE, "a leader that answers", interval=_RETRY)
             except Timeout:
                 return  # the client sees its connection closed, and comes again
             with server:
@@ -71,9 +75,13 @@ class Forwarder:
     def _reach(self) -> socket.socket | None:
         if self._closing.is_set():
             raise Timeout("the forwarder was closed")
-        address = self._target()
-        if address is None:
-            return None
+        with self._asking:  # while there is no target, one client at a time asks again for all that wait
+            if time.monotonic() < self._ask_again:
+                return None
+            address = self._target()
+            if address is None:
+                self._ask_again = time.monotonic() + _RETRY
+                return None
         try:
             return socket.create_connection(address, timeout=5)
         except OSError:

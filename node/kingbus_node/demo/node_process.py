@@ -21,7 +21,7 @@ from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.waiting import wait_until
 
-__all__ = ["LOOPBACK", "TOKEN", "NodeFailed", "NodeProcess", "Place", "Settings"]
+__all__ = ["LOOPBACK", "TOKEN", "NodeFailed", "NodeProcess", "Place", "Settings", "execute"]
 
 Settings = Mapping[str, Mapping[str, object]]
 """Configuration by section, laid over the default one key by key."""
@@ -63,6 +63,28 @@ class Listening(Protocol):
         """The file with it, if the server has one."""
 
 
+class Process(Protocol):
+    """The part of ``subprocess.Popen`` that is needed to control a node."""
+
+    pid: int
+
+    def poll(self) -> int | None: ...
+
+    def wait(self, timeout: float | None = None) -> int: ...
+
+    def send_signal(self, sig: int, /) -> None: ...
+
+    def kill(self) -> None: ...
+
+
+def execute(command: list[str], environment: Mapping[str, str], log: Path) -> Process:
+    """Start a command in a session of its own, appending its output to `log`."""
+    with log.open("ab") as output:
+        return subprocess.Popen(
+            command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, env=environment, start_new_session=True
+        )
+
+
 class NodeFailed(Exception):
     """A node did not start, answer or stop; the text ends with the end of its log."""
 
@@ -94,7 +116,9 @@ class NodeProcess:
         self.alone = True
         self._source = source
         self._settings = settings or {}
-        self._process: subprocess.Popen[bytes] | None = None
+        self.execute = execute
+        """Starts the node's process; tests may replace it."""
+        self._process: Process | None = None
 
     def __repr__(self) -> str:
         return f"<{self.name} port={self.port} admin={self.admin_port} {self.folder}>"
@@ -127,8 +151,7 @@ class NodeProcess:
 
     def check(self) -> None:
         """``NodeFailed`` when the process has ended by itself."""
-        if self._process is not None and self._process.poll() is not None:
-            code = self._process.returncode
+        if self._process is not None and (code := self._process.poll()) is not None:
             raise NodeFailed(f"{self!r} ended with code {code}. The end of its log:\n{self.log_tail()}")
 
     def log_tail(self) -> str:
@@ -192,11 +215,8 @@ class NodeProcess:
             path.touch(mode=0o600)
             path.write_text(content)
         environment = {name: value for name, value in os.environ.items() if not name.startswith("KINGBUS_")}
-        with self.log.open("ab") as log:
-            self._process = subprocess.Popen(
-                [*self.place.command, sys.executable, "-m", "kingbus_node.cli", "node", "--config", str(config)],
-                stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment, start_new_session=True,
-            )  # fmt: skip
+        command = [*self.place.command, sys.executable, "-m", "kingbus_node.cli", "node", "--config", str(config)]
+        self._process = self.execute(command, environment, self.log)
 
     def is_alive(self) -> bool:
         """Whether its admin API answers. ``NodeFailed`` when the process has ended by itself."""

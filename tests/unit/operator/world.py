@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import copy
 import itertools
+import marshal
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
@@ -154,7 +155,7 @@ class World:
 
     def observed(self) -> Observed:
         return Observed(
-            objects=copy.deepcopy(self.objects),
+            objects=marshal.loads(marshal.dumps(self.objects)),  # a fast deep copy
             pods=[self._pod_view(ordinal) for ordinal in sorted(self.pods)],
             claims=[self._claim_view(ordinal) for ordinal in sorted(self.claims)],
             cluster_id=self.written,

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from binlogs.captured import events
+from servers.keys import install_keys
 from unit.serve.binlogs import Importer
 from unit.serve.clients import PASSWORD, USERS, Client
 
@@ -42,6 +43,7 @@ class Node:
         self._events = events("mysql-9.7.4-000001")
         self._importer.events("binlog.000001", self._events[:-1])
         (folder / "users.yaml").write_text(USERS)
+        install_keys(folder / "keys")
         self.options = ServeOptions(
             folder / "log", folder / "keys", folder / "users.yaml", "127.0.0.1", 0, workers=2, server_id=101
         )

@@ -77,7 +77,7 @@ def test_the_events_are_the_same(name: str, target: int, block: int, tmp_path: P
     assert (asked[-1:] == found[-1:]) == (found[-1][4] in ENDS_TRANSACTION)
 
 
-@pytest.mark.parametrize("block", [65536, 1 << 20])
+@pytest.mark.parametrize("block", [pytest.param(65536, marks=pytest.mark.long), 1 << 20])
 @pytest.mark.parametrize("over", [-5, -4, -3, -2, -1, 0, 1, LIMIT - 4, LIMIT - 3, LIMIT - 2, LIMIT - 1, LIMIT])
 def test_events_near_the_limit_of_a_packet_are_split_with_their_prefix(over: int, block: int, tmp_path: Path) -> None:
     """`over`: bytes by which the packet without prefix is longer than a packet can be."""

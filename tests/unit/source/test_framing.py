@@ -75,7 +75,7 @@ def test_small_events_come_out_as_they_are_stored(
 
 @SEMI_SYNC
 @pytest.mark.parametrize("extra", [-4, -3, -2, -1, 0, 1, 2, 3, MAX_PACKET - 1, MAX_PACKET, MAX_PACKET + 2])
-@pytest.mark.parametrize("portion", [1 << 30, 5_000_011], ids=["at once", "in portions"])
+@pytest.mark.parametrize("portion", [pytest.param(1 << 30, marks=pytest.mark.long), 5_000_011])
 def test_events_around_the_longest_packet_are_split_as_without_semi_sync(
     semi_sync: bool, extra: int, portion: int
 ) -> None:

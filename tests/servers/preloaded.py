@@ -1,0 +1,79 @@
+"""Starts nodes by forking a process that has already imported their code.
+
+Imports are most of what a node's start costs, and the suite starts several hundred. A forked node is still a process
+of its own that runs the real command line, and starts its serve processes as usual. Only its `/proc` entry and its
+resident memory differ: tests that look at those carry the marker `exec_nodes`.
+"""
+
+from __future__ import annotations
+
+import multiprocessing
+import multiprocessing.connection
+import os
+import runpy
+import signal
+import subprocess
+import sys
+import threading
+import time
+
+_PYTHON = [sys.executable, "-m"]
+_PYTHONPATH = os.environ.get("PYTHONPATH")
+_CONTEXT = multiprocessing.get_context("forkserver")
+_CONTEXT.set_forkserver_preload(["kingbus_node.cli", "kingbus_node.node", "kingbus_node.serve.self_signed"])
+_POLLING = threading.Lock()  # multiprocessing reports a wrong exit code if two threads poll at once
+
+
+def can_fork(command, environment):
+    """Return whether a fork behaves like this command. A wrapper or another PYTHONPATH needs a new interpreter."""
+    return command[:2] == _PYTHON and environment.get("PYTHONPATH") == _PYTHONPATH
+
+
+class Forked:
+    """Runs `python -m MODULE ARGUMENTS` in a session of its own. Offers the part of `subprocess.Popen` we need."""
+
+    def __init__(self, command, environment, log):
+        self._command = command
+        self._process = _CONTEXT.Process(target=_run, args=(command[2:], dict(environment), str(log)), daemon=True)
+        with _POLLING:
+            self._process.start()
+        self.pid = self._process.pid
+        while self.poll() is None and not self._has_session():  # tests send signals to its process group
+            time.sleep(0.002)
+
+    def _has_session(self):
+        try:
+            return os.getsid(self.pid) == self.pid
+        except ProcessLookupError:
+            return False
+
+    def poll(self):
+        with _POLLING:
+            return self._process.exitcode
+
+    def wait(self, timeout=None):
+        if self.poll() is None and not multiprocessing.connection.wait([self._process.sentinel], timeout):
+            raise subprocess.TimeoutExpired(self._command, timeout)
+        return self.poll()
+
+    def send_signal(self, number):
+        if self.poll() is None:
+            try:
+                os.kill(self.pid, number)
+            except ProcessLookupError:  # it has ended, and the fork server is about to say so
+                return
+
+    def kill(self):
+        self.send_signal(signal.SIGKILL)
+
+
+def _run(arguments, environment, log):
+    output = os.open(log, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644)
+    os.dup2(output, 1)
+    os.dup2(output, 2)
+    os.close(output)
+    os.environ.clear()
+    os.environ.update(environment)
+    os.setsid()
+    sys.argv = arguments
+    runpy.run_module(arguments[0], run_name="__main__", alter_sys=True)
