@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import os
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -20,6 +21,7 @@ settings.register_profile("fuzz", settings.get_profile("kingbus"), max_examples=
 settings.load_profile("kingbus")
 
 limit_blas_threads()  # for this process, and the many that it starts
+os.environ.setdefault("GOGC", "400")  # kube-apiserver, etcd and the S3 server use more memory and less CPU time
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -109,7 +109,7 @@ class Stage:
             source = self.source()
             return None if source is other_than else source
 
-        return wait_until(found, timeout, "a source", interval=0.05, found=lambda: str(self.view()))
+        return wait_until(found, timeout, "a source", interval=0.1, found=lambda: str(self.view()))
 
     def view(self) -> Mapping[str, object]:
         """``GET /v1/source/primary``, of a node that answers; why not, if none does."""

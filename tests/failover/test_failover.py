@@ -33,6 +33,7 @@ from kingbus_node.source.managed import SERVERS
 
 UNGUARDED = Path(__file__).parent / "unguarded"
 MYSQL_8_0, MYSQL, MARIADB = "mysql-8.0", "mysql-8.4", "mariadb-10.11"
+FAULTS = ("planned", "killed-with-the-leader", "frozen", "restarted-while-cut-off", "leader-paused-meanwhile")
 
 
 @pytest.fixture(params=[MYSQL, MYSQL_8_0, MARIADB])
@@ -62,19 +63,20 @@ def begin(pool: Pool, tmp_path: Path) -> Iterator[Callable[..., Stage]]:
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("release", [MYSQL, MYSQL_8_0, pytest.param("mysql-9.7", marks=pytest.mark.long), MARIADB])
-def test_whatever_happens_to_a_source_no_commit_is_missing_that_a_client_has_seen(
-    begin: Callable[..., Stage], release: str
-) -> None:
+@pytest.mark.parametrize(
+    ("release", "faults"),
+    [
+        pytest.param(MYSQL, FAULTS, id=MYSQL),
+        pytest.param(MARIADB, FAULTS, id=MARIADB),
+        pytest.param(MYSQL_8_0, FAULTS[:2], id=f"{MYSQL_8_0}-short"),
+        pytest.param(MYSQL_8_0, FAULTS, id=MYSQL_8_0, marks=pytest.mark.long),
+        pytest.param("mysql-9.7", FAULTS, id="mysql-9.7", marks=pytest.mark.long),
+    ],
+)
+def test_whatever_happens_to_a_source_no_commit_is_missing_that_a_client_has_seen(begin, release, faults):
     stage, dice = begin(release, servers=3), random.Random(17)
     with Ledger(stage.way.port, APPLICATION, direct=[server.port for server in stage.servers], pause=0.02) as ledger:
-        for fault in (
-            "planned",
-            "killed-with-the-leader",
-            "frozen",
-            "restarted-while-cut-off",
-            "leader-paused-meanwhile",
-        ):
+        for fault in faults:
             play(stage, ledger, fault, dice)
     assert ledger.missing(stage.wait_source()) == []
 

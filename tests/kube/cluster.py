@@ -100,6 +100,7 @@ def control_plane(binaries: Binaries, folder: Path) -> Iterator[ControlPlane]:
         f"--service-account-signing-key-file={folder / 'sa.key'}",
         "--disable-admission-plugins=ServiceAccount",  # it waits for ServiceAccounts that a controller would make
         "--endpoint-reconciler-type=none",
+        "--enable-priority-and-fairness=false",  # costs CPU time on every request
         *APISERVER_OPTIONS,
     ]
     admin = Configuration(
