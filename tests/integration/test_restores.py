@@ -59,7 +59,9 @@ def archiving(pool: Pool, source: Server) -> NodeProcess:
     (pool.folder / "bucket").mkdir()
     settings = {"archive": {"url": f"file://{pool.folder}/bucket", "interval": "100ms"}}
     (pool.folder / "kingbus.yaml").write_text(yaml.safe_dump(settings))
-    return pool.node(source, settings)
+    node = pool.node(source, settings)
+    wait_stored(node)  # the commit time of a MariaDB transaction is known only if the archive was already running
+    return node
 
 
 class Accident:
