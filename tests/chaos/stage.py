@@ -113,12 +113,12 @@ class Stage:
         wait_until(lambda: _all_vote(leader), PATIENCE, "all nodes to vote", found=lambda: str(members(leader)))
 
     def restart_replica(self) -> bool:
-        """If it has stopped for good by a defect of its own, which shows with a MariaDB as source, too.
+        """Restart the replica if it has stopped by a defect of its own, which MariaDB and MySQL 8.4 both have.
 
         When the connection is reset between two of its statements, it connects again and goes on with the next one.
         What it had set is forgotten: its checksums, where it stands. It is refused for that, or cannot read what comes.
         """
-        now = status(self.replica) if self.replica.flavor is Flavor.MARIADB else None
+        now = status(self.replica)
         if now is None or not now.broken:
             return False
         refusals = sum(node.log.read_bytes().count(_NO_CHECKSUMS) for node in self.ensemble.cluster.nodes)
