@@ -28,16 +28,17 @@ _LEAN_MYSQL: Options = {
     "innodb-log-buffer-size": "8M",
     "innodb-buffer-pool-load-at-startup": "OFF",
 }
-"""Saves CPU time. Tests kill servers, but never cut their machine's power, so no write is lost or torn."""
+"""Saves CPU time in tests, which kill servers but never cut the power. Benchmarks need servers that do sync."""
 
 
 class Pool:
     """Servers, nodes and proxies in one folder, with distinct server ids and free ports."""
 
-    def __init__(self, folder: Path, *, fork_nodes: bool = False) -> None:
-        """`fork_nodes`: start nodes the cheap way, see `servers.preloaded`."""
+    def __init__(self, folder: Path, *, fork_nodes: bool = False, mysql_options: Options | None = None) -> None:
+        """`fork_nodes`: start nodes the cheap way, see `servers.preloaded`. `mysql_options`: for every MySQL."""
         self.folder = folder
         self._fork_nodes = fork_nodes
+        self._mysql_options = mysql_options or {}
         self._servers: list[Server] = []
         self._nodes: list[NodeProcess] = []
         self._proxies: list[CuttingProxy] = []
@@ -48,7 +49,7 @@ class Pool:
         server_id = len(self._servers) + 1
         folder = self.folder / f"{release}-{server_id}"
         binaries = ensure(release)
-        options = {**(_LEAN_MYSQL if binaries.flavor is Flavor.MYSQL else {}), **(options or {})}
+        options = {**(self._mysql_options if binaries.flavor is Flavor.MYSQL else {}), **(options or {})}
         return self.add(Server(binaries, folder, server_id=server_id, port=port, options=options))
 
     def add(self, server: Server) -> Server:
@@ -60,7 +61,7 @@ class Pool:
         """A running node that reads from `source`."""
         name = f"node-{len(self._nodes) + 1}"
         node = NodeProcess(source, self.folder / name, name=name, settings=settings)
-        self.adopt(node)
+        self._adopt(node)
         return node.start(ready=ready)
 
     def cluster(
@@ -71,10 +72,10 @@ class Pool:
         folder = self.folder / f"cluster-{self._clusters}"
         cluster = ClusterProcess(source, folder, size=size, settings=settings, places=places)
         for node in cluster.nodes:
-            self.adopt(node)
+            self._adopt(node)
         return cluster.start()
 
-    def adopt(self, node: NodeProcess) -> None:
+    def _adopt(self, node: NodeProcess) -> None:
         """End the node with the pool, and give it ready-made keys that no other node of the pool has."""
         install_keys(node.data / "keys", len(self._nodes))
         if self._fork_nodes:
@@ -108,7 +109,7 @@ def _fork_or_execute(command, environment, log):
 
 
 def _pool(request: pytest.FixtureRequest, folder: Path) -> Iterator[Pool]:
-    pool = Pool(folder, fork_nodes=request.node.get_closest_marker("exec_nodes") is None)
+    pool = Pool(folder, fork_nodes=request.node.get_closest_marker("exec_nodes") is None, mysql_options=_LEAN_MYSQL)
     pools = request.config.stash.setdefault(_OPEN_POOLS, [])
     pools.append(pool)
     try:
