@@ -15,7 +15,8 @@ import signal
 import subprocess
 import sys
 import threading
-import time
+
+from kingbus_node.demo.waiting import wait_until
 
 _PYTHON = [sys.executable, "-m"]
 _PYTHONPATH = os.environ.get("PYTHONPATH")
@@ -38,8 +39,8 @@ class Forked:
         with _POLLING:
             self._process.start()
         self.pid = self._process.pid
-        while self.poll() is None and not self._has_session():  # tests send signals to its process group
-            time.sleep(0.002)
+        # Tests send signals to its process group.
+        wait_until(lambda: self.poll() is not None or self._has_session(), 60, "the node's session", interval=0.002)
 
     def _has_session(self):
         try:
