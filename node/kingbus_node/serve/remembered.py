@@ -15,10 +15,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final, Protocol
 
-from pydantic import TypeAdapter
-
 from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.store.durable import write_file
+from kingbus_node.util.adapters import adapter
 
 logger = logging.getLogger(__name__)
 
@@ -29,7 +28,7 @@ _WRITE: Final = 10
 _HEAR: Final = 30
 """until the other nodes are asked."""
 _LAST_SECONDS: Final = 5.0
-_REPORTS: Final = TypeAdapter(list[ReplicaReport])
+_Reports = list[ReplicaReport]
 
 
 class Replicas(Protocol):
@@ -60,7 +59,7 @@ class RememberedFile:
     def start(self) -> None:
         """Remember what the file holds."""
         try:
-            known = _REPORTS.validate_json(self._path.read_bytes())
+            known = adapter(_Reports).validate_json(self._path.read_bytes())
         except (OSError, ValueError) as problem:
             logger.debug("which replicas there were is not known: %s", problem)
         else:
@@ -75,7 +74,7 @@ class RememberedFile:
 
     def shared(self) -> list[object]:
         """For another node: the time by this one's clock, and who is connected or was."""
-        return [time.time(), _REPORTS.dump_python(self._known(), mode="json")]
+        return [time.time(), adapter(_Reports).dump_python(self._known(), mode="json")]
 
     def _run(self) -> None:
         looks, known = 0, set[str]()
@@ -95,7 +94,7 @@ class RememberedFile:
             try:
                 match told:
                     case [int() | float() as clock, list(replicas)]:
-                        self._take_in(_REPORTS.validate_python(replicas), time.time() - clock)
+                        self._take_in(adapter(_Reports).validate_python(replicas), time.time() - clock)
             except ValueError as problem:  # of another release, perhaps
                 logger.debug("what another node has told of replicas cannot be read: %s", problem)
 
@@ -112,7 +111,7 @@ class RememberedFile:
 
     def _write(self) -> None:
         try:
-            data = _REPORTS.dump_json(self._known())
+            data = adapter(_Reports).dump_json(self._known())
             if data != self._written:
                 write_file(self._path, data)
                 self._written = data
