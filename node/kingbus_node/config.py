@@ -410,6 +410,12 @@ def _archive(value: str) -> str:
     return value.rstrip("/")
 
 
+class ArchiveTls(_Section):
+    """TLS toward the object store. ``ca``: a PEM file with the CA certificates to trust, for a private CA."""
+
+    ca: FilePath | None = None
+
+
 class ArchiveSettings(_Section):
     """Where binlogs are kept beyond the disks. Nothing is, without ``url``.
 
@@ -420,7 +426,8 @@ class ArchiveSettings(_Section):
 
     url: Annotated[str, AfterValidator(_archive)] | None = None
     endpoint: Annotated[str, Field(pattern=r"^https?://[^\s@]+$", max_length=300)] | None = None
-    region: Annotated[str, Field(pattern=r"^[a-z0-9-]{1,40}$")] = "us-east-1"
+    region: Annotated[str, Field(pattern=r"^[a-z0-9-]{1,40}$")] | None = None
+    tls: ArchiveTls = ArchiveTls()
     credentials_file: FilePath | None = None
     interval: Annotated[Duration, Field(ge=0.1, le=86400)] = 10.0
     cache: Annotated[Size, Field(ge=128 * 1024**2)] = 1024**3

@@ -183,7 +183,7 @@ def _store_of(settings: ArchiveSettings) -> S3Store | LocalStore:
         if not Path(url.path).is_dir():
             raise BucketError(f"archive.url {settings.url}: there is no such folder: is its file system mounted?")
         return LocalStore(url.path)
-    config: S3Config = {"region": settings.region, "checksum_algorithm": "sha256"}
+    config: S3Config = {"region": settings.region or "us-east-1", "checksum_algorithm": "sha256"}
     file = settings.credentials_file
     if file is not None:
         _credentials(file)
