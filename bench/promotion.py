@@ -40,7 +40,9 @@ def promotions(managed: Managed, rounds: int) -> None:
     with Ledger(managed.way, APPLICATION) as ledger:
         for _ in range(rounds):
             managed.wait_protected()
-            status, told = managed.order("/v1/source/promote", {})
+            source = managed.source()
+            other = next(server for server in managed.servers if server is not source)
+            status, told = managed.order("/v1/source/promote", {"to": managed.name(other)})
             assert status == 200, told
             closed = told["closed_seconds"]
             assert isinstance(closed, float)

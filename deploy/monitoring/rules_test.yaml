@@ -253,6 +253,18 @@ tests:
         exp_samples:
           - {labels: '{alertname="KingbusSourceUnprotected", job="orders"}', value: 1}
 
+  - name: commits that wait on the source
+    interval: 1m
+    input_series:
+      - {series: 'kingbus_operator_is_leader{job="operator", pod="0"}', values: '1x300'}
+      - {series: 'kingbus_source_commit_wait_seconds{job="orders", instance="a"}', values: '0x10 30+60x10'}
+      - {series: 'kingbus_source_commit_wait_seconds{job="others", instance="a"}', values: '2x40'}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 11m
+        exp_samples:
+          - {labels: '{alertname="KingbusSourceCommitsWaiting", job="orders"}', value: 1}
+
   - name: an archive that does not follow
     interval: 1m
     input_series:

@@ -30,10 +30,14 @@ def promoted(stage: Stage, to: Server | None = None, timeout: float = 90.0) -> N
     before = stage.source()
 
     def is_done() -> bool:
+        nonlocal to
         try:
-            stage.promote(to)
+            answer = stage.promote(to)
         except (Refusal, OSError):
             return before is None and stage.source() is not None
+        if answer["already_done"] and before is not None and answer["to"] == stage.name(before):
+            to = stage.other(before)  # taken for a retry of the previous promotion
+            return False
         return True
 
     wait_until(is_done, timeout, "another source", interval=0.2, found=lambda: str(stage.view()))
@@ -143,12 +147,13 @@ def _meanwhile(
 ) -> None:
     leader = stage.cluster.wait_leader()
     other = next(node for node in stage.cluster.running if node is not leader)
+    target = stage.name(stage.other(source))
     if dice.random() < 0.5:
         source.kill()
 
     def begin() -> None:
         with suppress(Refusal, OSError):
-            order(other, "POST", "/v1/source/promote", {})
+            order(other, "POST", "/v1/source/promote", {"to": target})
 
     ordering = threading.Thread(target=begin, daemon=True)
     ordering.start()

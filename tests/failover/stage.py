@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from servers.fixtures import Pool
+import pymysql
 from servers.proxy import CuttingProxy
 
 from kingbus_node.demo.cluster_process import ClusterProcess
@@ -18,6 +19,8 @@ from kingbus_node.demo.node_process import NodeProcess
 from kingbus_node.demo.replication import Upstream, replicate, status
 from kingbus_node.demo.servers import RELEASES, Flavor
 from kingbus_node.demo.waiting import wait_until
+
+MYSQL_8_0, MYSQL, MARIADB = "mysql-8.0", "mysql-8.4", "mariadb-10.11"
 
 
 @dataclass(frozen=True)
@@ -43,11 +46,10 @@ class Stage:
     settings: dict[str, object]
 
     @classmethod
-    def start(
-        cls, pool: Pool, release: str, folder: Path, *, servers: int = 2, nodes: int = 3, mode: str = "manual"
-    ) -> Stage:
+    def start(cls, pool, release, folder, *, servers=2, nodes=3, mode="manual", options=None) -> Stage:
         """All of it, ready: the source is protected."""
-        ours = [pool.server(release, BEGIN_CLOSED[RELEASES[release].flavor]) for _ in range(servers)]
+        options = {**BEGIN_CLOSED[RELEASES[release].flavor], **(options or {})}
+        ours = [pool.server(release, options) for _ in range(servers)]
         lines = [pool.proxy(server.port) for server in ours]
         ours[0].sql(*accounts(ours[0].binaries))
         seen = Behind(lines[0].port, ours[0].public_key)
@@ -72,6 +74,10 @@ class Stage:
     def name(self, server: Server) -> str:
         """What the cluster calls it."""
         return f"127.0.0.1:{self.line(server).port}"
+
+    def other(self, server):
+        """Return the first running server besides this one."""
+        return next(one for one in self.servers if one is not server and one.running)
 
     def cut_off(self, server: Server) -> None:
         """From the nodes, not from its clients."""
@@ -204,3 +210,19 @@ def order(node: NodeProcess, method: str, path: str, body: Mapping[str, object] 
     if status >= 300:
         raise Refusal(found.get("detail"))
     return found
+
+
+def wait_told(stage, text):
+    """Wait until this text is among the reasons why the source is not protected."""
+    wait_until(lambda: text in str(stage.view().get("protected")), 90, text, found=lambda: str(stage.view()))
+
+
+def waits(source):
+    """Return whether a commit waits for an acknowledgement."""
+    return any("semi-sync ACK" in str(row[6]) for row in source.sql("SHOW PROCESSLIST"))
+
+
+def quietly(connection, sql):
+    """Run a statement whose result does not matter."""
+    with suppress(pymysql.MySQLError, OSError, ValueError):
+        connection.cursor().execute(sql)

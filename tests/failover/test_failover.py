@@ -6,7 +6,7 @@ import random
 import re
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from pathlib import Path
@@ -20,7 +20,7 @@ from tools import haproxy
 
 from failover.__main__ import play
 from failover.faults import acknowledges, promoted
-from failover.stage import Refusal, Stage, order
+from failover.stage import MARIADB, MYSQL, MYSQL_8_0, Refusal, Stage, order, quietly, wait_told, waits
 from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, connect
 from kingbus_node.demo.ledger import TABLE, Ledger
 from kingbus_node.demo.managed import ADMINISTRATOR, APPLICATION, accounts
@@ -32,34 +32,7 @@ from kingbus_node.demo.waiting import wait_until
 from kingbus_node.source.managed import SERVERS
 
 UNGUARDED = Path(__file__).parent / "unguarded"
-MYSQL_8_0, MYSQL, MARIADB = "mysql-8.0", "mysql-8.4", "mariadb-10.11"
 FAULTS = ("planned", "killed-with-the-leader", "frozen", "restarted-while-cut-off", "leader-paused-meanwhile")
-
-
-@pytest.fixture(params=[MYSQL, MYSQL_8_0, MARIADB])
-def release(request):
-    return request.param
-
-
-@pytest.fixture(params=[MYSQL, pytest.param(MYSQL_8_0, marks=pytest.mark.long)])
-def mysql(request):
-    """The release, for a test that runs on MySQL only."""
-    return request.param
-
-
-@pytest.fixture
-def begin(pool: Pool, tmp_path: Path) -> Iterator[Callable[..., Stage]]:
-    """Makes stages, and ends their ways."""
-    made: list[Stage] = []
-
-    def start(release: str, servers: int = 2, mode: str = "manual") -> Stage:
-        made.append(Stage.start(pool, release, tmp_path / "stage", servers=servers, mode=mode))
-        Ledger.create(made[-1].servers[0])
-        return made[-1]
-
-    yield start
-    for stage in made:
-        stage.close()
 
 
 @pytest.mark.timeout(600)
@@ -123,11 +96,6 @@ def test_a_source_that_refuses_the_cluster_is_not_replaced_by_itself(begin: Call
     assert stage.source() is source
 
 
-def wait_told(stage: Stage, text: str) -> None:
-    """Until the cluster says why the source is not protected."""
-    wait_until(lambda: text in str(stage.view()["protected"]), 90, text, found=lambda: str(stage.view()))
-
-
 @pytest.mark.long(but=MYSQL)
 def test_a_commit_that_waits_when_the_leader_dies_is_acknowledged_by_the_next_one(
     begin: Callable[..., Stage], release: str
@@ -151,11 +119,6 @@ def test_a_commit_that_waits_when_the_leader_dies_is_acknowledged_by_the_next_on
     stage.heal()
     writing.join(60)
     assert told == ["committed"]
-
-
-def waits(source: Server) -> bool:
-    """Whether somebody waits there for an acknowledgement."""
-    return any("semi-sync ACK" in str(row[6]) for row in source.sql("SHOW PROCESSLIST"))
 
 
 def test_a_source_that_was_not_protected_is_replaced_only_by_somebody_who_accepts_a_loss(
@@ -190,10 +153,10 @@ def test_what_was_protected_before_failover_was_off_for_a_while_is_not_any_more(
     wait_until(lambda: "may be missing for good" in refusal(stage), 60, "a refusal", found=lambda: str(stage.view()))
 
 
-def refusal(stage: Stage) -> str:
+def refusal(stage, server=None):
     """Why nobody is promoted now."""
     try:
-        stage.promote()
+        stage.promote(server)
     except (Refusal, OSError) as error:
         return str(error)
     return ""
@@ -219,12 +182,6 @@ def test_what_only_the_former_source_has_is_listed_and_it_stays_closed(
     assert last in str(refused.value)
     with pytest.raises(pymysql.err.OperationalError, match=r"offline mode|init_connect"):
         connect(source.port, user=APPLICATION, password="").cursor().execute("SELECT 1")
-
-
-def quietly(connection: pymysql.Connection, sql: str) -> None:
-    """A statement whose end nobody waits for."""
-    with suppress(pymysql.MySQLError, OSError, ValueError):
-        connection.cursor().execute(sql)
 
 
 def test_a_leader_that_wakes_up_late_opens_nothing(
@@ -488,7 +445,7 @@ def test_a_source_that_would_come_back_without_rows_is_not_protected(begin: Call
 def test_a_server_that_the_log_names_is_opened_though_a_later_order_is_refused(
     begin: Callable[..., Stage], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """The leader is lost while that server is a replica still, and somebody repeats his order."""
+    """The leader is lost while that server is a replica still, and an order names the old source."""
     pause = pausing(monkeypatch, tmp_path, "RESET SLAVE")
     stage = begin(MARIADB)
     source, other = stage.servers
@@ -498,7 +455,7 @@ def test_a_server_that_the_log_names_is_opened_though_a_later_order_is_refused(
     leader.kill()
 
     def is_answered() -> bool:
-        said = refusal(stage)
+        said = refusal(stage, source)
         return not said or "does not replicate any more" in said
 
     wait_until(is_answered, 60, "the order to be taken")

@@ -8,11 +8,14 @@ from pathlib import Path
 import pymysql
 import pytest
 from servers.chain import SOURCE
+from servers.documents import statements
 from servers.fixtures import Pool
 
-from kingbus_node.config import Address, SourceSettings
+from failover.stage import MARIADB, MYSQL, MYSQL_8_0
+from kingbus_node.config import Address, Failover, SourceSettings
 from kingbus_node.demo.instance import Server, connect
 from kingbus_node.demo.managed import ADMINISTRATOR, ADMINISTRATORS_PASSWORD, APPLICATION, accounts
+from kingbus_node.demo.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.servers import Flavor
 from kingbus_node.source.managed import Door, ManagedServer
 
@@ -56,3 +59,61 @@ def test_a_mariadb_whose_table_of_events_is_damaged_is_closed_and_opened(pool: P
         assert ours.look().door is Door.READABLE
         ours.open(events=True)
         assert ours.look().door is Door.OPEN
+
+
+@pytest.mark.parametrize(("release", "admitted"), [("mariadb-10.11", True), ("mariadb-11.8", False)])
+def test_super_lets_the_reader_into_a_fenced_mariadb_only_before_11(pool, tmp_path, release, admitted):
+    server = pool.server(release)
+    server.sql(*accounts(server.binaries), "CREATE USER reader@'%'", "GRANT SUPER ON *.* TO reader@'%'")
+    endpoint = Address("127.0.0.1", server.port)
+    failover = Failover(admin_user_file=tmp_path / "unused")
+    with managed(server, tmp_path) as ours:
+        complaint = ours.check_reader(endpoint, SourceSettings(endpoints=(endpoint,), user="reader", failover=failover))
+        ours.shut()
+    try:
+        with closing(connect(server.port, user="reader", password="")) as reader:
+            gets_in = bool(reader.cursor().execute("SELECT 1"))
+    except pymysql.err.OperationalError:
+        gets_in = False
+    assert (gets_in, complaint is None) == (admitted, admitted)
+
+
+@pytest.mark.parametrize("release", [MYSQL, MARIADB, pytest.param(MYSQL_8_0, marks=pytest.mark.long)])
+def test_enabling_an_event_keeps_its_character_set_collation_and_sql_mode(pool, tmp_path, release):
+    server = pool.server(release)
+    server.sql(*accounts(server.binaries), "CREATE DATABASE shop")
+    disabled = "DISABLE ON REPLICA" if release == MYSQL else "DISABLE ON SLAVE"
+    create = f"CREATE EVENT shop.`{{}}` ON SCHEDULE EVERY 1 DAY {disabled} DO SET @a = 'Grüße'"
+    with closing(server.connect()) as connection:
+        for name, charset, collation in (("größe", "latin1", "latin1_german2_ci"), ("bin", "utf8mb4", "utf8mb4_bin")):
+            connection.set_character_set(charset, collation)
+            connection.query("SET sql_mode = 'PIPES_AS_CONCAT', time_zone = '+05:00'")
+            connection.query(create.format(name))
+    columns = "EVENT_NAME, DEFINER, CHARACTER_SET_CLIENT, COLLATION_CONNECTION, SQL_MODE, TIME_ZONE, EVENT_DEFINITION"
+    before = server.sql(f"SELECT {columns} FROM information_schema.EVENTS ORDER BY 1")
+    with managed(server, tmp_path) as ours:
+        enabled, errors = ours.enable_events(())
+    assert (sorted(enabled), errors) == (["`shop`.`bin`", "`shop`.`größe`"], [])
+    assert server.sql(f"SELECT {columns} FROM information_schema.EVENTS WHERE STATUS = 'ENABLED' ORDER BY 1") == before
+
+
+@pytest.mark.parametrize(("source_release", "replica_release"), [(MYSQL_8_0, MYSQL), (MYSQL, MYSQL_8_0)])
+@pytest.mark.long(but=f"{MYSQL_8_0}-{MYSQL}")
+def test_the_documented_grants_suffice_and_stop_no_replica_of_another_version(
+    pool, tmp_path, source_release, replica_release
+):
+    durable = {"innodb-flush-log-at-trx-commit": 1}
+    source, replica = pool.server(source_release, durable), pool.server(replica_release, durable)
+    replicate(replica, Upstream(source.port))
+    on_the_source, on_each_server = statements("docs/failover.md", "## Set it up")[:2]
+    source.sql("CREATE USER kingbus@'%'", *(one.replace("opens-and-closes", "secret") for one in on_the_source))
+    wait_caught_up(source, replica)
+    for server, privilege in ((source, source_release), (replica, replica_release)):
+        privilege = "SET_USER_ID" if privilege == MYSQL_8_0 else "SET_ANY_DEFINER"
+        with managed(server, tmp_path) as ours:
+            assert f"GRANT {privilege} ON *.* is missing" in str(ours.look().unfit)
+            server.sql(*(one.replace("SET_ANY_DEFINER", privilege) for one in on_each_server))
+        with managed(server, tmp_path) as ours:
+            assert ours.look().unfit == ()
+    source.sql("CREATE DATABASE afterwards")
+    wait_caught_up(source, replica)

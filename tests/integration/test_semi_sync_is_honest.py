@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import re
 import threading
+from concurrent.futures import ThreadPoolExecutor
+from urllib.request import urlopen
 
 import pytest
 from servers.chain import Chain
@@ -108,3 +111,57 @@ def test_a_source_that_waits_for_nobody_any_more_is_told(synchronous: Chain) -> 
     wait_until(lambda: "waits for nobody" in told(), 60, "the node to say so", found=told)
     source.sql(f"SET GLOBAL rpl_semi_sync_{word}_enabled = ON")
     wait_until(lambda: "all is well" in told(), 60, "the source to wait again", found=told)
+
+
+@pytest.mark.parametrize("release", ["mysql-8.4", pytest.param("mysql-8.0", marks=pytest.mark.long)])
+def test_semi_sync_can_be_enabled_while_the_node_is_connected(pool, release):
+    source = pool.server(release, {"plugin-load-add": "semisync_source.so"})
+    source.sql("CREATE DATABASE before_it")
+    node = pool.node(source)
+    wait_until(lambda: node.executed() == executed(source), 60, "the node to catch up")
+    assert (node.status()["source"]["semi_sync"], node.status()["verdict"]["state"]) == (False, "healthy")
+
+    source.sql("SET GLOBAL rpl_semi_sync_source_enabled = ON", "CREATE DATABASE after_it")
+    assert (variable(source, "yes_tx"), variable(source, "no_tx")) == ("1", "0")
+    assert node.status()["source"]["semi_sync"] is True
+
+
+def test_waiting_commits_with_two_gtid_sources_are_acknowledged_after_a_restart(pool):
+    """gtid_owned then lists both without a separator."""
+    chain = Chain.start(pool, Flavor.MYSQL, options=OPTIONS[Flavor.MYSQL])
+    source = chain.source
+    source.sql("CREATE DATABASE owned", "CREATE TABLE owned.t (id INT PRIMARY KEY)")
+    wait_for_node(source)
+    wait_without_replicas(source)
+    chain.node.kill()
+    with ThreadPoolExecutor() as sessions:
+        try:
+            commits = [
+                sessions.submit(source.sql, f"SET gtid_next = '{gtid}'", f"INSERT INTO owned.t VALUES ({number})")
+                for number, gtid in enumerate(("AUTOMATIC", "AUTOMATIC:t", "11111111-1111-1111-1111-111111111111:1"))
+            ]
+            wait_until(lambda: text(source.value("SELECT @@GLOBAL.gtid_owned")).count("#") > 1, 30, "commits to wait")
+            chain.node.launch()
+            for commit in commits:
+                commit.result(60)
+        except BaseException:
+            source.kill()
+            raise
+    chain.wait_node()
+
+
+@pytest.mark.long(but="mysql")
+def test_status_and_metrics_report_waiting_commits(synchronous):
+    source, node = synchronous.source, synchronous.node
+    wait_without_replicas(source)
+    wait_until(lambda: node.status()["source"]["commit_wait_seconds"] == 0, 30, "the first poll")
+    node.order("POST", "/v1/source/stop")
+    writer = threading.Thread(target=synchronous.workload.small, args=(1,), daemon=True)
+    writer.start()
+    wait_until(lambda: node.status()["verdict"]["text"].startswith("commits are waiting"), 60, "the report")
+    with urlopen(f"http://127.0.0.1:{node.admin_port}/metrics", timeout=30) as metrics:
+        assert float(re.search(rb"^kingbus_source_commit_wait_seconds (.*)", metrics.read(), re.MULTILINE)[1]) >= 3
+
+    node.order("POST", "/v1/source/start")
+    writer.join(60)
+    wait_until(lambda: node.status()["verdict"]["state"] == "healthy", 60, "the report to end")

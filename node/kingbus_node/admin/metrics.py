@@ -201,6 +201,8 @@ def snapshot(status: Status, counters: Counters, version: str) -> Iterator[Metri
     yield counter("source_transactions", "Transactions received whole.", counters.source_transactions)
     yield counter("source_reconnects", "Connections to the source after the first.", counters.source_reconnects)
     yield gauge("source_semisync", "1 while the source waits for this node's acknowledgements.", source.semi_sync)
+    text = "Seconds that commits on the source have waited for an acknowledgement without any of them finishing."
+    yield gauge("source_commit_wait_seconds", text, source.commit_wait_seconds)
     yield counter("source_semisync_acks", "Semi-synchronous acknowledgements sent.", counters.semisync_acks)
 
     text = "This machine's clock less the source's; only the leader knows. Retention by age goes by the earlier one."

@@ -11,8 +11,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from kingbus_node.admin.views import Member, Status, Verdict
-from kingbus_node.leader.protection import NOT_YET
+from kingbus_node.leader.protection import COMMITS_WAIT, NOT_YET
 from kingbus_node.raft.errors import NO_ROOM
+from kingbus_node.source.commit_monitor import STALLED
 
 _BEHIND: Final = 60.0
 """Seconds, as for the alert KingbusSourceLagHigh."""
@@ -27,11 +28,14 @@ _SOON: Final = 14 * _DAY
 
 def judge(status: Status) -> Verdict:
     """By what one node sees."""
+    waiting = [COMMITS_WAIT] if (status.source.commit_wait_seconds or 0.0) >= STALLED else []
     if not status.quorum:
-        return Verdict("down", f"{status.node} serves nobody: {status.waiting_for or _why(status)}")
+        problem = f"{status.node} serves nobody: {status.waiting_for or _why(status)}"
+        return Verdict("down", "; ".join([*waiting, problem]))
     if status.leader is None:
-        return Verdict("down", f"nobody leads, so nothing is read from the source: {_why(status)}")
-    told = list(_troubles(status))
+        problem = f"nobody leads, so nothing is read from the source: {_why(status)}"
+        return Verdict("down", "; ".join([*waiting, problem]))
+    told = [*waiting, *_troubles(status)]
     return Verdict("degraded", "; ".join(told)) if told else Verdict("healthy", "all is well")
 
 
@@ -100,7 +104,9 @@ def _source(status: Status) -> Iterator[str]:
         yield f"{source.lag_seconds:.0f} s behind the source"
     protected = status.protected
     if protected is not None and protected.state == "unprotected" and NOT_YET not in protected.reasons:
-        yield f"if the source were lost now: {'; '.join(protected.reasons)}"
+        reasons = [reason for reason in protected.reasons if reason != COMMITS_WAIT]  # `judge` reports that first
+        if reasons:
+            yield f"if the source were lost now: {'; '.join(reasons)}"
     if abs(source.clock_ahead or 0.0) > _CLOCK:
         yield f"the clocks of {status.node} and of the source are {abs(source.clock_ahead or 0.0):.0f} s apart"
 

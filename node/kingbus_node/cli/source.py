@@ -131,6 +131,7 @@ def switch_source(
 
     Nothing is changed unless it holds everything that the cluster holds, and has purged nothing that the cluster needs.
     It is known again by its GTIDs alone, so it may be the old server, after whatever has happened to it.
+    With source.failover on, use promote to change the server.
     """
     body = changes | {"endpoints": list(endpoints), "force": force, "accept_purged": accept_purged}
     body |= {"begin_anew": begin_anew}
@@ -175,10 +176,20 @@ def promote_source(
 ) -> None:
     """Have another server take the source's place: HOST:PORT, or the one that is best placed.
 
-    Whether the source lives or not. Nothing is lost whose commit a client has seen: docs/failover.md.
+    This is a switchover if the source is running, and a failover if not. No commit that a client saw succeed is lost
+    (docs/failover.md). The command is safe to retry: for 10 minutes after a promotion it changes a working source only
+    if you name another server.
     """
     body = {"to": server, "accept_loss": accept_loss, "dry_run": dry_run or print_sql}
     answer = client.send("POST", "/v1/source/promote", body, ORDER_SECONDS)
+    if field(answer, "already_done"):
+        if not print_sql:
+            show(answer, form, report_promotion)
+        new, old = text(field(answer, "to")), text(field(answer, "former"))
+        click.echo(
+            f"Nothing was changed: {new} has replaced {old} already. To switch again, name the server.", err=True
+        )
+        return
     if print_sql:
         for step in items(field(answer, "steps")):
             click.echo(f"-- {text(field(step, 'text'))}")
@@ -210,6 +221,7 @@ def report_primary(answer: object) -> Report:
             "Protected": text(field(answer, "protected", "state")),
             **{f"Reason {number}": reason for number, reason in enumerate(reasons, 1)},
             **({"Promotion": text(field(answer, "promotion"))} if field(answer, "promotion") else {}),
+            **{f"Warning {number}": text(one) for number, one in enumerate(items(field(answer, "warnings")), 1)},
         }
     )
     made.table(

@@ -203,7 +203,8 @@ class Server:
         if os.geteuid() == 0:
             own = {**own, "user": "root"}
         file = self.folder / "my.cnf"  # with --no-defaults a MySQL forgets what it was told to keep (SET PERSIST)
-        file.touch()
+        if not file.exists():  # any setting will do: it shows Kingbus that the server reads option files
+            file.write_text("[mysqld]\nmax-connect-errors = 100\n")
         return [f"--defaults-file={file}", *_option_list({**_COMMON, **_BY_FLAVOR[self.flavor], **own, **self.options})]
 
     def _answers(self) -> bool:

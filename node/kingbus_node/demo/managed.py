@@ -12,7 +12,7 @@ from kingbus_node.demo.instance import REPLICATION_USER, Options, Server
 from kingbus_node.demo.replication import Upstream, replicate
 from kingbus_node.demo.servers import Flavor, ServerBinaries
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.source.managed import CLOSED, OLD_PRIVILEGE_NAMES, SERVERS
+from kingbus_node.source.managed import CLOSED, SERVERS, definer_privilege
 
 __all__ = [
     "ADMINISTRATOR",
@@ -39,14 +39,15 @@ BEGIN_CLOSED: Mapping[Flavor, Options] = {
 
 
 def accounts(binaries: ServerBinaries) -> list[str]:
-    """Return the statements that create the accounts on a server of this release."""
+    """Return the statements that create the accounts on a source whose replicas are all of this release."""
     flavor = binaries.flavor
-    renamed = OLD_PRIVILEGE_NAMES if binaries.version.startswith("8.0.") else {}
-    privileges = ", ".join(renamed.get(name, name) for name in SERVERS[flavor].privileges)
+    definer = [definer_privilege(binaries.version)] if flavor is Flavor.MYSQL else []
+    privileges = ", ".join([*SERVERS[flavor].privileges, *definer])
     admits = "CONNECTION_ADMIN" if flavor is Flavor.MYSQL else "CONNECTION ADMIN"
     return [
         f"CREATE USER {ADMINISTRATOR}@'%' IDENTIFIED BY '{ADMINISTRATORS_PASSWORD}'",
         f"GRANT {privileges} ON *.* TO {ADMINISTRATOR}@'%'",
+        *([f"GRANT SELECT ON performance_schema.* TO {ADMINISTRATOR}@'%'"] if flavor is Flavor.MYSQL else []),
         f"GRANT {admits} ON *.* TO {REPLICATION_USER}@'%'",
         f"CREATE USER {APPLICATION}@'%' IDENTIFIED BY ''",
         f"GRANT SELECT, INSERT, UPDATE, DELETE, CREATE, DROP ON *.* TO {APPLICATION}@'%'",

@@ -29,9 +29,11 @@ from typing import Final
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.reign import Reign
 from kingbus_node.config import Address, Config, ConfigError, SourceSettings
+from kingbus_node.leader.dry_run import planned_steps
 from kingbus_node.leader.minding import Minding
-from kingbus_node.leader.promoting import Progress, Promoting
+from kingbus_node.leader.promoting import Progress, Promoting, blocked
 from kingbus_node.leader.promotion import (
+    FACT_FINISHED,
     FACT_OPENED,
     FACT_PROMOTION,
     FACT_PROMOTIONS,
@@ -41,15 +43,18 @@ from kingbus_node.leader.promotion import (
     Promotion,
     is_primary,
 )
-from kingbus_node.leader.protection import FACT_LACK, NOT_YET, Protection, listed, troubles
+from kingbus_node.leader.protection import COMMITS_WAIT, FACT_LACK, NOT_YET, Protection, listed, troubles
 from kingbus_node.leader.reading import LeaderWork
+from kingbus_node.leader.rejoin import rejoin
 from kingbus_node.leader.servers import WRITTEN, Servers
 from kingbus_node.leader.switching import Switching, explained
 from kingbus_node.leader.watching import Seen
 from kingbus_node.raft.errors import ConsensusError, DeadlineError, NotLeaderError, UndecidedError
+from kingbus_node.source.commit_monitor import STALLED
 from kingbus_node.source.errors import SourceError
 from kingbus_node.source.managed import Door, LateError
 from kingbus_node.source.resume import ReadableLog
+from kingbus_node.source.settings import is_stopped
 from kingbus_node.store.entry import Json
 from kingbus_node.util.declined import Declined
 
@@ -58,6 +63,8 @@ logger = logging.getLogger(__name__)
 _STEP: Final = 0.25
 _WAIT: Final = 150.0
 """Seconds that somebody waits for the end of a promotion. It goes on without him."""
+_REPEAT: Final = 600.0
+"""Seconds after a promotion in which a command that names no server counts as a retry of it."""
 
 
 class Failover:
@@ -114,6 +121,7 @@ class Failover:
             protected=self.protection(),
             candidates=self._servers.candidates(),
             promotion=None if wanted is None else f"{wanted.to} takes the place of {wanted.former}: {doing}",
+            warnings=self._servers.warnings(),
         )
 
     def protection(self) -> Protection:
@@ -124,7 +132,7 @@ class Failover:
         if not seen:
             return Protection("unprotected", [NOT_YET])
         source = self._servers.source()
-        reasons = list(troubles(source, seen, self._servers.candidates(), self._servers.state))
+        reasons = [*self._intake_troubles(), *troubles(source, seen, self._servers.candidates(), self._servers.state)]
         if self._servers.is_protected():
             if seen.get(source, Seen()).failed:
                 reasons.append("it was protected when it was last seen: no commit is missing that a client was told of")
@@ -134,16 +142,32 @@ class Failover:
             reasons.append(self._trouble)
         return Protection("unprotected" if reasons else "protected", reasons)
 
+    def _intake_troubles(self) -> Iterator[str]:
+        """Yield why a source that answers gets no acknowledgements."""
+        now, source = self._work.status(), self._servers.source()
+        if (now.commit_wait_seconds or 0.0) >= STALLED:
+            yield COMMITS_WAIT
+        stopped = is_stopped(self._servers.state.facts)
+        if (stopped or now.error is not None) and self._servers.look(source) is not None:
+            advice = "run `kingbus source start`" if stopped else "`kingbus source show` says why"
+            yield f"the cluster does not read from {source}, so it cannot acknowledge commits: {advice}"
+
     def promote(self, to: str | None, *, lossy: bool) -> Promoted:
-        """Has another server take the source's place, and waits for the end of it."""
+        """Promote a server and wait for the result. A repeated command joins or reports the earlier promotion."""
         reign = self._cluster.reign()
         self._servers.await_looks()
-        target, former = self._chosen(to), self._servers.source()
-        warning = self._servers.loss(former)
-        if warning is not None and not lossy:
-            raise Declined(HTTPStatus.CONFLICT, f"{warning}. With --accept-loss {target} takes its place all the same")
-        number = self._begin(reign, Promotion(0, str(target), str(former), lossy))
-        progress = self._progress(number)
+        wanted = self._running(to, lossy=lossy)
+        if wanted is None:
+            if (finished := self._finished(to)) is not None:
+                return finished
+            target, former = self._chosen(to), self._servers.source()
+            warning = self._servers.loss(former)
+            if warning is not None and not lossy:
+                text = f"{warning}. With --accept-loss {target} takes its place all the same"
+                raise Declined(HTTPStatus.CONFLICT, text)
+            wanted = Promotion(0, str(target), str(former), lossy)
+            wanted = replace(wanted, number=self._begin(reign, wanted))
+        progress = self._progress(wanted.number)
         with self._changed:
             self._changed.wait_for(lambda: progress.over or reign.over, _WAIT)
         if progress.refusal is not None:
@@ -157,14 +181,54 @@ class Failover:
                 HTTPStatus.GATEWAY_TIMEOUT,
                 f"it takes longer, and goes on by itself: {progress.now}. `kingbus source primary` says how far it is",
             )
-        return _told(str(target), str(progress.former or former), progress)
+        return _told(wanted.to, str(progress.former or wanted.former), progress)
+
+    def _running(self, to: str | None, *, lossy: bool) -> Promotion | None:
+        """Return the promotion in progress if it does what this command asks for, and its server still answers."""
+        wanted = Promotion.of(self._servers.state.facts)
+        if wanted is None or not self._servers.manages or (lossy and not wanted.lossy):
+            return None
+        target = Address.parse(wanted.to)
+        if to is not None and self._servers.known(to) != target:
+            return None
+        return None if self._servers.seen.get(target, Seen()).failed else wanted
+
+    def _finished(self, to: str | None) -> Promoted | None:
+        """Return the last promotion if this command repeats it, and its server is a working source."""
+        source = self._servers.source()
+        match self._servers.state.facts.get(FACT_FINISHED):
+            case [int(number), str(target), str(former), int(at)] if target == str(source) and self._servers.manages:
+                pass
+            case _:
+                return None
+        repeats = abs(time.time() - at) < _REPEAT if to is None else self._servers.known(to) == source
+        if not repeats or Promotion.of(self._servers.state.facts) is not None or not self._takes_writes(source):
+            return None
+        with self._changed:
+            progress = self._progresses.get(number, Progress())
+        return replace(_told(target, former, progress), already_done=True)
+
+    def _takes_writes(self, source: Address) -> bool:
+        """Ask the source now: the last poll may be from just before it failed."""
+        if self._servers.seen.get(source, Seen()).failed:
+            return False
+        try:
+            with self._servers.connect(source) as server:
+                return server.look().door is Door.OPEN and self._work.status().error is None
+        except SourceError:
+            return False
 
     def rehearse(self, to: str | None) -> Promoted:
-        """What `promote` would do, and how long what can be tried takes now."""
+        """Return what `promote` would do."""
+        if (finished := self._finished(to)) is not None:
+            return finished
         target, former = self._chosen(to, tries=True), self._servers.source()
-        steps = self._promoting.rehearse(target, former)
-        warning = self._servers.loss(former)
-        return Promoted(str(target), str(former), steps, warnings=[] if warning is None else [warning])
+        steps = planned_steps(self._servers, target, former, self._work.status().lag_seconds)
+        warnings = [self._servers.loss(former)]
+        if self._servers.look(former) is not None:
+            with contextlib.suppress(SourceError), self._servers.connect(former) as server:
+                warnings.append((sessions := server.long_writes()) and blocked(former, sessions))
+        return Promoted(str(target), str(former), steps, warnings=list(filter(None, warnings)))
 
     def readmit(self, name: str) -> None:
         """Has a former source replicate from this cluster. ``Declined`` when it has what the cluster has not."""
@@ -177,7 +241,7 @@ class Failover:
                 raise Declined(HTTPStatus.CONFLICT, "another source is being promoted: try again when that has ended")
             try:
                 with self._servers.changing(endpoint) as server:
-                    self._promoting.readmit(reign, endpoint, server)
+                    rejoin(self._servers, reign, endpoint, server)
             except LateError as error:
                 raise Declined(HTTPStatus.SERVICE_UNAVAILABLE, f"{error}: try again") from error
             lack: list[Json] = [one for one in listed(self._servers.state, FACT_LACK) if one != str(endpoint)]

@@ -72,12 +72,13 @@ class Minding:
         if opened is False and is_stopped(self._servers.state.facts):
             text = f"applications are not sent to {source} while it is not read. If it is the source still"
             raise Declined(HTTPStatus.CONFLICT, f"{text}: kingbus source start")
-        is_known = isinstance(opened, dict) and opened.get("server") == str(source)
+        is_known = opened == {"server": str(source)}  # and not marked as closing by a switchover
         if lost := self._lost_by(source, look):
             if look.door is not Door.CLOSED:
                 self._servers.note(reign, {FACT_OPENED: False})
                 with self._servers.changing(source) as connection:
                     connection.shut(self._servers.until())
+                    connection.stop_writes(self._servers.until())
             text = f"{source} lacks transactions that the cluster has from it, as if it was restored: {lost}"
             raise Declined(HTTPStatus.CONFLICT, f"{text}. It is closed, and another server is to take its place")
         if look.door is Door.OPEN:
@@ -136,11 +137,13 @@ class Minding:
                 server.demand_nothing(self._servers.until())
                 if str(endpoint) in self._servers.protected():
                     server.resume_replication(self._servers.until())
-            if self._is_apart(look) and self._servers.was_source(endpoint, look):
-                logger.warning("%s is closed: it is not the source, and no replica of the cluster", endpoint)
-                self._full.add(endpoint)
-                server.shut(self._servers.until())
-                self._full.discard(endpoint)
+            if self._servers.needs_fencing(endpoint, look):
+                if look.door is not Door.CLOSED or endpoint in self._full:
+                    logger.warning("fencing %s: it is neither the source nor a replica of the cluster", endpoint)
+                    self._full.add(endpoint)
+                    server.shut(self._servers.until())
+                    self._full.discard(endpoint)
+                server.stop_writes(self._servers.until())
                 return
             self._full.discard(endpoint)
             server.refuse_writes(self._servers.until())
@@ -152,17 +155,14 @@ class Minding:
             return False
         if look.identity == known_identity(self._servers.state):
             return True  # it may be the source, by another name
-        if self._is_apart(look) and self._servers.was_source(endpoint, look):
-            return look.door is Door.CLOSED
+        if self._servers.needs_fencing(endpoint, look):
+            return look.door is Door.CLOSED and not look.events and (look.read_only or look.waits)
         if look.upstream is None or not self._servers.may_change(endpoint, look):
             return True
         if self._is_left_over(endpoint, look):
             return False
-        waits = self._is_apart(look) or bool(look.upstream.trouble)
+        waits = self._servers.is_detached(look) or bool(look.upstream.trouble)
         return look.door is Door.READABLE or (look.door is Door.CLOSED and waits)
-
-    def _is_apart(self, look: Look) -> bool:
-        return look.upstream is None or bool(self._servers.own(look))
 
     def _is_left_over(self, endpoint: Address, look: Look) -> bool:
         """Whether it is a replica that a leader was about to promote, and then nobody did. Not one that people have
@@ -192,6 +192,7 @@ class Minding:
             ):
                 lack.append(str(endpoint))
         self._servers.note(reign, {FACT_LACK: [*lack] or None})
+        self._servers.note_upstream(reign)
 
     def note_protection(self, reign: Reign) -> None:
         """See `FACT_PROTECTED`."""

@@ -7,16 +7,16 @@ from __future__ import annotations
 import contextlib
 import logging
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from http import HTTPStatus
 from typing import Final
 
-from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster.reign import Reign
 from kingbus_node.config import Address
 from kingbus_node.leader.promotion import (
     FACT_EVENTS,
+    FACT_FINISHED,
     FACT_NEXT,
     FACT_OPENED,
     FACT_PROTECTED,
@@ -28,20 +28,20 @@ from kingbus_node.leader.promotion import (
 )
 from kingbus_node.leader.protection import listed, why_not_replica
 from kingbus_node.leader.reading import LeaderWork
+from kingbus_node.leader.rejoin import rejoin
 from kingbus_node.leader.servers import Servers
 from kingbus_node.leader.switching import Switching, explained
-from kingbus_node.serve.users import clear_password
 from kingbus_node.source.connection import QueryError
 from kingbus_node.source.errors import Disconnected, SourceError
-from kingbus_node.source.managed import LOCKED, SERVERS, Door, ManagedServer, Script, Upstream
+from kingbus_node.source.managed import COMMITS, LOCKED, Door, ManagedServer
 from kingbus_node.source.reader import SourceState
-from kingbus_node.source.resume import known_identity
 from kingbus_node.store.entry import Json
 from kingbus_node.util.declined import Declined
 
 logger = logging.getLogger(__name__)
 
 _GLANCE: Final = 0.005
+_POLL: Final = 0.1
 _READY: Final = 10.0
 """Seconds that a living source's successor may take to apply what there is. Before the source is closed, and after."""
 _ACKNOWLEDGED: Final = 30.0
@@ -165,7 +165,9 @@ class Promoting:
     ) -> bool:
         """The source takes no more writes, and the log has all of them. False: it has some that nobody was told of."""
         if (now := former.look()).door is Door.OPEN:  # else it is somebody else who has closed it
-            self._servers.note(reign, {FACT_OPENED: False, **events_of(now)})
+            if self._servers.reads(source):  # else all its commits hang, which is what a promotion ends
+                _await_long_writes(source, former)
+            self._servers.note(reign, {FACT_OPENED: {"server": str(source), "closing": True}, **events_of(now)})
         progress.closed = time.monotonic()
         try:
             with progress.step(f"{source} takes no more writes", str(source)):
@@ -173,11 +175,13 @@ class Promoting:
             final = former.look()
         except QueryError as error:
             if error.code != LOCKED or self._servers.reads(source):
-                raise Declined(
-                    HTTPStatus.CONFLICT, f"{source} can't be closed, for a statement there does not end: {error}"
-                ) from error
+                why = former.read_only_blockers() if error.code == LOCKED else f"an error: {error}"
+                raise Declined(HTTPStatus.CONFLICT, blocked(source, why)) from error
             former.shut(self._servers.until())
             final = former.look()
+        opened = self._servers.state.facts.get(FACT_OPENED)
+        if isinstance(opened, dict) and opened.get("closing"):
+            self._servers.note(reign, {FACT_OPENED: False})
         with progress.step("the cluster has the last of them"):
             ends = time.monotonic() + _READY
             while (missing := self._servers.own(final)) and self._servers.reads(source) and time.monotonic() < ends:
@@ -196,7 +200,7 @@ class Promoting:
         reasons = [
             *look.unfit,
             *look.readers,
-            *filter(None, [lost, own and f"has transactions that the cluster has not: {own}"]),
+            *filter(None, [look.backup, lost, own and f"has transactions that the cluster has not: {own}"]),
         ]
         if reasons:
             raise Declined(HTTPStatus.CONFLICT, f"{target} {'; '.join(reasons)}")
@@ -232,13 +236,19 @@ class Promoting:
             progress.opened = time.monotonic()
             self._servers.note(reign, {FACT_OPENED: {"server": str(target)}})
             try:
-                if events := server.enable_events(listed(self._servers.state, FACT_RESTING)):
-                    logger.info("promotion: events run at %s now: %s", target, ", ".join(events))
+                events, errors = server.enable_events(listed(self._servers.state, FACT_RESTING))
             except SourceError as error:
-                text = f"events of the former source do not run at {target} yet: {error}"
+                events, errors = [], [str(error)]
+            if events:
+                logger.info("promotion: events run at %s now: %s", target, ", ".join(events))
+            if errors:
+                text = f"events of the former source do not run at {target} yet: {'; '.join(errors)}"
                 logger.warning("promotion: %s", text)
                 progress.warnings.append(text)
-            self._servers.note(reign, {}, over=wanted)  # not before: the next leader would not enable the events
+            finished: dict[str, Json] = {}
+            if wanted is not None:
+                finished[FACT_FINISHED] = [wanted.number, wanted.to, wanted.former, int(time.time())]
+            self._servers.note(reign, finished, over=wanted)  # not before: the next leader would not enable the events
 
     def _await_acknowledged(self, reign: Reign, target: Address, server: ManagedServer) -> None:
         ends, asked = time.monotonic() + _ACKNOWLEDGED, False
@@ -268,88 +278,21 @@ class Promoting:
                 self._servers.changing(former) as server,
             ):
                 if former != self._servers.source():
-                    self.readmit(reign, former, server)
+                    rejoin(self._servers, reign, former, server)
         except (SourceError, Declined) as error:
             text = f"{former} does not replicate from the cluster yet: {error}"
             progress.warnings.append(f"{text}. Then: kingbus source readmit {former}")
 
-    def readmit(self, reign: Reign, endpoint: Address, server: ManagedServer) -> None:
-        """Has a server replicate from the cluster; ``Declined`` when it has what the cluster has not."""
-        reign.check()
-        look = server.look()
-        self._servers.note_beginning(reign, endpoint, look)
-        if look.identity == known_identity(self._servers.state):
-            raise Declined(HTTPStatus.CONFLICT, f"{endpoint} is the source by another name, or has a copy of its disk")
-        is_fit = not (why_not_replica(look, self._servers.state) or self._servers.own(look))
-        if is_fit or self._servers.was_source(endpoint, look):
-            server.shut(self._servers.until())
-            look = server.look()
-        if lost := why_not_replica(look, self._servers.state):
-            raise Declined(HTTPStatus.CONFLICT, f"{endpoint} {lost}")
-        if own := self._servers.own(look):
-            raise Declined(
-                HTTPStatus.CONFLICT,
-                f"{endpoint} has transactions that nobody else has: {own}. If it was the source, and protected, no "
-                "client was told of them. docs/failover.md says how to look at them, and how to make it anew",
-                own=own,
-            )
-        try:
-            server.refuse_writes(self._servers.until())
-        except QueryError as error:
-            if error.code != LOCKED:
-                raise
-            text = f"commits still wait at {endpoint} that nobody acknowledges: restart it, and try again"
-            raise Declined(HTTPStatus.CONFLICT, text) from error
-        server.demand_nothing(self._servers.until())
-        upstream = self._servers.upstream()
-        password = None if upstream is None else clear_password(self._servers.config.serve.users_file, upstream.user)
-        if upstream is None or password is None:
-            whom = "with which account" if upstream else "at which address"
-            raise Declined(
-                HTTPStatus.CONFLICT,
-                f"it is not known {whom} {endpoint} can replicate from this cluster: make it a replica yourself",
-            )
-        server.replicate(upstream, password, self._servers.until())
-        server.let_read(self._servers.until())
 
-    def rehearse(self, target: Address, former: Address) -> list[Step]:
-        """What would be done, and how long what can be tried takes now."""
-        flavor, begun = self._servers.state.flavor or Flavor.MYSQL, time.monotonic()
-        with self._servers.connect(target) as server:
-            server.look()
-            trip = time.monotonic() - begun
-            executed = self._servers.state.executed
-            applied = executed is None or server.await_applied(executed, 4)
-            applies = time.monotonic() - begun - trip if applied else None
+def blocked(source: Address, sessions: str) -> str:
+    """Return the message for a switchover that these sessions block."""
+    return f"{source} cannot be made read-only because of {sessions}. Let that finish or KILL it, and try again"
 
-        def written(write: Callable[[ManagedServer], object]) -> list[str]:
-            script = Script()
-            write(SERVERS[flavor](script))
-            return script.lines
 
-        def replicates(server: ManagedServer) -> None:
-            server.shut()
-            server.demand_nothing()
-            upstream = self._servers.upstream() or Upstream("THIS CLUSTER", 3306, "REPLICATION USER")
-            server.replicate(upstream, "PASSWORD")
-            server.let_read()
-
-        old, new = str(former), str(target)
-        lag = self._work.status().lag_seconds
-        seen = self._servers.seen.get(former)
-        is_gone = seen is not None and seen.failed
-        closing = [
-            Step(f"{old} takes no more writes", trip, old, written(lambda one: one.refuse_writes())),
-            Step("the cluster gets the last of them", lag),
-        ]
-        joining = Step(f"{old} ends its connections, and replicates from the cluster", trip, old, written(replicates))
-        return [
-            *([] if is_gone else closing),
-            Step(f"{new} applies everything", applies, new),
-            Step(f"{new} replicates no more", trip, new, written(lambda one: one.pause_replication())),
-            Step("its commits wait for the cluster", trip, new, written(lambda one: one.demand_acknowledgements())),
-            Step(f"the cluster reads from {new}", None),
-            Step(f"{new} forgets whose replica it was", trip, new, written(lambda one: one.end_replication())),
-            Step(f"{new} is opened", trip, new, written(lambda one: one.open())),
-            *([] if is_gone else [joining]),
-        ]
+def _await_long_writes(source: Address, server: ManagedServer) -> None:
+    """Give long write statements a moment to end. Waiting for them in SET read_only would stall all other writes."""
+    deadline = time.monotonic() + COMMITS
+    while sessions := server.long_writes():
+        if time.monotonic() > deadline:
+            raise Declined(HTTPStatus.CONFLICT, blocked(source, sessions))
+        time.sleep(_POLL)

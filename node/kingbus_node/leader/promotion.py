@@ -20,7 +20,10 @@ FACT_NEXT: Final = "next_sources"
 """Servers that were about to be named since one was opened: if the log names one of them, it is to be opened, whatever
 became of the promotion."""
 FACT_OPENED: Final = "opened"
-"""``{"server": …}`` that was opened last; false while none is."""
+"""``{"server": …}`` that was opened last; false while none is. It also has ``"closing": true`` while a switchover is
+making that server read-only: load balancers still route to it, and a later leader knows that Kingbus closed it."""
+FACT_FINISHED: Final = "finished_promotion"
+"""``[number, to, former, Unix seconds]`` of the last promotion that succeeded, to recognise a repeated command."""
 FACT_EVENTS: Final = "events"
 """Whether the source runs events: the next one shall, too."""
 FACT_RESTING: Final = "resting_events"
@@ -28,7 +31,7 @@ FACT_RESTING: Final = "resting_events"
 FACT_PROTECTED: Final = "protected"
 """Servers whose clients can't have been told of a commit that the log does not hold."""
 FACT_UPSTREAM: Final = "upstream"
-"""Where the servers find this cluster when they replicate from it, as the last one that was promoted did."""
+"""Where the servers find this cluster when they replicate from it, as a candidate last did."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +77,8 @@ class Step:
 @dataclass(frozen=True, slots=True)
 class Promoted:
     """``POST /v1/source/promote``. ``closed_seconds``: for how long nobody could write; null if the former source was
-    gone before, or nothing has happened yet.
+    gone before, or nothing has happened yet. ``already_done``: this request changed nothing, and reports an earlier
+    promotion.
     """
 
     to: str
@@ -82,12 +86,13 @@ class Promoted:
     steps: Sequence[Step]
     closed_seconds: float | None = None
     warnings: Sequence[str] = ()
+    already_done: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Primary:
     """``GET /v1/source/primary``. ``open``: clients can write to it; null: it can't be looked at. ``promotion``: what
-    is being done.
+    is being done. ``warnings``: what cannot be verified about the servers.
     """
 
     server: str
@@ -95,6 +100,7 @@ class Primary:
     protected: Protection
     candidates: Sequence[Candidate]
     promotion: str | None = None
+    warnings: Sequence[str] = ()
 
 
 def events_of(source: Look) -> dict[str, Json]:

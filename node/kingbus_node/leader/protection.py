@@ -23,6 +23,10 @@ State = Literal["off", "protected", "unprotected"]
 NOT_YET: Final = "this leader has not looked at the servers yet"
 """A reason that goes by itself."""
 
+COMMITS_WAIT: Final = (
+    "commits are waiting on the source for an acknowledgement (docs/operations.md#kingbussourcecommitswaiting)"
+)
+
 WRITABLE: Final = "can be written to, though it is not the source: SET GLOBAL read_only = ON"
 """What only it has keeps a server from becoming the source."""
 
@@ -30,6 +34,8 @@ FACT_SERVER_IDS: Final = "server_ids"
 """Of all that were the source: whose they are, as `Look.identity`, and where."""
 FACT_BEGIN_CLOSED: Final = "begin_closed"
 """Servers that were seen to begin closed, before anybody touched them."""
+FACT_BOOTS: Final = "unproven_boots"
+"""For each server with a `Look.unproven_boot`: that time, and whether it then ignored its persisted settings."""
 FACT_LACK: Final = "lack"
 """MariaDB servers that have run with the source's server_id: what it wrote then they have left out for good."""
 
@@ -66,7 +72,7 @@ def troubles_of_candidate(
     if look is None:
         yield seen.error or "it does not answer"
         return
-    yield from (*look.unfit, *look.readers)
+    yield from filter(None, (*look.unfit, *look.readers, look.backup))
     if opens := why_open(endpoint, look, state):
         yield opens
     if str(endpoint) in listed(state, FACT_LACK):
@@ -110,9 +116,28 @@ def why_not_replica(look: Look, state: LogState) -> str | None:
 
 def why_open(endpoint: Address, look: Look, state: LogState) -> str | None:
     """Why a server might let clients see what nobody has acknowledged, after a crash."""
+    if ignores_persisted_settings(endpoint, look, state):
+        return "restarted writable, because it ignores mysqld-auto.cnf: restart it without --no-defaults"
     if look.begins_closed or (look.begins_closed is None and str(endpoint) in listed(state, FACT_BEGIN_CLOSED)):
         return None
     return f"{'may' if look.begins_closed is None else 'would'} start open after a crash: {BEGINS_CLOSED[look.flavor]}"
+
+
+def ignores_persisted_settings(endpoint: Address, look: Look, state: LogState) -> bool:
+    """Return whether a MySQL has come up unfenced from a restart, although its persisted settings fence it."""
+    boots = state.facts.get(FACT_BOOTS)
+    match boots.get(str(endpoint)) if isinstance(boots, dict) else None:
+        case [int(boot), bool(ignored)] if look.unproven_boot is not None and look.begins_closed:
+            if is_same_boot(boot, look.unproven_boot) or look.touched:
+                return ignored
+            return look.door is not Door.CLOSED
+        case _:
+            return False
+
+
+def is_same_boot(one: int, other: int) -> bool:
+    """Return whether two values of `Look.unproven_boot` are equal within their rounding and the time of a poll."""
+    return abs(one - other) <= 2
 
 
 def listed(state: LogState, name: str) -> list[str]:

@@ -32,7 +32,7 @@ from typing import Final
 
 from kingbus_node.cluster.feed import Feed
 from kingbus_node.cluster.reign import Reign
-from kingbus_node.config import Config, ConfigError
+from kingbus_node.config import Config, ConfigError, SourceSettings
 from kingbus_node.leader.facts import Facts
 from kingbus_node.leader.promotion import FACT_PROMOTION, FACT_PROTECTED
 from kingbus_node.raft.errors import (
@@ -44,8 +44,9 @@ from kingbus_node.raft.errors import (
 )
 from kingbus_node.raft.own_cluster import went_on
 from kingbus_node.source.checks import Replica
+from kingbus_node.source.commit_monitor import CommitMonitor
 from kingbus_node.source.reader import SourceReader, SourceState, SourceStatus
-from kingbus_node.source.resume import ReadableLog, known_identity
+from kingbus_node.source.resume import FACT_SEMI_SYNC, ReadableLog, known_identity
 from kingbus_node.source.settings import (
     Switch,
     effective,
@@ -105,13 +106,17 @@ class LeaderWork:
         cluster_id: Callable[[], str],
         lend: Callable[[Reign, Feed], AbstractContextManager[None]] | None = None,
         on_ack: Callable[[float], None] = lambda _seconds: None,
+        has_quorum: Callable[[], bool] = lambda: True,
     ) -> None:
         """`cluster_id`: which cluster writes the log. `lend`: see `Cluster.lend`. `on_ack`: see `SourceReader`.
+        `has_quorum`: whether this node is in contact with a majority.
 
         Nothing happens before `start`, and without a reign (`lead`).
         """
         self._on_ack = on_ack
         self._lend = lend
+        self._has_quorum = has_quorum
+        self._monitor = CommitMonitor(self._monitored)
         self.facts = Facts(log)
         """By which everybody changes what all nodes agree on."""
         self._config = config
@@ -128,6 +133,7 @@ class LeaderWork:
         self._paused: Reign | None = None
         self._attempt: tuple[Reign, Switch] | None = None
         self._warned = False
+        self._saw_semi_sync = False  # the log records it only when the reader connects
         self._past = _Totals()
         self._reading: Reign | None = None  # whose reader `_reader` is
         self._reader: SourceReader | None = None
@@ -137,9 +143,11 @@ class LeaderWork:
     def start(self) -> None:
         """From now on do what there is to do."""
         self._thread.start()
+        self._monitor.start()
 
     def stop(self, timeout: float = 30.0) -> None:
         """Read no more. Whole transactions that were received are proposed before."""
+        self._monitor.stop()
         with self._changed:
             self._closing = True
             self._changed.notify_all()
@@ -301,7 +309,7 @@ class LeaderWork:
             reader, past, reads = self._reader, self._past, self._reign is not None
         endpoint = first_endpoint(self._config, self._log.state.facts)
         if reader is None:
-            return SourceStatus(SourceState.STOPPED, endpoint)
+            return SourceStatus(SourceState.STOPPED, endpoint, commit_wait_seconds=self._monitor.waiting_seconds)
         now = reader.status()
         if not reads:
             now = replace(now, endpoint=endpoint)
@@ -312,7 +320,22 @@ class LeaderWork:
             transactions=past.transactions + now.transactions,
             reconnects=max(0, past.connections + reader.connections - 1),
             acks=past.acks + now.acks,
+            commit_wait_seconds=self._monitor.waiting_seconds,
         )
+
+    def _monitored(self) -> SourceSettings | None:
+        """Return how to reach the source, if this node is to watch it for waiting commits.
+
+        The leader watches a source that uses semi-sync. Without a quorum there is no leader, so every node does.
+        """
+        if self._reign is None and self._has_quorum():
+            return None
+        facts, now = self._log.state.facts, self.status()
+        if now.semi_sync:
+            self._saw_semi_sync = True
+        if not self._saw_semi_sync and facts.get(FACT_SEMI_SYNC) is not True:
+            return None
+        return effective(self._config, facts).model_copy(update={"endpoints": (now.endpoint,)})
 
     # The thread
 

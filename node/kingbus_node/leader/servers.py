@@ -18,9 +18,12 @@ from kingbus_node.config import Address, Config, SourceSettings
 from kingbus_node.leader.promotion import FACT_PROMOTION, FACT_PROTECTED, FACT_UPSTREAM, Promotion
 from kingbus_node.leader.protection import (
     FACT_BEGIN_CLOSED,
+    FACT_BOOTS,
     FACT_SERVER_IDS,
     Candidate,
+    ignores_persisted_settings,
     is_ours,
+    is_same_boot,
     listed,
     troubles_of_candidate,
 )
@@ -171,6 +174,49 @@ class Servers:
             known = set(listed(self.state, FACT_BEGIN_CLOSED))
             if look.begins_closed not in (None, str(endpoint) in known):
                 self.note(reign, {FACT_BEGIN_CLOSED: [*sorted(known ^ {str(endpoint)})] or None})
+            self._note_boot(reign, endpoint, look)
+
+    def _note_boot(self, reign: Reign, endpoint: Address, look: Look) -> None:
+        """Keep `FACT_BOOTS` up to date."""
+        stored = self.state.facts.get(FACT_BOOTS)
+        boots = dict(stored) if isinstance(stored, dict) else {}
+        known = boots.pop(str(endpoint), None)
+        if look.unproven_boot is not None and look.begins_closed:
+            if isinstance(known, list) and isinstance(known[0], int) and is_same_boot(known[0], look.unproven_boot):
+                return
+            boots[str(endpoint)] = [look.unproven_boot, ignores_persisted_settings(endpoint, look, self.state)]
+        elif known is None:
+            return
+        self.note(reign, {FACT_BOOTS: boots or None})
+
+    def warnings(self) -> list[str]:
+        """Return what cannot be verified about the servers."""
+        return [
+            f"{endpoint} takes no setting from an option file. If it runs with --no-defaults, it will be writable "
+            "after a crash: restart it without that option"
+            for endpoint, seen in self.seen.items()
+            if seen.present is not None and seen.present.unproven_boot is not None
+        ]
+
+    def is_detached(self, look: Look) -> bool:
+        """Return whether a server does not replicate, or has errant transactions."""
+        return look.upstream is None or bool(self.own(look))
+
+    def needs_fencing(self, endpoint: Address, look: Look) -> bool:
+        """Return whether a server is an old source that has not become a consistent replica."""
+        return self.is_detached(look) and self.was_source(endpoint, look)
+
+    def replicates_here(self, look: Look) -> bool:
+        """Return whether a server replicates from this cluster without problems."""
+        return look.upstream is not None and self._is_here(look.upstream) and not look.upstream.trouble
+
+    def note_upstream(self, reign: Reign) -> None:
+        """Record how candidates reach this cluster, so that one that loses its replication settings can rejoin."""
+        looks = [seen.present for seen in self.seen.values()]
+        working = [look.upstream for look in looks if look is not None and self.replicates_here(look)]
+        found: list[Json] = [[one.host, one.port, one.user, one.tls] for one in working if one is not None]
+        if found and self.state.facts.get(FACT_UPSTREAM) not in found:
+            self.note(reign, {FACT_UPSTREAM: found[0]})
 
     def known_by(self, look: Look) -> dict[str, Json]:
         """`FACT_SERVER_IDS` with the source, which looks like this."""

@@ -24,7 +24,8 @@ class Source:
     the age of the newest event that came in while there is more to come, 0 when everything is here. ``missing``: the
     GTIDs that a refusal is about, if they are known. ``semi_sync``: it was agreed on. ``waits``: false where it was,
     once, and the source does not wait (any more). ``clock_ahead``: seconds that this node's clock is ahead of the
-    source's.
+    source's. ``commit_wait_seconds``: how long commits on the source have been waiting for a semi-sync acknowledgement
+    without any of them finishing; 0 if none waits, null if unknown or semi-sync is not used.
     """
 
     endpoint: str | None
@@ -38,6 +39,7 @@ class Source:
     missing: str | None = None
     waits: bool = True
     clock_ahead: float | None = None
+    commit_wait_seconds: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,6 +98,7 @@ def source_view(now: SourceStatus, state: LogState, *, leads: bool) -> Source:
         missing=now.missing if leads else None,
         waits=now.source_waits if now.semi_sync else not (wanted and connected),
         clock_ahead=None if now.clock is None or not leads else round(time.time() - now.clock, 3),
+        commit_wait_seconds=now.commit_wait_seconds,
     )
 
 

@@ -113,12 +113,32 @@ class Switching:
         a little time to catch up: whoever promotes a replica and tells us at once should not have to try twice. All of
         it happens in one reign: another leader may have read on meanwhile, more than the new source has.
         """
+        self._refuse_bypassing_failover(changes)
         with self.turn.take("the source is being switched"):
             if self._cluster.awaited_voters:
                 raise ConsensusError(f"no source is read yet: {self._cluster.waiting_for}")
             self._work.ask_source("untold", MOMENT)  # for the last time, if it is there
             with self.left(reign):
                 self.take(reign, changes, force=force, accept_purged=accept_purged, begin_anew=begin_anew)
+
+    def _refuse_bypassing_failover(self, changes: Mapping[str, Json]) -> None:
+        """With failover on, only a promotion may change the server: it fences the old source first.
+
+        Two switches remain. One to the current source recovers from a restore or a purge there. One to the configured
+        endpoints follows a configuration that no longer names the current source.
+        """
+        configured, facts = self._config.source, self._log.state.facts
+        if configured.failover.mode == "off":
+            return
+        current = settings.first_endpoint(self._config, facts)
+        switched = settings.switched(self._config, facts, changes)
+        wanted = settings.effective(self._config, {FACT_SETTINGS: switched}).endpoints
+        if wanted != (current,) and (current in configured.servers or wanted != configured.endpoints):
+            raise Declined(
+                HTTPStatus.CONFLICT,
+                f"source.failover is on, and a switch would leave {current} writable. Use `kingbus source promote "
+                f"{wanted[0]}`, or set source.failover.mode to off first",
+            )
 
     @contextlib.contextmanager
     def left(self, reign: Reign) -> Iterator[None]:

@@ -22,6 +22,7 @@ from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.config import Address, SourceSettings
 from kingbus_node.source.connection import NO_PRIVILEGE, UNKNOWN_VARIABLE, QueryError, Row, SourceConnection
 from kingbus_node.source.errors import Disconnected, Refused
+from kingbus_node.source.gtid_owned import parse_gtid_owned
 from kingbus_node.source.link import DumpSocket
 from kingbus_node.source.requests import register_slave
 from kingbus_node.util.wakeup import Wakeup
@@ -38,7 +39,6 @@ OWN_REPLICA: Final = (
     "is a replica that gets its data from this cluster: nothing new can come from there. If it is to take the source's "
     "place, make it the source first (STOP REPLICA; RESET REPLICA ALL)"
 )
-_OWNER = re.compile(r"#\d+")
 _VERSION = re.compile(r"\d+(?:\.\d+)*")
 
 
@@ -58,7 +58,8 @@ class SourceFacts:
 
     `version` as SELECT VERSION() would give it. `identity` tells one source from another, whatever its address:
     "uuid:…" or, as MariaDB has no server_uuid, "server_id:…". `checksum`: binlog_checksum now; files may differ.
-    `semi_sync`: both sides want it and it was agreed. `clock_offset`: what to add to the monotonic
+    `semi_sync`: it was negotiated, so events carry its prefix. `semi_sync_dormant`: it was negotiated, but is disabled
+    on the source. `clock_offset`: what to add to the monotonic
     clock for the time that the source's clock shows: ours may be set meanwhile.
     `executed`: what it has committed (MariaDB: its binlog state). `committing`: what it is about to commit and may have
     sent already (with semi-sync it waits for us with that). `applied`: MariaDB's gtid_slave_pos, for what a server had
@@ -91,6 +92,7 @@ class SourceFacts:
     tls: str | None = None
     compression: str | None = None
     warnings: tuple[str, ...] = ()
+    semi_sync_dormant: bool = False
 
     @property
     def identity(self) -> str:
@@ -100,8 +102,13 @@ class SourceFacts:
     @property
     def number(self) -> tuple[int, ...]:
         """The version as numbers: (9, 7, 4)."""
-        match = _VERSION.match(self.version)
-        return tuple(int(part) for part in match[0].split(".")) if match else ()
+        return version_number(self.version)
+
+
+def version_number(version: str) -> tuple[int, ...]:
+    """Return the numbers that a version string starts with: (8, 4, 2) for ``8.4.2-log``."""
+    match = _VERSION.match(version)
+    return tuple(int(part) for part in match[0].split(".")) if match else ()
 
 
 def flavor_of(greeting: str) -> tuple[Flavor, str]:
@@ -252,13 +259,14 @@ def _ask_mysql(
     connection.execute(register_slave(replica.server_id, replica.host, replica.port))
     warnings = connection.warnings + _warn_of_format(_variable(connection, "binlog_format"))
     # First those on their way to a commit, then the committed ones: none can slip through between the two answers.
-    owned = GtidSet.parse(_OWNER.sub("", _value(connection, "SELECT @@GLOBAL.GTID_OWNED")))
+    owned = parse_gtid_owned(_value(connection, "SELECT @@GLOBAL.GTID_OWNED"))
     executed = GtidSet.parse(_value(connection, "SELECT @@GLOBAL.GTID_EXECUTED"))
     purged = GtidSet.parse(_value(connection, "SELECT @@GLOBAL.GTID_PURGED"))
-    semi_sync = settings.semi_sync and "1" in (
-        _variable(connection, "rpl_semi_sync_source_enabled"),
-        _variable(connection, "rpl_semi_sync_master_enabled"),
-    )
+    # As a MySQL replica does, negotiate whenever the plugin is installed: it may be enabled during the dump.
+    enabled = _variable(connection, "rpl_semi_sync_source_enabled") if settings.semi_sync else None
+    if settings.semi_sync and enabled is None:
+        enabled = _variable(connection, "rpl_semi_sync_master_enabled")
+    semi_sync = enabled is not None
     if semi_sync:
         connection.query("SET @rpl_semi_sync_replica = 1, @rpl_semi_sync_slave = 1")
     return SourceFacts(
@@ -272,6 +280,7 @@ def _ask_mysql(
         executed=executed,
         purged=purged,
         committing=owned,
+        semi_sync_dormant=enabled == "0",
         row_metadata=_variable(connection, "binlog_row_metadata") or "",
         tls=connection.tls,
         compression=connection.compression,

@@ -26,9 +26,11 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet, parse_uuid
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.config import Address, SourceSettings
-from kingbus_node.source.checks import flavor_of
+from kingbus_node.source import blockers
+from kingbus_node.source.checks import flavor_of, version_number
 from kingbus_node.source.connection import Opened, QueryError, SourceConnection, read_user
 from kingbus_node.source.errors import Disconnected, Refused, SourceError
+from kingbus_node.source.gtid_owned import parse_gtid_owned
 from kingbus_node.source.reader import STRIDE
 from kingbus_node.util.wakeup import Wakeup
 
@@ -59,8 +61,6 @@ _WRONG_VALUE: Final = 1231
 """ER_WRONG_VALUE_FOR_VAR"""
 _LATE: Final = "too late: another node may lead by now"
 
-_OWNER: Final = re.compile(r"#\d+?(?=[:,\s]|$|([0-9a-f]{8}-))")
-"""Behind each of `gtid_owned`: the session. Nothing may be between it and the next UUID."""
 _GRANT: Final = re.compile(r"GRANT (.*?) ON \*\.\* TO ")
 _FILTERS: Final = (
     *("Do_DB", "Ignore_DB", "Do_Table", "Ignore_Table", "Wild_Do_Table", "Wild_Ignore_Table", "Rewrite_DB"),
@@ -71,8 +71,10 @@ FILTERED: Final = "leaves writes out of its binlog"
 """So begins the one of `Look.lapses` that does not go away when the server is closed."""
 _SEMI_SYNC: Final = "rpl_semi_sync_source_"
 _FLUSH: Final = "innodb_flush_log_at_trx_commit"
-OLD_PRIVILEGE_NAMES: Final = {"SET_ANY_DEFINER": "SET_USER_ID"}
-"""Privileges that had another name, before MySQL 8.2."""
+_DEFINER_PRIVILEGES: Final = ("SET_USER_ID", "SET_ANY_DEFINER")
+"""The privilege to alter another account's event: before MySQL 8.2, and since."""
+_OLDEST_MARIADB: Final = (10, 5, 9)
+"""The first with the privilege SLAVE MONITOR."""
 _NOT_PEOPLE: Final = frozenset({"system user", "event_scheduler"})
 _DUMP: Final = "Binlog Dump"
 _ACKNOWLEDGEMENT: Final = "semi-sync ACK"
@@ -84,6 +86,7 @@ _AWAY: Final = (2002, 2003, 2005, 2013)
 _GLANCE: Final = 0.05
 _STATES: Final = (
     "Threads_connected",
+    "Uptime",
     *(f"Rpl_semi_sync_{word}_{name}" for word in ("source", "master") for name in ("status", "wait_sessions", "no_tx")),
 )
 
@@ -155,6 +158,15 @@ class Look:
     crowded: bool = False
     unacknowledged: int = 0
     resting: tuple[str, ...] | None = ()
+    read_only: bool = False
+    backup: str = ""
+    """Why a running backup keeps this replica from stopping replication; empty if none does."""
+    old_plugin: bool = False
+    """It is a MySQL with the plugin rpl_semi_sync_master, whose variables have the old names."""
+    unproven_boot: int | None = None
+    """When it started (Unix seconds), if it is a MySQL that shows no sign of reading option files. Started with
+    ``--no-defaults``, it ignores what ``SET PERSIST`` has stored. Nothing tells that from an empty my.cnf.
+    """
 
     def lacking(self, ours: ExecutedSet) -> str:
         """What it has not applied of `ours`, as text."""
@@ -202,6 +214,16 @@ class Look:
                 first = gtid if last is None else gtid._replace(sequence=last + 1)
                 found.append(str(gtid) if first == gtid else f"{first} to {gtid}")
         return ",".join(found)
+
+
+@dataclass(frozen=True, slots=True)
+class _Event:
+    """A scheduled event. `name` and `definer` are quoted for SQL."""
+
+    name: str
+    definer: str
+    character_set: str
+    collation: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -255,12 +277,15 @@ class ManagedServer(ABC):
 
     flavor: ClassVar[Flavor]
     privileges: ClassVar[tuple[str, ...]]
-    """That the account needs, on ``*.*``."""
+    """The global privileges that the admin account needs on every version."""
     admits: ClassVar[str]
     """The privilege that gets somebody in while it is closed."""
 
-    def __init__(self, statements: Statements, version: str = "", who: Who | None = None) -> None:
+    def __init__(
+        self, statements: Statements, version: str = "", who: Who | None = None, *, old_plugin: bool = False
+    ) -> None:
         self.version = version
+        self._old_plugin = old_plugin
         self._statements = statements
         self._who = who or Who()
 
@@ -320,6 +345,14 @@ class ManagedServer(ABC):
     def _set(self, until: float | None, values: Mapping[str, str]) -> None:
         self.do(until, "SET " + ", ".join(f"GLOBAL {name} = {value}" for name, value in values.items()))
 
+    def _set_semi_sync(self, until: float | None, values: Mapping[str, str]) -> None:
+        """Set semi-sync variables, under the names that the installed plugin has for them."""
+        old = self._has_old_plugin()
+        self._set(until, {_old_variable(name) if old else name: value for name, value in values.items()})
+
+    def _has_old_plugin(self) -> bool:
+        return False
+
     def _ask(self, sql: str) -> str:
         rows = self._statements.table(sql)
         if not rows:
@@ -347,7 +380,7 @@ class ManagedServer(ABC):
         upstream, waits = self._upstream(), int(status.get(f"{_SEMI_SYNC}wait_sessions", "0"))
         resting = None
         with contextlib.suppress(QueryError):  # a MariaDB's table of them may be locked, damaged or disabled
-            resting = tuple(sorted(name for name, _ in self._events("STATUS <> 'ENABLED'", self._briefly)))
+            resting = tuple(sorted(one.name for one in self._events("STATUS <> 'ENABLED'", self._briefly)))
         # Last: what was confirmed before semi-sync was looked at is in it.
         committing, executed, applied = self._executed()
         return Look(
@@ -373,7 +406,27 @@ class ManagedServer(ABC):
             unfit=tuple(unfit),
             upstream=upstream,
             resting=resting,
+            read_only=_is_read_only(variables),
+            backup="" if upstream is None else self._backup(),
+            old_plugin=self._has_old_plugin(),
+            unproven_boot=self._unproven_boot(status),
         )
+
+    def _backup(self) -> str:
+        """Return `Look.backup`."""
+        return ""
+
+    def _unproven_boot(self, status: Mapping[str, str]) -> int | None:  # noqa: ARG002
+        """Return `Look.unproven_boot`."""
+        return None
+
+    def long_writes(self) -> str:
+        """Describe the write statements that have run for longer than `refuse_writes` waits, or return ''."""
+        return blockers.long_writes(self._statements.table, COMMITS)
+
+    def read_only_blockers(self) -> str:
+        """Describe why `refuse_writes` has timed out."""
+        return blockers.read_only_blockers(self._statements.table)
 
     def binlog_filters(self) -> tuple[str, ...]:
         """Why its binlog does not have all that is written; so it stays until it is restarted. A MariaDB does not
@@ -428,12 +481,17 @@ class ManagedServer(ABC):
 
     def _missing_privileges(self) -> Iterable[str]:
         given = _privileges(self._statements)
-        accepted = {one: {one, OLD_PRIVILEGE_NAMES.get(one, one), "ALL PRIVILEGES"} for one in self.privileges}
-        if missing := [one for one, names in accepted.items() if not given & names]:
+        if "ALL PRIVILEGES" in given:
+            return
+        if missing := [one for one in self.privileges if one not in given]:
             yield f"gives the administrator's account too little: GRANT {', '.join(missing)} ON *.* is missing"
+        if self.flavor is Flavor.MYSQL and given.isdisjoint(_DEFINER_PRIVILEGES):
+            yield (
+                f"gives the administrator's account too little: GRANT {definer_privilege(self.version)} ON *.* is "
+                "missing. Run it on this server after SET sql_log_bin = 0, because it stops replicas of other versions"
+            )
 
-    @classmethod
-    def check_reader(cls, endpoint: Address, settings: SourceSettings) -> str | None:
+    def check_reader(self, endpoint: Address, settings: SourceSettings) -> str | None:
         """What the account lacks by which the cluster reads, to get in while this server is closed."""
         if _administrator(settings) is settings:
             return None
@@ -442,10 +500,11 @@ class ManagedServer(ABC):
             given = _privileges(connection)
         finally:
             connection.close()
-        if given & {cls.admits, "ALL PRIVILEGES", "SUPER"}:
+        super_admits = self.flavor is Flavor.MYSQL or version_number(self.version) < (11, 0, 1)
+        if given & {self.admits, "ALL PRIVILEGES"} or (super_admits and "SUPER" in given):
             return None
         return (
-            f"would not let the cluster in while it is closed, as after a crash: GRANT {cls.admits} ON *.* TO "
+            f"would not let the cluster in while it is closed, as after a crash: GRANT {self.admits} ON *.* TO "
             f"{read_user(settings)}"
         )
 
@@ -494,6 +553,18 @@ class ManagedServer(ABC):
         # MariaDB tells everybody who commits behind that one "committed" when it goes: they must be gone before.
         self._kill(self._clients(), until)
 
+    def stop_writes(self, until: float | None = None) -> None:
+        """Stop the event scheduler and set read_only. `shut` alone keeps neither events nor administrators out.
+
+        read_only cannot be set while commits wait for an acknowledgement. It is left out then; those commits block all
+        later ones.
+        """
+        variables = self._named("VARIABLES")
+        if variables.get("event_scheduler") == "ON":
+            self._set(until, {"event_scheduler": "0"})
+        if not _is_read_only(variables) and not int(self._named("STATUS").get(f"{_SEMI_SYNC}wait_sessions", "0")):
+            self.refuse_writes(until)
+
     def _clients(self) -> list[_Session]:
         """Everybody's sessions but ours, and those of the server itself."""
         return [
@@ -534,7 +605,7 @@ class ManagedServer(ABC):
         """From now on each commit waits until it is acknowledged, without end: a replica's, too, which then applies
         nothing any more.
         """
-        self._set(until, self._waiting)
+        self._set_semi_sync(until, self._waiting)
 
     @abstractmethod
     def demand_nothing(self, until: float | None = None) -> None:
@@ -570,24 +641,43 @@ class ManagedServer(ABC):
     def await_applied(self, gtids: ExecutedSet, seconds: int) -> bool:
         """Whether it has applied all of them within some seconds, fewer than `ANSWER`."""
 
-    def enable_events(self, resting: Collection[str]) -> list[str]:
-        """Events that the source before has run run here now. Their names; who created them stays the same.
+    def enable_events(self, resting: Collection[str]) -> tuple[list[str], list[str]]:
+        """Enable the events that were replicated from the old source. Returns the enabled names, and the errors.
 
-        `resting`: those that it has not run. A replica does not know that: it gives all of them the same status.
+        `resting` names the events that were disabled there: a replica gives all events the same status.
         """
-        names = []
-        for name, definer in self._events("STATUS IN ('SLAVESIDE_DISABLED', 'REPLICA_SIDE_DISABLED')"):
-            if name not in resting:
-                user, _, host = definer.rpartition("@")
-                self.do(None, f"ALTER DEFINER = {_quoted(user)}@{_quoted(host)} EVENT {name} ENABLE")
-                names.append(name)
-        return names
+        enabled, errors = [], []
+        for event in self._events("STATUS IN ('SLAVESIDE_DISABLED', 'REPLICA_SIDE_DISABLED')"):
+            if event.name not in resting:
+                try:
+                    self._enable(event)
+                    enabled.append(event.name)
+                except (QueryError, Refused) as error:
+                    errors.append(f"{event.name}: {error}")
+        return enabled, errors
 
-    def _events(self, condition: str, prefix: str = "") -> list[tuple[str, str]]:
-        """Their names, quoted, and who has created them."""
-        columns = "EVENT_SCHEMA AS s, EVENT_NAME AS n, DEFINER AS d"
-        rows = self._statements.table(f"{prefix}SELECT {columns} FROM information_schema.EVENTS WHERE {condition}")
-        return [(f"{_quoted(row['s'] or '')}.{_quoted(row['n'] or '')}", row["d"] or "") for row in rows]
+    def _enable(self, event: _Event) -> None:
+        """ALTER EVENT stores the session's user, character set and collation in the event: use the event's own."""
+        statement = f"ALTER DEFINER = {event.definer} EVENT {event.name} ENABLE".encode().hex()
+        converted = self._ask(f"SELECT HEX(CONVERT(_utf8mb4 X'{statement}' USING {_quoted(event.character_set)}))")
+        session = (
+            f"character_set_client = {_text(event.character_set)}, collation_connection = {_text(event.collation)}"
+        )
+        try:
+            self.do(None, f"SET SESSION {session}")
+            self.do(None, bytes.fromhex(converted).decode(errors="surrogateescape"))
+        finally:
+            self.do(None, "SET NAMES utf8mb4")
+
+    def _events(self, condition: str, prefix: str = "") -> list[_Event]:
+        columns = "EVENT_SCHEMA, EVENT_NAME, DEFINER, CHARACTER_SET_CLIENT, COLLATION_CONNECTION"
+        events = []
+        for row in self._statements.table(f"{prefix}SELECT {columns} FROM information_schema.EVENTS WHERE {condition}"):
+            schema, name, definer, character_set, collation = (value or "" for value in row.values())
+            user, _, host = definer.rpartition("@")
+            quoted = f"{_quoted(schema)}.{_quoted(name)}", f"{_quoted(user)}@{_quoted(host)}"
+            events.append(_Event(*quoted, character_set, collation))
+        return events
 
     # What flavours differ in
 
@@ -634,7 +724,7 @@ class _Mysql(ManagedServer):
     privileges = (
         *("REPLICATION SLAVE", "REPLICATION CLIENT", "RELOAD", "PROCESS", "EVENT"),
         *("CONNECTION_ADMIN", "SYSTEM_VARIABLES_ADMIN", "PERSIST_RO_VARIABLES_ADMIN", "REPLICATION_SLAVE_ADMIN"),
-        *("SYSTEM_USER", "SET_ANY_DEFINER"),
+        "SYSTEM_USER",
     )
     _channels = "SHOW REPLICA STATUS"
     _most_readers = 1  # a new one ends that before it
@@ -665,7 +755,22 @@ class _Mysql(ManagedServer):
             "log_replica_updates",
             *("replica_skip_errors", "replica_exec_mode", "event_scheduler"),
         )
-        return (*names, "persisted_globals_load", *self._waiting)
+        return (*names, "persisted_globals_load", *self._waiting, *map(_old_variable, self._waiting))
+
+    def _has_old_plugin(self) -> bool:
+        shown = self._statements.table("SHOW GLOBAL VARIABLES LIKE 'rpl_semi_sync_master_enabled'")
+        return self._old_plugin or bool(shown)
+
+    def _backup(self) -> str:
+        holder = blockers.backup_lock_holder(self._statements.table)
+        return holder and f"cannot stop replication while {holder} holds LOCK INSTANCE FOR BACKUP: end the backup first"
+
+    def _unproven_boot(self, status: Mapping[str, str]) -> int | None:
+        from_files = self._ask(
+            "SELECT COUNT(*) FROM performance_schema.variables_info "
+            "WHERE VARIABLE_SOURCE NOT IN ('COMPILED', 'COMMAND_LINE', 'DYNAMIC')"
+        )
+        return None if from_files != "0" else int(self._ask("SELECT UNIX_TIMESTAMP()")) - int(status["uptime"])
 
     def _identity(self, variables: Mapping[str, str]) -> str:
         return f"uuid:{variables.get('server_uuid', '').lower()}"
@@ -676,7 +781,7 @@ class _Mysql(ManagedServer):
         return Door.READABLE if variables.get("read_only") == "ON" else Door.OPEN
 
     def _executed(self) -> tuple[GtidSet, ExecutedSet, MariadbState]:
-        committing = owned(self._ask("SELECT @@GLOBAL.gtid_owned"))  # first: see `checks`
+        committing = parse_gtid_owned(self._ask("SELECT @@GLOBAL.gtid_owned"))  # first: see `checks`
         return committing, GtidSet.parse(self._ask("SELECT @@GLOBAL.gtid_executed")), MariadbState()
 
     def _registered(self) -> list[tuple[str, bool]]:
@@ -729,7 +834,7 @@ class _Mysql(ManagedServer):
             self.do(None, f"STOP REPLICA {channel}", f"RESET REPLICA ALL {channel}")
 
     def demand_nothing(self, until: float | None = None) -> None:
-        self._set(until, {"rpl_semi_sync_source_enabled": "0"})
+        self._set_semi_sync(until, {"rpl_semi_sync_source_enabled": "0"})
 
     def pause_replication(self, until: float | None = None) -> None:
         self.do(until, "STOP REPLICA")
@@ -795,7 +900,7 @@ class _Mariadb(ManagedServer):
     def _door(self, variables: Mapping[str, str]) -> Door:
         if variables.get("init_connect", "").startswith("SIGNAL"):
             return Door.CLOSED
-        return Door.READABLE if variables.get("read_only") == "ON" else Door.OPEN
+        return Door.READABLE if _is_read_only(variables) else Door.OPEN
 
     def _executed(self) -> tuple[GtidSet, ExecutedSet, MariadbState]:
         applied = MariadbState.parse(self._ask("SELECT @@GLOBAL.gtid_slave_pos"))
@@ -806,6 +911,8 @@ class _Mariadb(ManagedServer):
         return [(f"server_id {number}", (number - self._who.server_id) % STRIDE == 0) for number in numbers]
 
     def _unfit(self, variables: Mapping[str, str]) -> Iterable[str]:
+        if version_number(self.version) < _OLDEST_MARIADB:
+            yield f"is a MariaDB {self.version}: expected 10.5.9 or newer"
         for name in ("log_bin", "log_replica_updates"):
             if variables.get(name) != "ON":
                 yield f"has {name.replace('replica', 'slave')} off"
@@ -817,7 +924,7 @@ class _Mariadb(ManagedServer):
         )
         if touched != "0":
             return True, None
-        return False, self._door(variables) is Door.CLOSED and variables.get("read_only") == "ON"
+        return False, self._door(variables) is Door.CLOSED and _is_read_only(variables)
 
     def _kill(self, sessions: Sequence[_Session], until: float | None) -> None:
         kills = " ".join(f"KILL {one.number};" for one in sessions)  # each alone would take its time, with a thousand
@@ -901,6 +1008,20 @@ def _newer(name: str) -> str:
     return name.lower().replace("master", "source").replace("slave", "replica")
 
 
+def _old_variable(name: str) -> str:
+    return name.replace("source", "master").replace("replica", "slave")
+
+
+def _is_read_only(variables: Mapping[str, str]) -> bool:
+    """Return whether read_only is set. Since MariaDB 12.0 it can also be NO_LOCK or NO_LOCK_NO_ADMIN."""
+    return variables.get("read_only", "OFF") != "OFF"
+
+
+def definer_privilege(version: str) -> str:
+    """Return the name that this MySQL version has for the privilege to alter another account's event."""
+    return _DEFINER_PRIVILEGES[version_number(version) >= (8, 2)]
+
+
 def _older(name: str) -> str:
     return name.replace("Source", "Master").replace("Replica_", "Slave_")
 
@@ -914,8 +1035,3 @@ def _administrator(settings: SourceSettings) -> SourceSettings:
     failover = settings.failover
     files = {"user_file": failover.admin_user_file, "password_file": failover.admin_password_file}
     return settings if failover.admin_user_file is None else settings.model_copy(update=files)
-
-
-def owned(text: str) -> GtidSet:
-    """What MySQL's ``gtid_owned`` tells: transactions that sessions are about to commit."""
-    return GtidSet.parse(_OWNER.sub(lambda found: "," if found[1] else "", text))

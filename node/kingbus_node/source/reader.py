@@ -181,6 +181,8 @@ class SourceStatus:
     acks: int = 0
     source_waits: bool = True
     """Whether it asks for acknowledgements; False once it has not for a while, though transactions came."""
+    commit_wait_seconds: float | None = None
+    """See `CommitMonitor.waiting_seconds`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -266,6 +268,7 @@ class SourceReader:
         self._all_here = False
         self._newest_came = 0.0
         self._before = 0  # transactions that former connections brought
+        self._asked_before = 0  # acknowledgements that were requested on former connections
         self._begun = 0.0
         self._unasked_since: float | None = None
         self._newest_whole = 0.0
@@ -345,7 +348,7 @@ class SourceReader:
             identity=None if facts is None else facts.identity,
             tls=facts.tls if facts is not None and connected else None,
             compression=facts.compression if facts is not None and connected else None,
-            semi_sync=facts is not None and connected and facts.semi_sync,
+            semi_sync=facts is not None and connected and self._uses_semi_sync(facts),
             source_waits=self._unasked_since is None or self._newest_whole - self._unasked_since < _UNASKED,
             warnings=() if facts is None else facts.warnings,
             file=file or None,
@@ -358,6 +361,10 @@ class SourceReader:
             reconnects=max(0, self._connections - 1),
             acks=self._acks,
         )
+
+    def _uses_semi_sync(self, facts: SourceFacts) -> bool:
+        """Return whether the source has had semi-sync enabled at some time during this connection."""
+        return facts.semi_sync and (not facts.semi_sync_dormant or self._tally.asked > self._asked_before)
 
     def _lag(self, connected: bool) -> float | None:
         facts, heard = self._facts, self._heard
@@ -592,6 +599,7 @@ class SourceReader:
         changes = _changes(state, facts, plan, self._open_switch())
         self._batcher = batcher
         self._before, self._begun = self._tally.transactions, time.monotonic()
+        self._asked_before = self._tally.asked
         with Outbox(self._consensus, self._notice.set) as outbox:
             try:
                 self._receive(link, framer, batcher, outbox, changes, searching=plan.connect_state is not None)
@@ -770,7 +778,7 @@ class SourceReader:
                 facts.identity,
                 facts.tls or "no TLS",
                 facts.compression or UNCOMPRESSED,
-                "on" if facts.semi_sync else "off",
+                "on" if self._uses_semi_sync(facts) else "off",
                 *batcher.place,
             )
 
@@ -820,7 +828,7 @@ def _changes(state: LogState, facts: SourceFacts, plan: Plan, switch: Switch | N
         changes[FACT_FLAVOR] = facts.flavor.value
     if switch is not None:
         changes[FACT_SETTINGS] = dict(switch.settings)
-    if facts.semi_sync and state.facts.get(FACT_SEMI_SYNC) is not True:
+    if facts.semi_sync and not facts.semi_sync_dormant and state.facts.get(FACT_SEMI_SYNC) is not True:
         changes[FACT_SEMI_SYNC] = True
     anew = switch is not None and switch.begin_anew
     fact = source_fact(facts, state, switched=switch is not None, anew=anew)

@@ -10,6 +10,7 @@ from unit.admin.fakes import STATUS
 
 from kingbus_node.admin.verdict import judge, worst
 from kingbus_node.admin.views import Copying, Member, Status
+from kingbus_node.leader.protection import COMMITS_WAIT
 from kingbus_node.leader.source_view import Source
 from kingbus_node.raft.errors import NO_ROOM
 
@@ -26,6 +27,8 @@ ROOM = "make room there, or drop old binlogs: `kingbus binlogs purge --to FILE`"
 CASES: list[tuple[Status, str, str]] = [
     (WELL, "healthy", "all is well"),
     (FOLLOWS, "healthy", "all is well"),
+    (replace(WELL, source=replace(STATUS.source, commit_wait_seconds=1.0)), "healthy", "all is well"),
+    (replace(WELL, source=replace(STATUS.source, commit_wait_seconds=4.0)), "degraded", COMMITS_WAIT),
     (replace(STATUS, members=STATUS.members), "healthy", "all is well"),
     (replace(WELL, certificate_ends=int(time.time()) + 15 * 86400), "healthy", "all is well"),
     (

@@ -4,7 +4,9 @@ import pytest
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.source.managed import Door, Look, owned
+from kingbus_node.source.blockers import long_writes
+from kingbus_node.source.gtid_owned import parse_gtid_owned
+from kingbus_node.source.managed import SERVERS, Door, Look, Script, definer_privilege
 
 A = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
 B = "082d8abb-ffc3-11f1-9b29-02fc00000001"
@@ -17,16 +19,53 @@ B = "082d8abb-ffc3-11f1-9b29-02fc00000001"
         (f"{A}:7#12", f"{A}:7"),
         (f"{A}:7#12:8#130", f"{A}:7-8"),
         (f"{A}:7#12{B}:9#3", f"{A}:7,{B}:9"),  # so a replica tells whose workers have two sources' transactions
+        (f"{A}:7#12{A}:t:1#13", f"{A}:7:t:1"),
         (f"{B}:9#3,\n{A}:7#12", f"{A}:7,{B}:9"),
     ],
 )
 def test_what_sessions_are_about_to_commit(told: str, meant: str) -> None:
-    assert str(owned(told)) == ",".join(sorted(meant.split(",")))
+    assert str(parse_gtid_owned(told)) == ",".join(sorted(meant.split(",")))
 
 
 def test_a_commit_that_waits_at_the_source_is_not_lost_there() -> None:
     """The log has it before the source has its acknowledgement, and long before if a big one is in its group."""
-    executed, waiting = GtidSet.parse(f"{A}:1-8"), owned(f"{A}:10#31:9#30")
+    executed, waiting = GtidSet.parse(f"{A}:1-8"), parse_gtid_owned(f"{A}:10#31:9#30")
     look = Look(Flavor.MYSQL, "9.7.4", "1", f"uuid:{A}", Door.OPEN, executed, committing=waiting)
     assert look.lost(GtidSet.parse(f"{A}:1-9")) == ""
     assert look.lost(GtidSet.parse(f"{A}:1-11")) == f"{A}:11"
+
+
+@pytest.mark.parametrize(
+    ("version", "privilege"), [("8.0.33", "SET_USER_ID"), ("8.1.0", "SET_USER_ID"), ("8.4.2-log", "SET_ANY_DEFINER")]
+)
+def test_the_definer_privilege_is_one_that_the_version_has(version, privilege):
+    assert definer_privilege(version) == privilege
+
+
+@pytest.mark.parametrize(
+    ("value", "door"),
+    [("OFF", Door.OPEN), ("ON", Door.READABLE), ("NO_LOCK", Door.READABLE), ("NO_LOCK_NO_ADMIN", Door.READABLE)],
+)
+def test_every_read_only_value_of_mariadb_12_is_understood(value, door):
+    assert SERVERS[Flavor.MARIADB](Script(), "12.1.2-MariaDB")._door({"read_only": value}) is door
+
+
+@pytest.mark.parametrize(("version", "refused"), [("10.5.8-MariaDB", True), ("10.5.9-MariaDB", False)])
+def test_a_mariadb_without_slave_monitor_is_refused_by_its_version(version, refused):
+    reasons = SERVERS[Flavor.MARIADB](Script(), version)._unfit({"log_bin": "ON", "log_replica_updates": "ON"})
+    assert list(reasons) == [f"is a MariaDB {version}: expected 10.5.9 or newer"] * refused
+
+
+def test_long_writes_are_named_oldest_first_and_without_their_text():
+    sessions = [
+        ("1", "app", "90", "SELECT SLEEP(100)"),
+        ("2", "app", "1", "INSERT INTO t VALUES (1)"),
+        ("3", "system user", "50", "UPDATE t SET v = 1"),
+        ("4", "dba", "7", "/* by hand */\n alter user x identified by 'secret'"),
+        ("5", "app", "40", "UPDATE t SET v = 2"),
+        ("6", "app", "300", None),
+    ]
+    rows = [{"Id": id_, "User": user, "Host": "h:1", "Time": age, "Info": sql} for id_, user, age, sql in sessions]
+    assert long_writes(lambda _: rows, 2) == (
+        "session 5 (app@h:1), UPDATE running for 40 s and session 4 (dba@h:1), ALTER running for 7 s"
+    )

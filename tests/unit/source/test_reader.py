@@ -441,11 +441,12 @@ def test_what_is_repeated_after_a_cut_is_acknowledged_again(setup: Setup) -> Non
     assert source.acks == [semi_sync_ack("binlog.000001", origin.files[0].end)[4:]]
 
 
-def test_a_source_without_semi_sync_is_read_asynchronously(setup: Setup) -> None:
+def test_disabled_semi_sync_is_reported_as_off_and_negotiated_with_mysql_only(setup: Setup) -> None:
     reader = setup.started(semi_sync=True)
     eventually(is_connected(reader), "a connection")
     assert not reader.status().semi_sync
-    assert not any("rpl_semi_sync" in text and text.startswith("SET") for text in setup.source.statements)
+    negotiated = any("rpl_semi_sync" in text and text.startswith("SET") for text in setup.source.statements)
+    assert negotiated is (setup.source.origin.flavor is Flavor.MYSQL)
 
 
 class Trickle:

@@ -1,0 +1,68 @@
+"""Lists the steps and statements of a promotion without changing anything."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import Final
+
+from kingbus_node.config import Address
+from kingbus_node.leader.promotion import Step
+from kingbus_node.leader.servers import Servers
+from kingbus_node.leader.watching import Seen
+from kingbus_node.source.managed import SERVERS, Look, ManagedServer, Script, Upstream
+
+_APPLY_SECONDS: Final = 2
+"""How long the candidate gets to catch up. It must be less than `managed.ANSWER`."""
+
+
+def planned_steps(servers: Servers, target: Address, former: Address, lag: float | None) -> list[Step]:
+    """Return the steps that would replace `former` with `target`. `lag`: seconds that the log is behind the source.
+
+    A step has a duration only if it can be measured without changing anything.
+    """
+    with servers.connect(target) as server:
+        candidate = server.look()
+        begun, executed = time.monotonic(), servers.state.executed
+        applied = executed is None or server.await_applied(executed, _APPLY_SECONDS)
+        apply_seconds = round(time.monotonic() - begun, 3) if applied else None
+    seen = servers.seen.get(former, Seen())
+    source = seen.look or candidate
+
+    def rejoin(server: ManagedServer) -> None:
+        server.shut()
+        server.demand_nothing()
+        server.replicate(servers.upstream() or Upstream("THIS CLUSTER", 3306, "REPLICATION USER"), "PASSWORD")
+        server.let_read()
+
+    old, new = str(former), str(target)
+    closing = [
+        Step(f"{old} takes no more writes", None, old, _statements(source, lambda one: one.refuse_writes())),
+        Step("the cluster gets the last of them", lag),
+    ]
+    promoting = [
+        Step(f"{new} applies everything", apply_seconds, new),
+        Step(f"{new} replicates no more", None, new, _statements(candidate, lambda one: one.pause_replication())),
+        Step(
+            "its commits wait for the cluster",
+            None,
+            new,
+            _statements(candidate, lambda one: one.demand_acknowledgements()),
+        ),
+        Step(f"the cluster reads from {new}", None),
+        Step(
+            f"{new} forgets whose replica it was", None, new, _statements(candidate, lambda one: one.end_replication())
+        ),
+        Step(f"{new} is opened", None, new, _statements(candidate, lambda one: one.open())),
+    ]
+    joining = Step(
+        f"{old} ends its connections, and replicates from the cluster", None, old, _statements(source, rejoin)
+    )
+    return promoting if seen.failed else [*closing, *promoting, joining]
+
+
+def _statements(look: Look, action: Callable[[ManagedServer], object]) -> list[str]:
+    """Return the statements that `action` would send to a server like this one."""
+    script = Script()
+    action(SERVERS[look.flavor](script, old_plugin=look.old_plugin))
+    return script.lines

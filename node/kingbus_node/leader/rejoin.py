@@ -1,0 +1,78 @@
+"""Makes a server a replica of the cluster: the old source after a switchover, or any server by `source readmit`."""
+
+from __future__ import annotations
+
+from http import HTTPStatus
+
+from kingbus_node.cluster.reign import Reign
+from kingbus_node.config import Address
+from kingbus_node.leader.protection import why_not_replica
+from kingbus_node.leader.servers import Servers
+from kingbus_node.serve.users import clear_password
+from kingbus_node.source.connection import QueryError
+from kingbus_node.source.managed import LOCKED, Look, ManagedServer, Upstream
+from kingbus_node.source.resume import known_identity
+from kingbus_node.util.declined import Declined
+
+
+def rejoin(servers: Servers, reign: Reign, endpoint: Address, server: ManagedServer) -> None:
+    """Make the server a read-only replica of the cluster. Raises Declined, for instance for errant transactions.
+
+    An old source is fenced first, as it would be anyway. Any other server is changed only after all checks passed,
+    and keeps its clients.
+    """
+    reign.check()
+    look = server.look()
+    servers.note_beginning(reign, endpoint, look)
+    if look.identity == known_identity(servers.state):
+        raise _refusal(f"{endpoint} is the source by another name, or has a copy of its disk")
+    if servers.needs_fencing(endpoint, look):
+        server.shut(servers.until())
+        look = server.look()
+    _check_history(servers, endpoint, look)
+    if look.backup:
+        raise _refusal(f"{endpoint} {look.backup}")
+    upstream = None if servers.replicates_here(look) else _upstream(servers, endpoint)
+    try:
+        server.refuse_writes(servers.until())
+    except QueryError as error:
+        if error.code != LOCKED:
+            raise
+        if look.waits:
+            text = f"commits still wait at {endpoint} that nobody acknowledges: restart it, and try again"
+        else:
+            text = f"{endpoint} cannot be made read-only because of {server.read_only_blockers()}. End that first"
+        raise _refusal(text) from error
+    if look.semi_sync:
+        server.demand_nothing(servers.until())
+    if upstream is not None:
+        server.replicate(*upstream, servers.until())
+    server.let_read(servers.until())
+
+
+def _check_history(servers: Servers, endpoint: Address, look: Look) -> None:
+    if lost := why_not_replica(look, servers.state):
+        raise _refusal(f"{endpoint} {lost}")
+    if errant := servers.own(look):
+        raise Declined(
+            HTTPStatus.CONFLICT,
+            f"{endpoint} has transactions that nobody else has: {errant}. If it was a protected source, no client saw "
+            "them commit. docs/failover.md explains how to inspect errant transactions and rebuild the server",
+            own=errant,
+        )
+
+
+def _upstream(servers: Servers, endpoint: Address) -> tuple[Upstream, str]:
+    """Return the address and account that replicas use for this cluster, and the account's password."""
+    upstream = servers.upstream()
+    if upstream is None:
+        missing = "no candidate has replicated from this cluster yet, so its address is unknown"
+    elif (password := clear_password(servers.config.serve.users_file, upstream.user)) is None:
+        missing = f"serve.users_file does not hold the password of {upstream.user!r} in clear text"
+    else:
+        return upstream, password
+    raise _refusal(f"cannot configure replication on {endpoint}: {missing}. Make it a replica yourself")
+
+
+def _refusal(text: str) -> Declined:
+    return Declined(HTTPStatus.CONFLICT, text)

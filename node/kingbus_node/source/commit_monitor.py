@@ -1,0 +1,112 @@
+"""Detects commits that hang on the source because they wait for a semi-sync acknowledgement.
+
+The binlog stream cannot show this: commits hang mostly when there is no stream. So the monitor polls the source's
+status variables over a connection of its own, with the replication account.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections.abc import Callable
+from typing import Final
+
+from kingbus_node.config import SourceSettings
+from kingbus_node.source.connection import Line, SourceConnection
+from kingbus_node.source.errors import Refused, SourceError
+from kingbus_node.util.wakeup import Wakeup
+
+logger = logging.getLogger(__name__)
+
+STALLED: Final = 3.0
+"""Seconds without an acknowledgement after which waiting commits are reported. A leader change takes less."""
+_INTERVAL: Final = 1.0
+_AFTER_REFUSAL: Final = 30.0  # failed logins can lock an account
+_TIMEOUT: Final = 3.0
+_STATUS: Final = (
+    "SHOW GLOBAL STATUS WHERE Variable_name = 'Threads_connected' OR Variable_name IN ("
+    + ", ".join(
+        f"'Rpl_semi_sync_{word}_{name}'"
+        for word in ("source", "master")
+        for name in ("wait_sessions", "yes_tx", "no_tx")
+    )
+    + ")"
+)
+
+
+class CommitMonitor:
+    """A thread that polls the source. Call `start` and `stop` once each."""
+
+    def __init__(self, target: Callable[[], SourceSettings | None]) -> None:
+        """`target` returns the settings whose first endpoint is to be polled now, or None for no polling."""
+        self._target = target
+        self._stopping = False
+        self._wakeup = Wakeup()
+        self._line = Line()
+        self._connection: SourceConnection | None = None
+        self._finished: tuple[int, int] | None = None  # the source's commit counters when a commit was last waiting
+        self._since = 0.0
+        self._thread = threading.Thread(target=self._run, name="commit-monitor", daemon=True)
+        self.waiting_seconds: float | None = None
+        """How long commits have waited without any of them finishing. 0: none waits. None: unknown."""
+
+    def start(self) -> None:
+        """Start polling."""
+        self._thread.start()
+
+    def stop(self) -> None:
+        """Stop polling. Does not wait for a source that hangs."""
+        self._stopping = True
+        self._wakeup.set()
+        self._line.end()
+
+    def _run(self) -> None:
+        while not self._stopping:
+            pause = _INTERVAL
+            try:
+                settings = self._target()
+                if settings is None:
+                    self._forget()
+                else:
+                    self._poll(settings)
+            except Exception as error:  # noqa: BLE001 - whatever the source answers, the node must go on
+                logger.debug("cannot check whether commits are waiting on the source: %s", error)
+                self._forget()
+                pause = _AFTER_REFUSAL if isinstance(error, Refused) else _INTERVAL
+            self._wakeup.wait(pause)
+        self._forget()
+
+    def _poll(self, settings: SourceSettings) -> None:
+        endpoint = settings.endpoints[0]
+        if self._connection is None or self._connection.endpoint != endpoint:
+            self._disconnect()
+            self._connection = SourceConnection.open(endpoint, settings, self._wakeup, self._line.opened, _TIMEOUT)
+            self._connection.answer_within(_TIMEOUT)
+        rows = self._connection.query(_STATUS)
+        status = {str(name).lower().replace("master", "source"): int(value or 0) for name, value in rows}
+        if "threads_connected" not in status:
+            raise SourceError("the source reports no status variables")
+        if not status.get("rpl_semi_sync_source_wait_sessions"):
+            self._record(None)
+            return
+        self._record((status["rpl_semi_sync_source_yes_tx"], status["rpl_semi_sync_source_no_tx"]))
+        limit = int(self._connection.query("SELECT @@GLOBAL.max_connections")[0][0] or 0)
+        if status["threads_connected"] > limit:
+            self._disconnect()  # the one connection reserved for administrators is needed to end the wait
+
+    def _record(self, finished: tuple[int, int] | None) -> None:
+        now = time.monotonic()
+        if finished is None or finished != self._finished:
+            self._finished, self._since = finished, now
+        self.waiting_seconds = round(now - self._since, 1)
+
+    def _forget(self) -> None:
+        self._disconnect()
+        self.waiting_seconds = self._finished = None
+
+    def _disconnect(self) -> None:
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = None
+        self._line.hang_up()

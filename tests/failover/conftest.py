@@ -1,0 +1,32 @@
+from __future__ import annotations
+
+import pytest
+
+from failover.stage import MARIADB, MYSQL, MYSQL_8_0, Stage
+from kingbus_node.demo.ledger import Ledger
+
+
+@pytest.fixture(params=[MYSQL, MYSQL_8_0, MARIADB])
+def release(request):
+    return request.param
+
+
+@pytest.fixture(params=[MYSQL, pytest.param(MYSQL_8_0, marks=pytest.mark.long)])
+def mysql(request):
+    """The release, for a test that runs on MySQL only."""
+    return request.param
+
+
+@pytest.fixture
+def begin(pool, tmp_path):
+    """A function that starts a protected stage, with the table of the ledger."""
+    made = []
+
+    def start(release, **arguments):
+        made.append(Stage.start(pool, release, tmp_path / "stage", **arguments))
+        Ledger.create(made[-1].servers[0])
+        return made[-1]
+
+    yield start
+    for stage in made:
+        stage.close()

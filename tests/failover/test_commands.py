@@ -1,0 +1,152 @@
+"""Failover commands are safe to retry, and one that is refused changes nothing."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+
+import pytest
+
+from failover.faults import promoted
+from failover.stage import MYSQL, MYSQL_8_0, Refusal, Stage, order, quietly, wait_told
+from kingbus_node.demo.instance import connect
+from kingbus_node.demo.ledger import TABLE, Ledger
+from kingbus_node.demo.managed import APPLICATION
+from kingbus_node.demo.replication import wait_caught_up
+from kingbus_node.demo.waiting import wait_until
+
+
+@pytest.fixture(scope="module", params=[MYSQL, pytest.param(MYSQL_8_0, marks=pytest.mark.long)])
+def shared_stage(request, module_pool, tmp_path_factory):
+    folder = tmp_path_factory.mktemp("stage")
+    stage = Stage.start(module_pool, request.param, folder, nodes=1, options={"performance-schema": "ON"})
+    Ledger.create(stage.servers[0])
+    stage.servers[0].sql(f"INSERT INTO {TABLE} VALUES (0, 0)")
+    yield stage
+    stage.close()
+
+
+@pytest.fixture
+def stage(shared_stage):
+    shared_stage.wait_protected()
+    return shared_stage
+
+
+def roles(stage):
+    source = stage.wait_source()
+    return source, stage.other(source)
+
+
+def application(server):
+    return closing(connect(server.port, user=APPLICATION, password=""))
+
+
+def test_a_retried_promotion_reports_the_finished_one(stage):
+    source, candidate = roles(stage)
+    promoted(stage, candidate)
+    stage.wait_protected()
+    for retry in (stage.promote(), stage.promote(candidate), stage.promote(dry_run=True)):
+        assert (retry["already_done"], retry["to"], retry["former"]) == (True, *map(stage.name, (candidate, source)))
+    assert stage.source() is candidate
+
+
+def test_a_retry_joins_the_promotion_that_is_running(stage):
+    source, candidate = roles(stage)
+    wait_caught_up(source, candidate)
+    with ThreadPoolExecutor() as commands, closing(candidate.connect()) as lock:
+        lock.query(f"LOCK TABLES {TABLE} READ")  # holds up the applier
+        source.sql(f"INSERT INTO {TABLE} VALUES (2, UNIX_TIMESTAMP())")
+        first = commands.submit(stage.promote, candidate)
+        wait_until(lambda: stage.view()["promotion"], 30, "the promotion to start")
+        retry = commands.submit(stage.promote)
+        wait_until(retry.running, 30, "the retry to start")
+        stage.view()
+        lock.query("UNLOCK TABLES")
+        assert first.result(60)["to"] == retry.result(60)["to"] == stage.name(candidate)
+    assert stage.source() is candidate
+
+
+def test_a_candidate_under_a_backup_lock_is_not_able_and_the_session_is_named(stage):
+    source, candidate = roles(stage)
+    with closing(candidate.connect()) as backup:
+        backup.query("LOCK INSTANCE FOR BACKUP")
+        reason = f"while session {backup.thread_id()} (root@127.0.0.1) holds LOCK INSTANCE FOR BACKUP"
+        wait_told(stage, reason)
+        with pytest.raises(Refusal) as refused:
+            stage.promote(candidate)
+        assert reason in str(refused.value)
+    assert stage.source() is source
+
+
+@pytest.mark.parametrize("blocker", [f"UPDATE {TABLE} SET list = SLEEP(600)", f"LOCK TABLES {TABLE} WRITE"])
+def test_a_blocked_switchover_names_the_session_and_keeps_the_route(stage, blocker):
+    source, candidate = roles(stage)
+    node, path = stage.cluster.running[0], f"/v1/source/primary/{stage.name(source)}"
+    with closing(source.connect()) as session, ThreadPoolExecutor() as threads:
+        number = session.thread_id()
+        blocking = threads.submit(quietly, session, blocker)
+        try:
+            wait_until(lambda: blocking.done() or "User sleep" in str(source.sql("SHOW PROCESSLIST")), 30, "the lock")
+            promotion, answers = threads.submit(stage.promote, candidate), set()
+            wait_until(lambda: answers.add(node.answers(path)) or promotion.done(), 60, "the refusal", interval=0.02)
+        finally:
+            source.sql(f"KILL {number}")
+    with pytest.raises(Refusal, match=rf"cannot be made read-only because of session {number} \(root@"):
+        promotion.result()
+    assert answers | {node.answers(path)} == {200}
+    assert source.value("SELECT @@read_only") == 0
+
+
+def test_source_switch_is_refused_before_it_interrupts_the_stream(stage):
+    source, candidate = roles(stage)
+    node = stage.cluster.running[0]
+
+    def dumps():
+        return [row[0] for row in source.sql("SHOW PROCESSLIST") if str(row[4]).startswith("Binlog Dump")]
+
+    before = dumps()
+    with pytest.raises(Refusal, match=f"Use `kingbus source promote {stage.name(candidate)}`"):
+        order(node, "POST", "/v1/source/switch", {"endpoints": [stage.name(candidate)], "force": True})
+    assert dumps() == before
+    order(node, "POST", "/v1/source/switch", {"endpoints": [stage.name(source)]})
+
+
+def test_readmit_restores_lost_replication_settings_and_keeps_the_readers(stage):
+    source, candidate = roles(stage)
+    candidate.sql("STOP REPLICA", "RESET REPLICA ALL")
+    source.sql(f"INSERT INTO {TABLE} VALUES (3, UNIX_TIMESTAMP())")
+    wait_until(lambda: stage.readmitted(candidate), 60, "the server to rejoin")
+    wait_caught_up(source, candidate)
+    stage.wait_protected()
+    with application(candidate) as reader:
+        assert stage.readmitted(candidate)  # again
+        reader.query("SELECT 1")
+
+
+def test_a_dry_run_gives_no_time_for_steps_that_it_has_not_measured(stage):
+    steps = stage.promote(roles(stage)[1], dry_run=True)["steps"]
+    assert [step["text"] for step in steps if step["statements"] and step["seconds"] is not None] == []
+    assert [step["seconds"] >= 0 for step in steps if "applies everything" in step["text"]] == [True]
+
+
+def test_a_source_that_is_not_read_is_not_protected(stage):
+    node = stage.cluster.running[0]
+    order(node, "POST", "/v1/source/stop")
+    try:
+        wait_told(stage, "cannot acknowledge commits: run `kingbus source start`")
+    finally:
+        order(node, "POST", "/v1/source/start")
+
+
+def test_a_refused_readmit_leaves_a_replica_online(begin):
+    stage = begin(MYSQL, nodes=1)
+    candidate = stage.servers[1]
+    users = stage.cluster.nodes[0].configuration()["serve"]["users_file"]
+    with open(users, "w") as file:  # noqa: PTH123
+        file.write("- {user: someone_else, password: other}\n")
+    candidate.sql("STOP REPLICA", "RESET REPLICA ALL")
+    with application(candidate) as reader:
+        with pytest.raises(Refusal, match="Make it a replica yourself"):
+            stage.readmitted(candidate)
+        reader.query("SELECT 1")
+    assert candidate.value("SELECT @@offline_mode") == 0

@@ -1,0 +1,101 @@
+"""An old source takes no writes, and a source without its cluster takes them only when an administrator says so."""
+
+from __future__ import annotations
+
+import os
+import signal
+import threading
+from contextlib import closing
+
+import pytest
+from servers.documents import statements
+
+from failover.faults import promoted
+from failover.stage import MARIADB, MYSQL, MYSQL_8_0, wait_told, waits
+from kingbus_node.demo.ledger import TABLE
+from kingbus_node.demo.replication import executed, wait_caught_up
+from kingbus_node.demo.waiting import wait_until
+
+
+@pytest.mark.long(but=MYSQL)
+def test_an_old_source_that_wakes_from_a_hang_becomes_read_only_and_stops_its_events(begin, release):
+    stage = begin(release, nodes=1)
+    source, candidate = stage.servers
+    source.sql("SET GLOBAL event_scheduler = ON")
+    os.kill(source.pid, signal.SIGSTOP)
+    try:
+        promoted(stage, candidate)
+    finally:
+        os.kill(source.pid, signal.SIGCONT)
+    wait_until(lambda: source.sql("SELECT @@read_only, @@event_scheduler") == [(1, "OFF")], 60, "it to be fenced")
+    if release != MARIADB:  # as the manual has it for a rebuild, which Kingbus must not interrupt
+        with closing(source.connect()) as administrator:
+            administrator.query("SET GLOBAL super_read_only = OFF")
+            for _ in range(2):  # the reconciler has had its turn when it has put the new source right twice
+                candidate.sql("SET GLOBAL rpl_semi_sync_source_enabled = OFF")
+                wait_until(lambda: candidate.value("SELECT @@rpl_semi_sync_source_enabled"), 60, "the reconciler")
+            administrator.query("SET sql_log_bin = 0")
+            administrator.query("CREATE DATABASE rebuilt")
+
+
+def test_a_failover_soon_after_a_switchover_is_not_taken_for_a_retry(begin):
+    stage = begin(MARIADB, nodes=1)
+    source, candidate = stage.servers
+    promoted(stage, candidate)
+    stage.wait_protected()
+    candidate.kill()
+    answer = stage.promote()
+    assert (answer["already_done"], answer["to"]) == (False, stage.name(source))
+
+
+def test_the_old_semi_sync_plugin_protects_a_source(begin):
+    stage = begin(MYSQL_8_0, nodes=1, options={"plugin-load-add": "semisync_master.so"})
+    source, candidate = stage.servers
+    plan = str(stage.promote(dry_run=True))
+    assert "rpl_semi_sync_master_wait_no_slave" in plan
+    assert "rpl_semi_sync_source" not in plan
+    promoted(stage, candidate)
+    stage.wait_protected()
+    candidate.sql(f"INSERT INTO {TABLE} VALUES (1, 1)")
+    assert candidate.sql("SHOW STATUS LIKE 'Rpl_semi_sync_master_yes_tx'")[0][1] != "0"
+    wait_caught_up(candidate, source)
+
+
+def test_a_server_that_ignores_its_persisted_settings_is_not_protected(begin, mysql, monkeypatch):
+    stage = begin(mysql, nodes=1)
+    source = stage.servers[0]
+    assert stage.view()["warnings"] == []
+    arguments = source._arguments()
+    monkeypatch.setattr(source, "_arguments", lambda: ["--no-defaults", *arguments[1:]])
+    source.kill()
+    source.start()
+    wait_until(lambda: "--no-defaults" in str(stage.view()["warnings"]), 60, "the warning")
+    wait_until(lambda: int(source.sql("SHOW STATUS LIKE 'Uptime'")[0][1]) > 3, 60, "a start time of its own")
+    stage.wait_protected()
+    source.kill()
+    source.start()
+    wait_told(stage, "restarted writable, because it ignores mysqld-auto.cnf")
+
+
+@pytest.mark.long(but=MYSQL)
+def test_the_source_takes_writes_without_a_quorum_as_the_manual_says(begin, release):
+    stage = begin(release)
+    source = stage.servers[0]
+    survivor = stage.cluster.followers(stage.cluster.wait_leader())[0]
+    lost = [node for node in stage.cluster.nodes if node is not survivor]
+    for node in lost:
+        node.kill()
+    writer = threading.Thread(target=source.sql, args=[f"INSERT INTO {TABLE} VALUES (1, 1)"], daemon=True)
+    writer.start()
+    wait_until(lambda: waits(source), 30, "the commit to wait")
+    wait_until(lambda: "commits are waiting" in survivor.status()["verdict"]["text"], 60, "status to say so")
+
+    source.sql(*statements("docs/failover.md", "## Take writes while the cluster is down")[release == MARIADB])
+    writer.join(60)
+    assert not writer.is_alive()
+    source.sql(f"INSERT INTO {TABLE} VALUES (1, 2)")
+
+    for node in lost:
+        node.launch()
+    wait_until(lambda: survivor.executed() == executed(source), 90, "the cluster to catch up")
+    stage.wait_protected()
