@@ -141,9 +141,7 @@ def test_a_source_that_is_not_read_is_not_protected(stage):
 def test_a_refused_readmit_leaves_a_replica_online(begin):
     stage = begin(MYSQL, nodes=1)
     candidate = stage.servers[1]
-    users = stage.cluster.nodes[0].configuration()["serve"]["users_file"]
-    with open(users, "w") as file:  # noqa: PTH123
-        file.write("- {user: someone_else, password: other}\n")
+    (stage.cluster.nodes[0].folder / "users.yaml").write_text("- {user: someone_else, password: other}\n")
     candidate.sql("STOP REPLICA", "RESET REPLICA ALL")
     with application(candidate) as reader:
         with pytest.raises(Refusal, match="Make it a replica yourself"):

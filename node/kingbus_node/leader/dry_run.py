@@ -21,8 +21,10 @@ def planned_steps(servers: Servers, target: Address, former: Address, lag: float
 
     A step has a duration only if it can be measured without changing anything.
     """
+    begun = time.monotonic()
     with servers.connect(target) as server:
         candidate = server.look()
+        checking = Step(f"{target} is checked", round(time.monotonic() - begun, 3), str(target))
         begun, executed = time.monotonic(), servers.state.executed
         applied = executed is None or server.await_applied(executed, _APPLY_SECONDS)
         apply_seconds = round(time.monotonic() - begun, 3) if applied else None
@@ -58,7 +60,7 @@ def planned_steps(servers: Servers, target: Address, former: Address, lag: float
     joining = Step(
         f"{old} ends its connections, and replicates from the cluster", None, old, _statements(source, rejoin)
     )
-    return promoting if seen.failed else [*closing, *promoting, joining]
+    return [checking, *promoting] if seen.failed else [checking, *closing, *promoting, joining]
 
 
 def _statements(look: Look, action: Callable[[ManagedServer], object]) -> list[str]:

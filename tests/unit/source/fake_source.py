@@ -50,6 +50,7 @@ class FakeSource:
         self._closing = threading.Event()
         self._threads = [threading.Thread(target=self._accept, daemon=True)]
         self._connections: list[socket.socket] = []
+        self._negotiated: set[socket.socket] = set()  # the connections that asked for semi-sync
 
     @property
     def endpoint(self) -> Address:
@@ -122,6 +123,8 @@ class FakeSource:
         self.statements.append(text)
         lower = text.lower()
         if lower.startswith("set"):
+            if "rpl_semi_sync" in lower:
+                self._negotiated.add(sock)
             _write(sock, 1, _OK)
             return
         name = lower.removeprefix("select ").removeprefix("show variables like ").replace("@@global.", "").strip("@'")
@@ -169,7 +172,7 @@ class FakeSource:
         }
 
     def _dump(self, sock: socket.socket, command: bytes) -> None:
-        semi_sync = any("rpl_semi_sync" in text and text.startswith("SET") for text in self.statements)
+        semi_sync = sock in self._negotiated
         try:
             events = list(self.origin.dump(command))
         except SourceEnd as end:
