@@ -5,7 +5,7 @@ What this module promises:
 - Every key of the file has a typed field here; an unknown key, a wrong type, a value out of range and two keys that
   contradict each other are refused with the key's path, the value (never a secret) and what was expected. All
   problems are reported at once, not one per start.
-- Units are resolved here and nowhere else: sizes become bytes (``int``), durations become seconds (``float``).
+- Units are resolved on loading: sizes become bytes (``int``), durations become seconds (``float``).
 - Relative file paths are relative to the folder of the configuration file, so that a node can be started from anywhere.
 - Secrets are never in the configuration, only the names of the files that hold them.
 
@@ -16,17 +16,14 @@ Environment: ``KINGBUS_<SECTION>__<KEY>`` overrides one key, with one more ``__`
 from __future__ import annotations
 
 import difflib
-import ipaddress
 import os
 import re
 import socket
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
-from decimal import Decimal
 from pathlib import Path
 from typing import Annotated, Literal, Self, TypeVar
 
-import yaml
 from pydantic import (
     AfterValidator,
     BaseModel,
@@ -35,25 +32,22 @@ from pydantic import (
     Field,
     ValidationError,
     ValidationInfo,
+    field_validator,
     model_validator,
 )
 from pydantic.fields import FieldInfo
 from pydantic_core import ErrorDetails, PydanticCustomError
 
+from kingbus_node.config_warnings import find_warnings
+from kingbus_node.util import text_files, units
+from kingbus_node.util.addresses import ADMIN_PORT, MYSQL_PORT, RAFT_PORT, is_ip_address
+from kingbus_node.util.addresses import Address as Address
+from kingbus_node.util.gtid_text import normalize_gtids
+from kingbus_node.util.yaml_text import YamlError, parse_yaml
+
 ENVIRONMENT_PREFIX = "KINGBUS_"
 """Start of every environment variable of Kingbus; those that also have a ``__`` override configuration keys."""
 
-_SIZE = re.compile(r"(?P<number>\d+(?:\.\d+)?)\s*(?P<unit>[a-zA-Z]*)")
-_SIZE_UNITS = {"": 1, "b": 1} | {
-    name + suffix: base**power
-    for power, name in enumerate(("k", "m", "g", "t", "p"), start=1)
-    for base, suffixes in ((1024, ("i", "ib")), (1000, ("", "b")))
-    for suffix in suffixes
-}
-_DURATION_PART = re.compile(r"(\d+(?:\.\d+)?)\s*(ms|s|m|h|d|w)")
-_DURATION = re.compile(rf"(?:{_DURATION_PART.pattern}\s*)+")
-_DURATION_UNITS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0, "w": 604800.0}
-_ADDRESS = re.compile(r"(?:\[(?P<ipv6>[0-9a-fA-F:.%a-z]+)\]|(?P<host>[^\s:\[\]/@]+)):(?P<port>\d{1,5})")
 _UUID = r"[0-9a-f]{8}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{12}"
 _GTIDS_OF_UUID = rf"{_UUID}(?::(?:[a-z_][a-z0-9_]{{0,31}}|\d+(?:-\d+)?))+"  # after the UUID: tags and intervals
 _MYSQL_GTID_SET = re.compile(rf"{_GTIDS_OF_UUID}(?:,{_GTIDS_OF_UUID})*", re.IGNORECASE)
@@ -76,74 +70,34 @@ def _expected(what: str) -> PydanticCustomError:
 
 
 def parse_size(value: object) -> int:
-    """Bytes of ``134217728``, ``"128MiB"``, ``"128Mi"``, ``"1.5GiB"`` (powers of 1024), ``"50GB"`` (powers of 1000)."""
-    text = str(value).strip() if isinstance(value, int | str) and not isinstance(value, bool) else ""
-    match = _SIZE.fullmatch(text)
-    if match is None or match["unit"].lower() not in _SIZE_UNITS:
-        raise _expected("a size such as 128MiB, 50GiB or a number of bytes")
-    return int(Decimal(match["number"]) * _SIZE_UNITS[match["unit"].lower()])
+    """Return the bytes of a setting; see `units.parse_size`."""
+    try:
+        return units.parse_size(str(value) if isinstance(value, int | str) else "")
+    except units.UnitError as error:
+        raise _expected(error.expected) from None
 
 
 def parse_duration(value: object) -> float:
-    """Seconds of ``2.5``, ``"100ms"``, ``"1s"``, ``"1h30m"``, ``"7d"``."""
-    if isinstance(value, int | float) and not isinstance(value, bool) and value >= 0:
-        return float(value)
-    if isinstance(value, str):
-        text = value.strip()
-        if re.fullmatch(r"\d+(?:\.\d+)?", text):
-            return float(text)
-        if _DURATION.fullmatch(text):
-            return sum(float(number) * _DURATION_UNITS[unit] for number, unit in _DURATION_PART.findall(text))
-    raise _expected("a duration such as 100ms, 10s, 1h30m or 7d, or a number of seconds")
-
-
-@dataclass(frozen=True, slots=True)
-class Address:
-    """A TCP address. ``host``: a name or an IP address without brackets; port 0 (listeners only): any free one."""
-
-    host: str
-    port: int
-
-    @classmethod
-    def parse(cls, text: str) -> Self:
-        """Read ``host:port`` or ``[ipv6]:port``. Raises ``ValueError`` when the text is something else."""
-        match = _ADDRESS.fullmatch(text.strip())
-        if match is None or int(match["port"]) > 65535 or not _can_be_looked_up(match["host"] or ""):
-            raise ValueError(f"{text!r} is not an address: expected host:port or [ipv6]:port")
-        return cls(match["ipv6"] or match["host"], int(match["port"]))
-
-    @property
-    def is_loopback(self) -> bool:
-        """Whether only this machine can reach it. A host name other than ``localhost`` counts as reachable."""
-        try:
-            return ipaddress.ip_address(self.host).is_loopback
-        except ValueError:
-            return self.host.lower() == "localhost"
-
-    def __str__(self) -> str:
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
-
-
-def _can_be_looked_up(host: str) -> bool:
-    """Whether a name may be given to ``socket.getaddrinfo``: for two dots in a row, or more than 63 characters between
-    dots, that raises an error which is no ``OSError``.
-    """
+    """Return the seconds of a setting; see `units.parse_duration`."""
+    if isinstance(value, float) and value >= 0:
+        return value
     try:
-        host.encode("idna")
-    except UnicodeError:
-        return False
-    return True
+        return units.parse_duration(str(value) if isinstance(value, int | str) else "")
+    except units.UnitError as error:
+        raise _expected(error.expected) from None
 
 
-def _address(value: object) -> Address:
+def _address(value: object, default_port: int | None) -> Address:
     if isinstance(value, Address):
         return value
-    if isinstance(value, str):
-        try:
-            return Address.parse(value)
-        except ValueError as error:
-            raise _expected("an address as host:port or [ipv6]:port") from error
-    raise _expected("an address as host:port or [ipv6]:port")
+    try:
+        return Address.parse(value if isinstance(value, str) else "", default_port)
+    except ValueError as error:
+        raise _expected("an address as host:port or [ipv6]:port") from error
+
+
+def _default_port(port: int) -> BeforeValidator:
+    return BeforeValidator(lambda value: _address(value, port))
 
 
 def _endpoint(value: Address) -> Address:
@@ -174,9 +128,13 @@ def _mode(value: object) -> object:
     return value.strip().lower().replace("_", "-") if isinstance(value, str) else value
 
 
+def _log_level(value: object) -> object:
+    return "warning" if _mode(value) == "warn" else _mode(value)
+
+
 def _start(value: object) -> str:
     if isinstance(value, str):
-        text = "".join(value.split())
+        text = normalize_gtids(value)
         if text.lower() in ("earliest", "current"):
             return text.lower()
         if _MYSQL_GTID_SET.fullmatch(text) or _MARIADB_POSITION.fullmatch(text):
@@ -185,7 +143,7 @@ def _start(value: object) -> str:
 
 
 def _workers(value: object) -> object:
-    text = str(value).strip() if isinstance(value, int | str) and not isinstance(value, bool) else ""
+    text = str(value).strip().lower() if isinstance(value, int | str) and not isinstance(value, bool) else ""
     if text == "auto" or (text.isdecimal() and 1 <= int(text) <= 64):
         return text if text == "auto" else int(text)
     raise _expected("auto or a whole number from 1 to 64")
@@ -195,8 +153,7 @@ Size = Annotated[int, BeforeValidator(parse_size)]
 Duration = Annotated[float, BeforeValidator(parse_duration)]
 Integer = Annotated[int, BeforeValidator(_integer)]
 ServerId = Annotated[int, BeforeValidator(_integer), Field(ge=1, le=2**32 - 1)]
-Listen = Annotated[Address, BeforeValidator(_address)]
-Endpoint = Annotated[Address, BeforeValidator(_address), AfterValidator(_endpoint)]
+Endpoint = Annotated[Address, _default_port(MYSQL_PORT), AfterValidator(_endpoint)]
 FilePath = Annotated[Path, AfterValidator(_relative_to_file)]
 Keyword = BeforeValidator(_mode)
 
@@ -250,8 +207,8 @@ class RaftSettings(_Section):
     0.1.0 may still have them.
     """
 
-    listen: Listen | None = None
-    advertise: Endpoint | None = None
+    listen: Annotated[Address, _default_port(RAFT_PORT)] | None = None
+    advertise: Address | None = None
     peers: object = None
     join: object = None
     election_timeout: Annotated[Duration, Field(ge=0.05, le=600)] = 1.0
@@ -260,6 +217,13 @@ class RaftSettings(_Section):
     copy_rate: Size = 200 * 1024**2
     tls: RaftTls = RaftTls()
     insecure: bool = False
+
+    @field_validator("advertise", mode="before")
+    @classmethod
+    def _advertise_the_listening_port(cls, value: object, info: ValidationInfo) -> Address | None:
+        """Give a host without a port that of ``listen``."""
+        listen = info.data.get("listen")
+        return None if value is None else _endpoint(_address(value, RAFT_PORT if listen is None else listen.port))
 
     @property
     def isolation(self) -> float:
@@ -281,7 +245,7 @@ class ServeTls(_Section):
 class ServeSettings(_Section):
     """The source side, to which replicas connect."""
 
-    listen: Listen = Address("0.0.0.0", 3306)
+    listen: Annotated[Address, _default_port(MYSQL_PORT)] = Address("0.0.0.0", MYSQL_PORT)
     workers: Annotated[Literal["auto"] | int, BeforeValidator(_workers)] = "auto"
     server_id: ServerId = 101
     advertised_version: str = Field(default="auto", min_length=1, max_length=60, pattern=r"^[\x21-\x7e]+$")
@@ -289,7 +253,9 @@ class ServeSettings(_Section):
     users_file: FilePath = Path("users.yaml")
     max_connections: Annotated[Integer, Field(ge=1, le=100_000)] = 1000
     compression_algorithms: Annotated[
-        tuple[Literal["zlib", "zstd", "uncompressed"], ...], BeforeValidator(_listed), Field(min_length=1)
+        tuple[Annotated[Literal["zlib", "zstd", "uncompressed"], Keyword], ...],
+        BeforeValidator(_listed),
+        Field(min_length=1),
     ] = ("zlib", "zstd", "uncompressed")
 
     def worker_count(self, cpus: int) -> int:
@@ -383,7 +349,7 @@ class Retention(_Section):
 
 def _interval(value: object) -> float | None:
     """YAML takes a bare ``off`` for false."""
-    return None if value is None or value is False or value == "off" else parse_duration(value)
+    return None if value is None or value is False or _mode(value) == "off" else parse_duration(value)
 
 
 class StorageSettings(_Section):
@@ -445,7 +411,7 @@ class AdminTls(_Section):
 class AdminSettings(_Section):
     """The admin HTTP API. Without ``token_file`` it is open, and therefore only allowed on a loopback address."""
 
-    listen: Listen = Address("127.0.0.1", 8080)
+    listen: Annotated[Address, _default_port(ADMIN_PORT)] = Address("127.0.0.1", ADMIN_PORT)
     advertise: Annotated[str | None, Field(pattern=r"^https?://[^\s/@]+$", max_length=300)] = None
     token_file: FilePath | None = None
     tls: AdminTls = AdminTls()
@@ -454,7 +420,7 @@ class AdminSettings(_Section):
 class LogSettings(_Section):
     """What the node tells about itself, and in which form."""
 
-    level: Annotated[Literal["debug", "info", "warning", "error"], Keyword] = "info"
+    level: Annotated[Literal["debug", "info", "warning", "error"], BeforeValidator(_log_level)] = "info"
     format: Annotated[Literal["text", "json"], Keyword] = "text"
 
 
@@ -586,14 +552,22 @@ def _open_to_strangers(raft: RaftSettings) -> Iterator[str]:
     )
 
 
-def load(path: Path, environment: Mapping[str, str] | None = None) -> Config:
+def load(
+    path: Path, environment: Mapping[str, str] | None = None, *, warn: Callable[[str], object] | None = None
+) -> Config:
     """Read the YAML file at ``path``, apply the environment (default: the process's own), check everything.
 
+    ``warn`` is called with one line for each setting that is valid but doubtful.
     Raises ``ConfigError`` when the file cannot be read, is not YAML, or holds something that cannot be used; a file
     that the configuration names and that cannot be read is an error as well.
     """
     variables = os.environ if environment is None else environment
-    config = parse(_document(path), path.absolute().parent, variables, where=str(path))
+    document = read_document(path)
+    config = parse(document, path.absolute().parent, variables, where=str(path))
+    if warn is not None:
+        written = _apply_environment(document if isinstance(document, dict) else {}, variables, str(path)).document
+        for warning in find_warnings(written, variables, [".".join(keys) for keys, _ in _leaves(config, ())]):
+            warn(warning)
     if unreadable := list(_unreadable_files(config, ())):
         raise ConfigError(str(path), unreadable)
     return config
@@ -601,28 +575,47 @@ def load(path: Path, environment: Mapping[str, str] | None = None) -> Config:
 
 def load_reading(path: Path) -> Reading:
     """As `load`, on a machine that need have nothing but the section ``archive`` and the files that it names."""
-    config = _checked(Reading, _document(path), path.absolute().parent, os.environ, str(path))
+    config = _checked(Reading, read_document(path), path.absolute().parent, os.environ, str(path))
     if unreadable := list(_unreadable_files(config.archive, ("archive",))):
         raise ConfigError(str(path), unreadable)
     return config
 
 
-def _document(path: Path) -> object:
+def read_document(path: Path) -> object:
+    """Return the file's YAML, not yet validated. Raises ``ConfigError``."""
     try:
-        text = path.read_text(encoding="utf-8")
+        return parse_yaml(text_files.read_text(path)).value
     except OSError as error:
         raise ConfigError(str(path), [f"cannot read the configuration: {error.strerror}"]) from error
-    except UnicodeDecodeError as error:
-        raise ConfigError(str(path), ["expected a text file in UTF-8"]) from error
-    try:
-        document: object = yaml.load(text, Loader=_UniqueKeys)  # a SafeLoader: no objects are built
-    except yaml.MarkedYAMLError as error:
-        mark = error.problem_mark  # the text around it is not shown: it may hold a secret that was put there by mistake
-        place = f"line {mark.line + 1}, column {mark.column + 1}: " if mark else ""
-        raise ConfigError(str(path), [f"{place}not valid YAML: {error.problem}"]) from error
-    except yaml.YAMLError as error:
-        raise ConfigError(str(path), ["not valid YAML"]) from error
-    return document
+    except YamlError as error:
+        key = f" ({error.duplicate})" if error.duplicate in _key_names(Config) else ""
+        raise ConfigError(str(path), [f"{error}{key}"]) from error
+
+
+def _key_names(model: type[BaseModel]) -> Iterator[str]:
+    for name, field in model.model_fields.items():
+        yield name
+        if isinstance(field.annotation, type) and issubclass(field.annotation, BaseModel):
+            yield from _key_names(field.annotation)
+
+
+def effective_settings(section: BaseModel) -> dict[str, object]:
+    """Return all settings, defaults included, as a document that `parse` reads back. Sizes and durations get units."""
+    shown: dict[str, object] = {}
+    for name, value in section:
+        if isinstance(section, RaftSettings) and name in ("peers", "join"):
+            continue  # accepted and ignored
+        if isinstance(value, BaseModel):
+            shown[name] = effective_settings(value)
+        elif isinstance(value, tuple):
+            shown[name] = [str(item) for item in value]
+        elif isinstance(value, float):
+            shown[name] = units.format_duration(value)
+        elif isinstance(value, int) and (name.endswith("_bytes") or name in ("copy_rate", "cache")):
+            shown[name] = units.format_size(value)
+        else:
+            shown[name] = str(value) if isinstance(value, Path | Address) else value
+    return shown
 
 
 def parse(document: object, base: Path, environment: Mapping[str, str], *, where: str = "configuration") -> Config:
@@ -689,10 +682,10 @@ def _apply_environment(document: Mapping[object, object], environment: Mapping[s
 def _environment_value(text: str) -> object:
     """Lists and mappings may be given as YAML; anything else stays text and is converted by the field's own rules."""
     text = text.strip()
-    if text[:1] in ("[", "{"):
+    if text[:1] in ("[", "{") and not (":" in text and is_ip_address(text[1:-1])):
         try:
-            value: object = yaml.safe_load(text)
-        except yaml.YAMLError:
+            value = parse_yaml(text).value
+        except YamlError:
             return text  # for example an IPv6 address in brackets
         if isinstance(value, dict | list):
             return value
@@ -762,19 +755,3 @@ def _leaves(section: BaseModel, path: tuple[str, ...]) -> Iterator[tuple[tuple[s
             yield from _leaves(value, (*path, name))
         else:
             yield (*path, name), value
-
-
-class _UniqueKeys(yaml.SafeLoader):
-    """YAML's safe loader, but a key that stands twice in one mapping is an error and not "the last one wins"."""
-
-    def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[object, object]:
-        seen: set[object] = set()
-        for key_node, _ in node.value:
-            key: object = self.construct_object(key_node, deep=True)
-            if isinstance(key, str | int | float | bool):
-                if key in seen:
-                    problem = f"the key {key!r} stands twice"
-                    raise yaml.constructor.ConstructorError(None, None, problem, key_node.start_mark)
-                seen.add(key)
-        mapping: dict[object, object] = super().construct_mapping(node, deep)
-        return mapping

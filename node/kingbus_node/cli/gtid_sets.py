@@ -5,6 +5,7 @@ from __future__ import annotations
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
+from kingbus_node.util.gtid_text import normalize_gtids
 
 
 def subtract(a: str, b: str) -> str:
@@ -27,12 +28,12 @@ def contains(a: str, b: str) -> bool:
 
 def _parsed(text: str) -> GtidSet | MariadbState:
     """A set of either flavour; the empty one is MySQL's. As mysql prints it with -N, too: with \\n between lines."""
-    text = text.replace("\\n", "")
+    text = normalize_gtids(text)
     try:
         return GtidSet.parse(text)
     except BinlogError as not_mysql:
         try:
-            return MariadbState.parse("".join(text.split()))
+            return MariadbState.parse(text)
         except BinlogError:
             raise ValueError(
                 f"{text!r} is no GTID set: expected uuid:1-5,... (MySQL) or 0-1-5,... (MariaDB): {not_mysql}"

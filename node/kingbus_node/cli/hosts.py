@@ -25,14 +25,14 @@ import yaml
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster import certificates
-from kingbus_node.config import Address, SourceSettings, parse
+from kingbus_node.config import Address, SourceSettings, parse, read_document
 from kingbus_node.source.checks import Replica, introduce
 from kingbus_node.source.connection import QueryError, SourceConnection
 from kingbus_node.source.errors import Refused
+from kingbus_node.util import text_files
+from kingbus_node.util.addresses import ADMIN_PORT, RAFT_PORT
 from kingbus_node.util.wakeup import Wakeup
 
-RAFT_PORT: Final = 7401
-ADMIN_PORT: Final = 8080
 REPLICAS_USER: Final = "repl"
 UNIT: Final = "kingbus.service"
 
@@ -90,7 +90,7 @@ def ask_source(endpoint: Address, user: str, password: Path, port: int) -> tuple
     allowed = "REPLICATION SLAVE, REPLICATION CLIENT"
     replicas = f"- {{user: {REPLICAS_USER}, password_file: {REPLICAS_USER}.password, privileges: [{allowed}]}}\n"
     written = {
-        "source.password": password.read_bytes(),
+        "source.password": text_files.read_password(password),
         f"{REPLICAS_USER}.password": secrets.token_urlsafe(18).encode(),
         "users.yaml": replicas.encode(),
         "token": secrets.token_urlsafe(24).encode(),
@@ -188,15 +188,16 @@ def known_hosts(folder: Path) -> list[str]:
 
 def common_of(home: Path) -> Common:
     """What the nodes have in common, from the folder of one."""
-    document = yaml.safe_load((home / _CONFIGURATION).read_text())
-    port = Address.parse(document["serve"]["listen"]).port
-    document["admin"].pop("advertise", None)
+    file = home / _CONFIGURATION
+    document = read_document(file)
+    config = parse(document, home, {}, where=str(file))
+    assert isinstance(document, dict)  # or `parse` would have refused it
+    (document.get("admin") or {}).pop("advertise", None)
     others = (path.relative_to(home) for path in home.rglob("*") if path.is_file())
     written = {str(path): (home / path).read_bytes() for path in others if path.parts[0] not in (_PEER, _CONFIGURATION)}
-    listens = ((document.get(section) or {}).get("listen") for section in ("raft", "admin"))
-    defaults = (RAFT_PORT, ADMIN_PORT)
-    others_ports = (Address.parse(one).port if one else port for one, port in zip(listens, defaults, strict=True))
-    return Common(port, {section: settings or {} for section, settings in document.items()}, written, *others_ports)
+    settings = {section: values or {} for section, values in document.items()}
+    raft_port = RAFT_PORT if config.raft.listen is None else config.raft.listen.port
+    return Common(config.serve.listen.port, settings, written, raft_port, config.admin.listen.port)
 
 
 def write(folder: Path, hosts: Sequence[str], common: Common) -> None:

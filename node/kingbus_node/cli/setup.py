@@ -11,6 +11,7 @@ import click
 
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.output import visible
+from kingbus_node.util.addresses import MYSQL_PORT
 
 if TYPE_CHECKING:
     from kingbus_node.cli.hosts import Common
@@ -56,7 +57,7 @@ export KINGBUS_ADMIN_TOKEN_FILE={folder}/{first}/token
 @click.option(
     "--port",
     type=click.IntRange(1, 65535),
-    default=3306,
+    default=MYSQL_PORT,
     show_default=True,
     help="Where replicas connect to the nodes.",
 )
@@ -85,7 +86,8 @@ def setup(
         from kingbus_node.source.errors import SourceError
     known = parts.known_hosts(folder)
     if not hosts:
-        hosts = tuple(click.prompt("Hosts of the nodes, one or three, as they reach one another").split())
+        answer = click.prompt("Hosts of the nodes, one or three, as they reach one another")
+        hosts = tuple(answer.replace(",", " ").split())
     again = set(hosts) <= set(known)
     if len(set(hosts)) < len(hosts) or (set(hosts) & set(known) and not again):
         more = f"; {folder} has files for {', '.join(known)}" if known else ""
@@ -160,14 +162,14 @@ def _ask_source(
     for left in (2, 1, 0):
         try:
             said = source or click.prompt("Source, as HOST:PORT", default=said)
-            endpoint = Address.parse(said if ":" in said else f"{said}:3306")
+            endpoint = Address.parse(said, MYSQL_PORT)
             if endpoint.is_loopback and elsewhere:
                 raise parts.SetupError(f"{endpoint} is another machine for each node: expected its address for them")
             account = user or click.prompt("Account there", default=account)
             with tempfile.TemporaryDirectory() as private:
                 file = password_file or Path(private) / "password"
                 if password_file is None:
-                    file.write_text(click.prompt("Its password", hide_input=True))
+                    file.write_text(click.prompt("Its password", hide_input=True), encoding="utf-8")
                 version, common = parts.ask_source(endpoint, account, file, port)
             click.echo(visible(f"A cluster can read from {endpoint}. It is {version}."))
             return common

@@ -148,7 +148,7 @@ def test_an_address_is_read_and_printed_alike(text: str, address: Address) -> No
 @pytest.mark.parametrize(
     "text",
     [
-        *("", "host", "host:", ":1", "host:65536", "::1:3306", "user@host:1", "a b:1", "host:x"),
+        *("", "3306", "host:", ":1", "host:65536", "::1:3306", "user@host:1", "a b:1", "host:x"),
         *("mysql-0..mysql:1", ".mysql:1", f"{'m' * 64}.mysql:1"),
     ],
 )
@@ -338,8 +338,8 @@ def test_a_file_that_cannot_be_read_is_refused(tmp_path: Path) -> None:
     path = tmp_path / "kingbus.yaml"
     with pytest.raises(ConfigError, match="cannot read the configuration: No such file"):
         load(path, {})
-    path.write_bytes(b"\xff\xfe")
-    with pytest.raises(ConfigError, match="expected a text file in UTF-8"):
+    path.write_bytes(b"\xff")
+    with pytest.raises(ConfigError, match="not text in UTF-8"):
         load(path, {})
     path.write_text("source: {endpoints: ['a:1'], user: repl, password_file: gone}\nserve: {users_file: gone}\n")
     with pytest.raises(ConfigError) as caught:

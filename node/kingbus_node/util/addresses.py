@@ -1,0 +1,77 @@
+"""Parses TCP addresses, and names the default ports."""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+from dataclasses import dataclass
+from typing import Final, Self
+
+MYSQL_PORT: Final = 3306
+RAFT_PORT: Final = 7401
+ADMIN_PORT: Final = 8080
+
+_ADDRESS: Final = re.compile(r"(?:\[(?P<ipv6>[0-9a-fA-F:.%a-z]+)\]|(?P<host>[^\s:\[\]/@]+))(?::(?P<port>\d{1,5}))?")
+_HOST_NAME: Final = re.compile(r"(?:[\w-]+\.)*(?!\d+\.?$)[\w-]+\.?")  # the last label is not a number
+
+
+@dataclass(frozen=True, slots=True)
+class Address:
+    """A TCP address. ``host``: a name or an IP address without brackets; port 0 (listeners only): any free one."""
+
+    host: str
+    port: int
+
+    @classmethod
+    def parse(cls, text: str, default_port: int | None = None) -> Self:
+        """Read ``host:port`` or ``[ipv6]:port``. Raises ValueError.
+
+        With `default_port` the port is optional. Give it for what people type, and not for stored or peer data.
+        """
+        match = _ADDRESS.fullmatch(text.strip())
+        if match is not None and _can_be_looked_up(match["host"] or ""):
+            host = match["ipv6"] or match["host"]
+            if match["port"] is not None and int(match["port"]) <= 65535:
+                return cls(host, int(match["port"]))
+            # A port alone, or one that follows a dot instead of a colon, must not pass for a host.
+            is_host = is_ip_address(host) or (match["host"] and _HOST_NAME.fullmatch(host))
+            if match["port"] is None and default_port is not None and is_host:
+                return cls(host, default_port)
+        raise ValueError(f"{text!r} is not an address: expected host:port or [ipv6]:port")
+
+    @property
+    def is_loopback(self) -> bool:
+        """Whether only this machine can reach it. A host name other than ``localhost`` counts as reachable."""
+        try:
+            return ipaddress.ip_address(self.host).is_loopback
+        except ValueError:
+            return self.host.lower() == "localhost"
+
+    def __str__(self) -> str:
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+
+def with_port(text: str, default_port: int) -> str:
+    """Return a typed address as ``host:port``. Other text is returned unchanged, for the caller to refuse."""
+    try:
+        return str(Address.parse(text, default_port))
+    except ValueError:
+        return text
+
+
+def is_ip_address(text: str) -> bool:
+    """Return whether the text is an IPv4 or IPv6 address, without brackets."""
+    try:
+        ipaddress.ip_address(text)
+    except ValueError:
+        return False
+    return True
+
+
+def _can_be_looked_up(host: str) -> bool:
+    """Return whether ``socket.getaddrinfo`` takes the name. An empty or overlong label raises no OSError there."""
+    try:
+        host.encode("idna")
+    except UnicodeError:
+        return False
+    return True
