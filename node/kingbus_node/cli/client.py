@@ -20,7 +20,10 @@ import click
 from click.core import ParameterSource
 
 from kingbus_node.cli.spinner import waiting
+from kingbus_node.util.addresses import ADMIN_PORT, with_port
+from kingbus_node.util.pem import client_context
 from kingbus_node.util.tls_errors import forget_tls_errors
+from kingbus_node.util.tokens import authorization, clean_token, read_token
 
 DEFAULT_URL = "http://127.0.0.1:8080"
 
@@ -156,7 +159,7 @@ class AdminClient:
         if data is not None:
             headers["Content-Type"] = "application/json"
         if self._token:
-            headers["Authorization"] = f"Bearer {self._token}"
+            headers["Authorization"] = authorization(self._token)
         self._silent, self._cut_off, self.stale = {}, {}, ""
         patience = self._timeout if seconds is None else seconds
         nodes = len(self._urls)
@@ -189,7 +192,8 @@ class AdminClient:
                 self.stale = stale and f"{self.url} may lack what its cluster has: {stale}"
                 if response.status >= 300:
                     failure = NoAnswerError if response.status >= 500 else click.ClickException
-                    raise failure(f"{self.url}: {_refusal(response)}")
+                    why = self._unauthorized() if response.status == HTTPStatus.UNAUTHORIZED else _refusal(response)
+                    raise failure(f"{self.url}: {why}")
                 yield response
                 return
 
@@ -210,7 +214,7 @@ class AdminClient:
     @functools.cached_property
     def _tls(self) -> ssl.SSLContext:
         try:
-            return ssl.create_default_context(cafile=str(self._ca_file) if self._ca_file else None)
+            return client_context(self._ca_file)
         except (OSError, ssl.SSLError) as error:
             raise click.ClickException(
                 f"--ca-file {self._ca_file}: expected a file with certificates: {error}"
@@ -218,14 +222,24 @@ class AdminClient:
 
     @functools.cached_property
     def _token(self) -> str | None:
-        if self._token_file is None:
-            return os.environ.get("KINGBUS_ADMIN_TOKEN") or None
         try:
-            return self._token_file.read_text(encoding="utf-8").strip()
-        except (OSError, UnicodeDecodeError) as error:
-            raise click.ClickException(
-                f"--token-file {self._token_file}: expected a text file with the token: {error}"
-            ) from error
+            if self._token_file is None:
+                return clean_token(os.environ.get("KINGBUS_ADMIN_TOKEN", "")) or None
+            return read_token(self._token_file)
+        except (OSError, ValueError) as error:
+            wanted = "the token" if self._token_file is None else "a text file with the token"
+            raise click.ClickException(f"{self._token_origin}: expected {wanted}: {error}") from error
+
+    @property
+    def _token_origin(self) -> str:
+        return "KINGBUS_ADMIN_TOKEN" if self._token_file is None else f"--token-file {self._token_file}"
+
+    def _unauthorized(self) -> str:
+        if self._token:
+            return f"the node refused the token from {self._token_origin}: expected the one in its admin.token_file"
+        if self._token_file is not None:
+            return f"the node wants a token, and {self._token_origin} is empty"
+        return "the node wants a token: set KINGBUS_ADMIN_TOKEN or give --token-file"
 
     def _no_answer(self) -> click.ClickException:
         if any(isinstance(error, ssl.SSLCertVerificationError) for error in self._silent.values()):
@@ -244,8 +258,6 @@ def _refusal(response: http.client.HTTPResponse) -> str:
     except (ValueError, OSError, http.client.HTTPException):
         problem = None
     detail = problem.get("detail") if isinstance(problem, dict) else None
-    if response.status == 401:
-        return "the node wants a token: set KINGBUS_ADMIN_TOKEN or give --token-file"
     return str(detail or f"HTTP {response.status} {response.reason}")
 
 
@@ -291,8 +303,9 @@ def asks_a_node(command: Callable[_P, _R]) -> Callable[..., _R]:
 
 
 def _urls(addresses: str) -> list[str]:
-    """Of a list with commas; http:// may be left out."""
-    urls = [one if "://" in one else f"http://{one}" for one in map(str.strip, addresses.split(",")) if one]
+    """Split a list at its commas. An address that is not a URL gets http://, and the default port if it has none."""
+    given = filter(None, map(str.strip, addresses.split(",")))
+    urls = [one if "://" in one else f"http://{with_port(one, ADMIN_PORT)}" for one in given]
     if not urls or not all(url.startswith(("http://", "https://")) for url in urls):
         raise click.BadParameter(
             "expected an address such as http://127.0.0.1:8080, or several with commas", param_hint="--admin"

@@ -24,6 +24,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from kingbus_node.raft.errors import RaftError
+from kingbus_node.util.pem import read_pem
 
 CA_CERTIFICATE: Final = "ca.crt"
 CA_KEY: Final = "ca.key"
@@ -103,8 +104,8 @@ class _Authority:
             _write(certificate_file, _pem(made.certificate))
             return made
         try:
-            certificate = x509.load_pem_x509_certificate(certificate_file.read_bytes())
-            key = serialization.load_pem_private_key(key_file.read_bytes(), None)
+            certificate = x509.load_pem_x509_certificate(read_pem(certificate_file))
+            key = serialization.load_pem_private_key(read_pem(key_file), None)
         except (OSError, ValueError, TypeError) as error:
             raise CertificatesError(
                 f"the CA in {folder} cannot make more certificates: expected {CA_CERTIFICATE} and {CA_KEY}: {error}"

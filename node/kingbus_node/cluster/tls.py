@@ -27,6 +27,7 @@ from kingbus_node.cluster.certificates import (
 from kingbus_node.cluster.options import PeerTlsError, TlsFiles
 from kingbus_node.config import Address
 from kingbus_node.raft.errors import ProtocolError
+from kingbus_node.util import pem
 from kingbus_node.util.followed import Followed
 
 logger = logging.getLogger(__name__)
@@ -82,11 +83,11 @@ class PeerTls:
             context.check_hostname = False  # see `check`
             context.verify_mode = ssl.CERT_REQUIRED
             try:
-                context.load_verify_locations(files.ca)
+                pem.load_ca(context, files.ca)
             except (OSError, ValueError) as error:
                 raise PeerTlsError(f"raft.tls.ca {files.ca}: expected CA certificates in PEM: {error}") from error
             try:
-                context.load_cert_chain(files.cert, files.key, password=_no_passphrase)
+                pem.load_certificate(context, files.cert, files.key)
             except (OSError, ValueError) as error:
                 raise PeerTlsError(
                     f"raft.tls.cert {files.cert} and raft.tls.key {files.key}: expected a certificate and its private "
@@ -98,14 +99,9 @@ class PeerTls:
     def _purposes(self) -> frozenset[x509.ObjectIdentifier]:
         path = self._files.cert
         try:
-            return purposes(x509.load_pem_x509_certificate(path.read_bytes()))
+            return purposes(x509.load_pem_x509_certificate(pem.read_pem(path)))
         except (OSError, ValueError, x509.DuplicateExtension) as error:
             raise PeerTlsError(f"raft.tls.cert {path}: expected a certificate in PEM: {error}") from error
-
-
-def _no_passphrase() -> str:
-    """OpenSSL would ask for it on the terminal."""
-    raise ValueError("the private key has a passphrase, which a server cannot be asked for")
 
 
 def _names(connection: ssl.SSLSocket) -> list[str]:

@@ -12,7 +12,6 @@ from __future__ import annotations
 import http.client
 import json
 import os
-import ssl
 import sys
 import time
 from collections.abc import Callable, Mapping
@@ -21,6 +20,8 @@ from urllib.parse import urlsplit
 
 from kingbus_node.kube.api import ApiError, Json, ServiceApi
 from kingbus_node.kube.leader_service import POD_NAME_LABEL
+from kingbus_node.util.pem import client_context
+from kingbus_node.util.tokens import authorization, read_token
 
 _DEADLINE = 20.0
 _STEP = 0.1
@@ -66,10 +67,10 @@ def _admin(environ: Mapping[str, str], method: str, path: str, body: Json | None
     try:
         token_file, ca_file = environ.get("KINGBUS_ADMIN_TOKEN_FILE"), environ.get("KINGBUS_ADMIN_CA_FILE")
         if token_file:
-            headers["Authorization"] = f"Bearer {Path(token_file).read_text().strip()}"
+            headers["Authorization"] = authorization(read_token(Path(token_file)))
         host = url.hostname or "localhost"
         if url.scheme == "https":
-            context = ssl.create_default_context(cafile=ca_file or None)
+            context = client_context(Path(ca_file) if ca_file else None)
             connection = http.client.HTTPSConnection(host, url.port, timeout=_DEADLINE, context=context)
         else:
             connection = http.client.HTTPConnection(host, url.port, timeout=_DEADLINE)

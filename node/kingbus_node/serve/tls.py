@@ -14,6 +14,7 @@ from typing import Final
 
 from kingbus_node.serve.keys import SERVER_CERTIFICATE, SERVER_KEY
 from kingbus_node.serve.settings import ServeOptions
+from kingbus_node.util import pem
 from kingbus_node.util.followed import Followed
 
 logger = logging.getLogger(__name__)
@@ -54,8 +55,8 @@ class TlsContext:
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         certificate, key = self._files[:2]
         try:
-            context.load_cert_chain(certificate, key, password=_no_passphrase)
-            if (own := _OWN.search(certificate.read_bytes())) is not None:
+            pem.load_certificate(context, certificate, key)
+            if (own := _OWN.search(pem.read_pem(certificate))) is not None:
                 context.fingerprint = hashlib.sha256(base64.b64decode(own[1])).digest()
         except (OSError, ValueError) as problem:
             raise TlsError(
@@ -63,7 +64,7 @@ class TlsContext:
             ) from problem
         if len(self._files) == 3:
             try:
-                context.load_verify_locations(self._files[2])
+                pem.load_ca(context, self._files[2])
             except (OSError, ValueError) as problem:
                 raise TlsError(f"{self._files[2]}: expected CA certificates in PEM: {problem}") from problem
             context.verify_mode = ssl.CERT_OPTIONAL
@@ -75,8 +76,3 @@ def tls_context(options: ServeOptions) -> TlsContext:
     if options.tls_certificate is not None and options.tls_key is not None:
         return TlsContext(options.tls_certificate, options.tls_key, options.tls_ca)
     return TlsContext(options.keys_dir / SERVER_CERTIFICATE, options.keys_dir / SERVER_KEY, options.tls_ca)
-
-
-def _no_passphrase() -> str:
-    """OpenSSL would ask for it on the terminal."""
-    raise ValueError("the private key has a passphrase, which a server cannot be asked for")

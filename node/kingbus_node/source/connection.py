@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import pymysql
 from pymysql.connections import Connection
-from pymysql.constants import CLIENT, CR
+from pymysql.constants import CLIENT, CR, ER
 from pymysql.protocol import MysqlPacket
 
 from kingbus_node.config import Address, SourceSettings, SourceTls
@@ -33,6 +33,7 @@ from kingbus_node.source.compression import FLAGS, LEVEL, CompressedStream, choo
 from kingbus_node.source.errors import Disconnected, Refused, SourceError, Stopped
 from kingbus_node.source.link import DumpSocket
 from kingbus_node.source.login import CachingSha2, Forgotten, Sha256
+from kingbus_node.util import pem, text_files
 from kingbus_node.util.tls_errors import forget_tls_errors
 from kingbus_node.util.wakeup import Wakeup
 from kingbus_node.wire.compression import Algorithm
@@ -363,8 +364,8 @@ class SourceConnection:
         opened: Opened | None,
         patience: float,
     ) -> SourceConnection:
-        user = read_user(settings)
-        client = _Client(endpoint.host, user, read_password(settings.password_file), settings, patience)
+        user, password = read_user(settings), read_password(settings.password_file)
+        client = _Client(endpoint.host, user, password, settings, patience)
         sock = _dial(endpoint, wakeup, patience)
         try:
             if opened is not None:
@@ -373,7 +374,11 @@ class SourceConnection:
             client.answer_within(QUERY_TIMEOUT)
         except pymysql.err.MySQLError as error:
             sock.close()
-            raise _translated(error, f"cannot log in to {endpoint} as {user!r}") from error
+            what = f"cannot log in to {endpoint} as {user!r}"
+            hint = text_files.password_hint(password)
+            if _code(error) == ER.ACCESS_DENIED_ERROR and hint and settings.password_file is not None:
+                what += f" (the password in {settings.password_file} {hint})"
+            raise _translated(error, what) from error
         except BaseException as error:
             sock.close()
             if isinstance(error, Exception) and not isinstance(error, SourceError):
@@ -454,11 +459,13 @@ def read_user(settings: SourceSettings) -> str:
     if path is None:
         return settings.user
     try:
-        user = path.read_text(encoding="utf-8").strip()
-    except (OSError, UnicodeDecodeError) as error:
+        user = text_files.read_text(path).strip()
+    except OSError as error:
         raise Refused(f"source.user_file {str(path)!r}: expected a file with the user's name ({error})") from error
     if not user:
         raise Refused(f"source.user_file {str(path)!r}: expected the user's name, found nothing")
+    if "\n" in user:
+        raise Refused(f"source.user_file {str(path)!r}: expected only the user's name, found several lines")
     return user
 
 
@@ -467,7 +474,7 @@ def read_password(path: Path | None) -> bytes:
     if path is None:
         return b""
     try:
-        return path.read_bytes().rstrip(b"\r\n")
+        return text_files.read_password(path)
     except OSError as error:
         raise Refused(
             f"source.password_file {str(path)!r}: expected a file that can be read ({error.strerror})"
@@ -497,9 +504,9 @@ def tls_context(tls: SourceTls) -> ssl.SSLContext | None:
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     try:
         if tls.ca is not None:
-            context.load_verify_locations(cafile=tls.ca)
+            pem.load_ca(context, tls.ca)
         if tls.cert is not None:
-            context.load_cert_chain(tls.cert, tls.key)
+            pem.load_certificate(context, tls.cert, tls.key)
     except OSError as error:  # ssl.SSLError is one
         files = ", ".join(str(path) for path in (tls.ca, tls.cert, tls.key) if path is not None)
         raise Refused(f"source.tls: expected certificates and keys in PEM form in {files}: {error}") from error

@@ -29,6 +29,7 @@ from pymysql.protocol import MysqlPacket
 
 from kingbus_node.config import SourceSettings
 from kingbus_node.source.errors import Refused
+from kingbus_node.util.pem import read_pem
 from kingbus_node.wire.auth import FAST_AUTH_OK, REQUEST_PUBLIC_KEY, sha2_response
 from kingbus_node.wire.handshake import SCRAMBLE_LENGTH
 
@@ -127,7 +128,7 @@ class _AsksForPassword:
         client = self._client
         file = client.settings.public_key_file
         shown = _keys(pem)
-        if not shown or (file is not None and shown[0] not in _pinned(file)):
+        if not shown or (file is not None and shown[0] not in pinned_keys(file)):
             raise Refused(
                 f"{client.host} asks for the password, but has another public key than source.public_key_file: is it "
                 "the right server? Then add its public_key.pem to that file, which may hold several"
@@ -154,9 +155,10 @@ class Sha256(_AsksForPassword):
         return self.password() if self._client.password else b""
 
 
-def _pinned(file: Path) -> list[RSAPublicKey]:
+def pinned_keys(file: Path) -> list[RSAPublicKey]:
+    """Return the keys in ``source.public_key_file``. Raises Refused."""
     try:
-        keys = _keys(file.read_bytes())
+        keys = _keys(read_pem(file))
     except OSError as error:
         raise Refused(
             f"source.public_key_file {str(file)!r}: expected a file that can be read ({error.strerror})"

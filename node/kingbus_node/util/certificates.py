@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from functools import lru_cache
 from pathlib import Path
 
+from kingbus_node.util import text_files
 from kingbus_node.util.files import Stamp, stamp
 
 _SHORT = 56 * 86400.0
@@ -32,7 +33,7 @@ def _life(file: Path, _: Stamp) -> tuple[int, int] | None:
     try:
         from cryptography import x509  # slow to import, and a node may have no certificate to watch
 
-        found = x509.load_pem_x509_certificate(file.read_bytes())
+        found = x509.load_pem_x509_certificate(text_files.read_bytes(file))
     except (OSError, ValueError):
         return None
     return int(found.not_valid_before_utc.timestamp()), int(found.not_valid_after_utc.timestamp())

@@ -27,20 +27,23 @@ class NotTextError(OSError):
 
 def read_bytes(path: Path) -> bytes:
     """Return the file's content, converted to UTF-8 if it starts with a byte order mark. Raises OSError."""
-    data = path.read_bytes()
-    for mark, encoding in _BYTE_ORDER_MARKS:
-        if data.startswith(mark):
-            try:
-                return data.decode(encoding).encode()
-            except UnicodeError:
-                raise NotTextError from None
-    return data
+    return _to_utf8(path.read_bytes())
 
 
 def read_text(path: Path) -> str:
     """Return the file's text without a byte order mark, with LF line endings. Raises OSError."""
+    return decode_text(path.read_bytes())
+
+
+def read_password(path: Path) -> bytes:
+    """Return the file's content without its final line ending. Spaces are part of a password. Raises OSError."""
+    return decode_password(path.read_bytes())
+
+
+def decode_text(data: bytes) -> str:
+    """Return what `read_text` returns for a file with this content. Raises NotTextError."""
     try:
-        text = read_bytes(path).decode()
+        text = _to_utf8(data).decode()
     except UnicodeError:
         raise NotTextError from None
     if "\0" in text:  # UTF-16 without a mark
@@ -48,6 +51,35 @@ def read_text(path: Path) -> str:
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
-def read_password(path: Path) -> bytes:
-    """Return the file's content without its final line ending. Spaces are part of a password. Raises OSError."""
-    return read_bytes(path).rstrip(b"\r\n")
+def decode_password(data: bytes) -> bytes:
+    """Return what `read_password` returns for a file with this content. Raises NotTextError."""
+    password = _to_utf8(data).rstrip(b"\r\n")
+    if b"\0" in password:  # UTF-16 without a mark
+        raise NotTextError
+    return password
+
+
+def password_hint(password: bytes) -> str:
+    """Return a likely reason why this password fails, to follow "the password ...", or "" if there is none."""
+    text = password.decode(errors="replace")
+    if not text:
+        return "is empty"
+    if "\n" in text or "\r" in text:
+        return "contains a line break, which counts as part of it"
+    if text != text.rstrip():
+        return "has trailing spaces, which count as part of it"
+    if text != text.lstrip():
+        return "has leading spaces, which count as part of it"
+    if len(text) > 2 and text[0] + text[-1] in ('""', "''", "\u201c\u201d"):
+        return "is in quotes, which count as part of it"
+    return ""
+
+
+def _to_utf8(data: bytes) -> bytes:
+    for mark, encoding in _BYTE_ORDER_MARKS:
+        if data.startswith(mark):
+            try:
+                return data.decode(encoding).encode()
+            except UnicodeError:
+                raise NotTextError from None
+    return data

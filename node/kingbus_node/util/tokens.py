@@ -5,11 +5,33 @@ from __future__ import annotations
 import threading
 from pathlib import Path
 
+from kingbus_node.util import text_files
 from kingbus_node.util.files import Stamp, stamp
 
 
 class TokenError(Exception):
     """The token file cannot be used; the text is for people."""
+
+
+def clean_token(text: str) -> str:
+    """Return the token without a byte order mark and surrounding white space.
+
+    Raises ValueError if an HTTP header cannot carry it. The message does not quote the token.
+    """
+    token = text.removeprefix("\ufeff").strip()
+    if any(character < " " and character != "\t" for character in token):
+        raise ValueError("found several lines or a control character; keep only the token, on one line")
+    return token
+
+
+def read_token(path: Path) -> str:
+    """Return the token in the file, which may be empty. Raises OSError, and ValueError as `clean_token` does."""
+    return clean_token(text_files.read_text(path))
+
+
+def authorization(token: str) -> str:
+    """Return the Authorization header for `http.client`, which sends Latin-1 where a node expects UTF-8."""
+    return f"Bearer {token}".encode(errors="surrogateescape").decode("latin-1")
 
 
 class TokenFile:
@@ -26,9 +48,9 @@ class TokenFile:
             found = stamp((self._path,))
             with self._lock:
                 if self._known is None or self._known[0] != found:
-                    self._known = (found, self._path.read_text(encoding="utf-8").strip())
+                    self._known = (found, read_token(self._path))
                 token = self._known[1]
-        except (OSError, UnicodeDecodeError) as error:
+        except (OSError, ValueError) as error:
             raise TokenError(
                 f"admin.token_file {self._path}: expected a text file with the token in it: {error}"
             ) from error

@@ -12,13 +12,17 @@ from pathlib import Path
 import pytest
 import yaml
 from click.testing import CliRunner, Result
+from saved_files import in_every_encoding
 from unit.admin.fakes import FakeNode
 from unit.admin.test_admin_http import serving
 from unit.admin.test_certificates_are_followed import write_certificate
 
 from kingbus_node.cli import main
+from kingbus_node.cli.client import _urls
 from kingbus_node.cli.output import seconds, size
+from kingbus_node.cluster import certificates
 from kingbus_node.config import AdminTls
+from kingbus_node.kube import prestop
 
 STATUS: dict[str, object] = {
     "node": "node-1",
@@ -247,6 +251,44 @@ def test_the_token_comes_from_the_environment_or_a_file(admin: Admin, tmp_path: 
     missing = kingbus("status", "--admin", admin.url, "--token-file", str(tmp_path / "gone"))
     assert missing.exit_code == 1
     assert "--token-file" in missing.stderr
+
+
+@in_every_encoding
+def test_token_and_ca_files_are_read_in_every_encoding(tmp_path: Path, encode) -> None:
+    certificates.make(tmp_path, ["127.0.0.1"])
+    (tmp_path / "node-token").write_text("s€cret")
+    (tmp_path / "token").write_bytes(encode("s€cret\n"))
+    (tmp_path / "ca").write_bytes(encode((tmp_path / "ca.crt").read_text()))
+    tls = AdminTls(cert=tmp_path / "127.0.0.1/tls.crt", key=tmp_path / "127.0.0.1/tls.key")
+    with serving(FakeNode(), token_file=tmp_path / "node-token", tls=tls) as server:
+        environment = {
+            "KINGBUS_ADMIN": f"https://{server.address}",
+            "KINGBUS_ADMIN_TOKEN_FILE": str(tmp_path / "token"),
+            "KINGBUS_ADMIN_CA_FILE": str(tmp_path / "ca"),
+        }
+        assert kingbus("status", **environment).exit_code == 0
+        assert prestop._admin(environment, "GET", "/v1/status")["role"] == "leader"
+
+
+def test_token_problems_are_one_line_without_the_token(admin: Admin, tmp_path: Path) -> None:
+    admin.token = "s3cret"
+    assert kingbus("status", "--admin", admin.url, KINGBUS_ADMIN_TOKEN="\ufeffs3cret\r").exit_code == 0
+    file = tmp_path / "token"
+    for content, words in (("s3cret\nmore", "found several lines"), ("s3cret2", "refused the token"), ("", "is empty")):
+        file.write_text(content)
+        (line,) = kingbus("status", "--admin", admin.url, "--token-file", str(file)).stderr.splitlines()
+        assert words in line
+        assert "s3cret" not in line
+
+
+def test_admin_host_without_port_gets_the_default_port() -> None:
+    urls = _urls("node-1, [::1], node-2:9, https://proxy")
+    assert urls == ["http://node-1:8080", "http://[::1]:8080", "http://node-2:9", "https://proxy"]
+
+
+def test_pasted_gtid_sets_are_read() -> None:
+    assert kingbus("gtid", "subtract", "'0-1-5,\\n1-2-7,'", "0-1-5").stdout == "1-2-7\n"
+    assert kingbus("gtid", "subtract", "0-1-5 7", "0-1-5").exit_code == 2
 
 
 def test_nobody_at_the_address_is_exit_code_1_and_one_sentence_on_stderr() -> None:

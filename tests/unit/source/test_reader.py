@@ -244,6 +244,15 @@ def test_a_wrong_password_is_refused_and_a_changed_file_is_read_again(
     assert "sesame" not in repr(reader.status())
 
 
+@pytest.mark.parametrize(("content", "hint"), [("open sesame \r\n", "has trailing spaces"), ("\n", "is empty")])
+def test_denied_login_mentions_what_is_odd_about_the_password(setup: Setup, content: str, hint: str) -> None:
+    setup.password_file.write_text(content)
+    setup.source.refusal = (1045, "Access denied for user 'repl'@'localhost'")
+    message = refusal(setup.started())
+    assert f"the password in {setup.password_file} {hint}" in message
+    assert "sesame" not in message
+
+
 def test_a_password_file_that_is_missing_is_named(setup: Setup) -> None:
     setup.password_file.unlink()
     reader = setup.started()

@@ -1,0 +1,62 @@
+"""Loads certificates and keys into `ssl` contexts, also from files in UTF-16 or with byte order marks.
+
+All functions raise OSError, of which ssl.SSLError is a subclass.
+"""
+
+from __future__ import annotations
+
+import codecs
+import contextlib
+import os
+import ssl
+from collections.abc import Iterator
+from pathlib import Path
+
+from kingbus_node.util import text_files
+
+
+def read_pem(path: Path) -> bytes:
+    """Return the file in UTF-8 without byte order marks. A chain that was made with ``cat`` may have several."""
+    return text_files.read_bytes(path).replace(codecs.BOM_UTF8, b"")
+
+
+def load_ca(context: ssl.SSLContext, path: Path) -> None:
+    """Make the context trust the certificates in the file."""
+    text = _converted_ca(path)
+    context.load_verify_locations(cafile=None if text else path, cadata=text)
+
+
+def load_certificate(context: ssl.SSLContext, certificate: Path, key: Path | None) -> None:
+    """Make the context present the certificate. Without `key`, the key is in the certificate's file."""
+    with _for_openssl(certificate) as certificate_path, _for_openssl(key or certificate) as key_path:
+        context.load_cert_chain(certificate_path, key_path, password=_refuse_passphrase)
+
+
+def client_context(ca: Path | None) -> ssl.SSLContext:
+    """Return Python's default client context, which trusts only `ca`, or without it the system's authorities."""
+    text = None if ca is None else _converted_ca(ca)
+    return ssl.create_default_context(cafile=None if text else ca, cadata=text)
+
+
+def _converted_ca(path: Path) -> str | None:
+    """Return the certificates as text, or None if OpenSSL is to read the file itself."""
+    pem = read_pem(path)
+    return None if pem == path.read_bytes() else pem.decode("ascii", "ignore") or None
+
+
+@contextlib.contextmanager
+def _for_openssl(path: Path) -> Iterator[Path]:
+    """Yield a path that OpenSSL can read. `ssl` takes keys only by path, and a converted key must not reach a disk."""
+    pem = read_pem(path)
+    if pem == path.read_bytes():
+        yield path
+        return
+    with os.fdopen(os.memfd_create("pem"), "wb") as file:
+        file.write(pem)
+        file.flush()
+        yield Path(f"/proc/self/fd/{file.fileno()}")
+
+
+def _refuse_passphrase() -> str:
+    """Stop OpenSSL from asking for the passphrase on the terminal."""
+    raise OSError("the private key has a passphrase; remove it with `openssl pkey -in KEY -out NEW-KEY`")
