@@ -317,6 +317,7 @@ class Session:
         """Go through the conversation to its end; returns when the client has proven who it is, and may come so."""
         # In the log and in the answer: before the login a name may be long, and anybody's.
         named = user[: limits.KEPT_TEXT]
+        hint = "" if account is None else account.hint
         waited: float | None = None
         try:
             while True:
@@ -329,7 +330,8 @@ class Session:
                 step = login.proceed(self._channel.recv_packet(limits.LOGIN_PACKET))
         except (DisconnectedError, PeerTimeoutError, MalformedError):
             if login.doubted:  # who has heard that does not have to wait for the end to know that the guess was wrong
-                self._failed(access_denied(named, self.facts.host, using_password=True), "it left before it was told")
+                why = "; ".join(filter(None, ("it left before it was told", hint)))
+                self._failed(access_denied(named, self.facts.host, using_password=True), why)
             raise
         unencrypted = account is not None and account.require_tls and not self.facts.tls
         if step.outcome is Outcome.ACCEPTED and account is not None and not unencrypted:
@@ -344,7 +346,7 @@ class Session:
                 "Client does not support authentication protocol requested by server; consider upgrading MySQL client",
             )
         refusal = access_denied(named, self.facts.host, using_password=login.using_password)
-        delay = self._failed(refusal, "this user must use TLS" if unencrypted else "")
+        delay = self._failed(refusal, "this user must use TLS" if unencrypted else hint)
         # The answer to a guess is worth waiting for; only this connection's thread waits.
         self._channel.pause(max(0.0, delay - (waited or 0.0)))
         raise refusal

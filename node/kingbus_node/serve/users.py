@@ -7,7 +7,7 @@ A YAML list. Each item names a `user` and one of
 
 - `password`: in the file itself,
 - `password_file`: the name of a file that holds only the password (relative to the users file; a line end at its end
-  is not part of it), as a mounted Secret does,
+  is not part of it), as a mounted Secret does. An empty file is refused: only `password: ""` means no password,
 - `auth_string`: what the server stored: ``*`` and 40 hexadecimal digits for mysql_native_password, ``$A$005$...`` for
   caching_sha2_password, as SELECT authentication_string FROM mysql.user prints it; or, because that salt holds
   unprintable bytes, ``0x`` and hexadecimal digits as SHOW CREATE USER prints it with print_identified_with_as_hex,
@@ -26,16 +26,15 @@ against. The files are read again when one of them changes; a mistake then leave
 
 from __future__ import annotations
 
+import functools
 import hmac
 import logging
 import threading
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
-
-import yaml
+from typing import Final, TypeVar
 
 from kingbus_node.serve.sql.privileges import (
     ALL,
@@ -44,6 +43,8 @@ from kingbus_node.serve.sql.privileges import (
     privileges_of,
 )
 from kingbus_node.util.files import Stamp, stamp
+from kingbus_node.util.text_files import decode_password, decode_text, password_hint
+from kingbus_node.util.yaml_text import Document, YamlError, parse_yaml
 from kingbus_node.wire.auth import Account, Plugin, Sha2Stored, native_hash, sha2_digest
 
 logger = logging.getLogger(__name__)
@@ -58,13 +59,16 @@ _LIST: Final = "users.yaml"
 _PROOFS: Final = ("password", "password_file", "auth_string")
 _BOTH: Final = (Plugin.CACHING_SHA2, Plugin.NATIVE)
 
+_Content = TypeVar("_Content", str, bytes)
+
 
 @dataclass(slots=True)
 class User(Account):
-    """An account, and what it may do. require_tls: only over TLS."""
+    """An account, and what it may do. require_tls: only over TLS. hint: for the log when a login fails."""
 
     privileges: Privileges = ALL
     require_tls: bool = False
+    hint: str = ""
 
 
 class UsersError(Exception):
@@ -79,15 +83,34 @@ class _NoPasswordError(UsersError):
         self.user = user
 
 
-def _read(path: Path) -> bytes:
+def _read(path: Path, decode: Callable[[bytes], _Content]) -> _Content:
     try:
         with path.open("rb") as file:
             data = file.read(_MAX_FILE + 1)
+        if len(data) > _MAX_FILE:
+            raise UsersError(f"{path}: expected at most {_MAX_FILE} bytes")
+        return decode(data)
     except OSError as problem:
         raise UsersError(f"{path}: cannot be read: {problem.strerror}") from problem
-    if len(data) > _MAX_FILE:
-        raise UsersError(f"{path}: expected at most {_MAX_FILE} bytes")
-    return data
+
+
+def _read_password(path: Path, user: str) -> bytes:
+    """Refuse an empty file: it comes from an unset variable or an unfinished write, and would let anyone log in."""
+    password = _read(path, decode_password)
+    if not password.strip():
+        raise UsersError(
+            f"{path}: the password file of user {user!r} is empty. Write the password into it; an account without a "
+            f'password needs `password: ""` in {_LIST}'
+        )
+    return password
+
+
+def _read_list(path: Path) -> Document:
+    try:
+        return parse_yaml(_read(path, decode_text))
+    except YamlError as problem:
+        key = f" ({problem.duplicate}). Begin each user with a dash" if problem.duplicate in _KEYS else ""
+        raise UsersError(f"{path}: {problem}{key}") from None
 
 
 def load_users(path: Path) -> tuple[dict[str, User], tuple[Path, ...]]:
@@ -114,16 +137,16 @@ def replication_user(path: Path) -> str | None:
 
 def clear_password(path: Path, user: str) -> str | None:
     """The password of an account of the users file, where that has it and not only a hash of it."""
+    file = path / _LIST if path.is_dir() else path
     try:
-        if path.is_dir() and (path / user).is_file() and user != _LIST:
-            return _read(path / user).rstrip(b"\r\n").decode()
-        file = path / _LIST if path.is_dir() else path
-        listed = yaml.safe_load(_read(file))
-        found = next(item for item in listed if item["user"] == user)
-        if "password" in found:
-            return str(found["password"])
-        return _read(file.parent / found["password_file"]).rstrip(b"\r\n").decode()
-    except (UsersError, yaml.YAMLError, OSError, ValueError, TypeError, KeyError, StopIteration):
+        listed = _read_list(file).value if file.is_file() else None
+        for item in listed if isinstance(listed, list) else ():
+            if item["user"] == user:
+                if item.get("password") is not None:
+                    return str(item["password"])
+                return _read_password(file.parent / item["password_file"], user).decode()
+        return _read_password(path / user, user).decode() if path.is_dir() and user != _LIST else None
+    except (UsersError, OSError, ValueError, TypeError, KeyError):
         return None
 
 
@@ -131,20 +154,19 @@ def _load_list(path: Path, *, beside: bool = False) -> tuple[dict[str, User], li
     """`beside`: it says more about files beside it, which may come later, as they may be of another Secret. Until then
     nobody is let in under such a name.
     """
-    try:
-        document = yaml.safe_load(_read(path).decode("utf-8"))
-    except (yaml.YAMLError, ValueError, RecursionError) as problem:  # ValueError: no UTF-8, or a date of 31 February
-        mark = getattr(problem, "problem_mark", None)  # the text around it may be a password: only say where
-        where = f" (line {mark.line + 1})" if mark is not None else ""
-        raise UsersError(f"{path}: expected YAML in UTF-8{where}") from None
-    if document is None:
-        document = []
-    if not isinstance(document, list):
-        raise UsersError(f"{path}: expected a list of users, found {_kind(document)}")
+    document = _read_list(path)
+    items = [] if document.value is None else document.value
+    if not isinstance(items, list):
+        raise UsersError(f"{path}: expected a list of users, found {_kind(items)}")
+
+    def place(number: int, key: str) -> str:
+        line = document.line(number, key)
+        return f"{path}: line {line}: [{number}]" + (f".{key}" if key in _KEYS else "")
+
     accounts: dict[str, User] = {}
     files: list[Path] = []
-    for number, item in enumerate(document):
-        where = f"{path}: [{number}]"
+    for number, item in enumerate(items):
+        where = functools.partial(place, number)
         try:
             account, extra = _account(where, item, path.parent)
         except _NoPasswordError as missing:
@@ -152,8 +174,10 @@ def _load_list(path: Path, *, beside: bool = False) -> tuple[dict[str, User], li
                 raise
             logger.warning("%s; until it is there %s cannot log in", missing, missing.user)
             account, extra = User(missing.user, _BOTH), []
+        if account.empty and not document.is_quoted(number, "password"):  # `password: |` with nothing below it
+            raise UsersError(f'{where("password")} ({account.user}): is empty. Write the password, or "" for none')
         if account.user in accounts:
-            raise UsersError(f"{where}.user: {account.user!r} is there twice: expected each user once")
+            raise UsersError(f"{where('user')}: {account.user!r} is there twice: expected each user once")
         accounts[account.user] = account
         files += extra
     return accounts, files
@@ -170,9 +194,9 @@ def _load_folder(folder: Path) -> tuple[dict[str, User], tuple[Path, ...]]:
         listed, apart = _load_list(folder / _LIST, beside=True)
         apart.append(folder / _LIST)
     accounts = {
-        file.name: _with_password(str(file), file.name, _read(file).rstrip(b"\r\n"), None)
+        file.name: _with_password(str(file), file.name, _read_password(file, file.name), None)
         for file in files
-        if file not in apart
+        if file not in apart and file.name not in listed
     }
     return accounts | listed, (folder, *files, *apart)
 
@@ -182,30 +206,35 @@ def _kind(value: object) -> str:
     return kinds.get(type(value), "a number")
 
 
-def _account(where: str, item: object, folder: Path) -> tuple[User, list[Path]]:
+def _account(where: Callable[[str], str], item: object, folder: Path) -> tuple[User, list[Path]]:
+    """Check one entry. `where` gives the place of a key for messages, and that of the entry for ""."""
     if not isinstance(item, Mapping):
-        raise UsersError(f"{where}: expected a mapping with user and password, found {_kind(item)}")
+        raise UsersError(f"{where('')}: expected a mapping with user and password, found {_kind(item)}")
     for key in item:
         if key not in _KEYS:
             # Without a value it may be a password, or the rest of one: {password:secret} and {password: with, comma}.
             found = "a key without a value" if item[key] is None else f"unknown key {key!r}"
-            raise UsersError(f"{where}: {found}: expected {', '.join(sorted(_KEYS))}")
+            raise UsersError(f"{where(str(key))}: {found}: expected {', '.join(sorted(_KEYS))}")
     user = item.get("user")
     if not isinstance(user, str) or not 1 <= len(user) <= _MAX_USER_CHARACTERS:
         raise UsersError(
-            f"{where}.user: expected a name of 1 to {_MAX_USER_CHARACTERS} characters, found {_kind(user)}"
+            f"{where('user')}: expected a name of 1 to {_MAX_USER_CHARACTERS} characters, found {_kind(user)}"
         )
     given = [name for name in _PROOFS if item.get(name) is not None]
     if len(given) != 1:
         found = " and ".join(given) or "none"
-        raise UsersError(f"{where} ({user}): expected one of {', '.join(_PROOFS)}, found {found}")
-    proof = item[given[0]]
+        raise UsersError(f"{where('')} ({user}): expected one of {', '.join(_PROOFS)}, found {found}")
+    kind, proof = given[0], item[given[0]]
     if not isinstance(proof, str):
-        raise UsersError(f"{where}.{given[0]} ({user}): expected a text (put it in quotes), found {_kind(proof)}")
-    plugins = _plugins(where, user, item.get("plugins"))
-    account, files = _proven(where, user, given[0], proof, plugins, folder)
-    account.privileges = _privileges(where, user, item.get("privileges"))
-    account.require_tls = _truth(where, user, "require_tls", item.get("require_tls", False))
+        raise UsersError(f"{where(kind)} ({user}): expected a text (put it in quotes), found {_kind(proof)}")
+    # A key whose items are commented out is null. It must not count as absent, which allows everything.
+    plugins = _plugins(where("plugins"), user, item["plugins"]) if "plugins" in item else None
+    account, files = _proven(where(kind), user, kind, proof, plugins, folder)
+    if plugins is not None and plugins != account.plugins:
+        raise UsersError(f"{where('plugins')} ({user}): this auth_string is for {account.plugins[0]} only")
+    if "privileges" in item:
+        account.privileges = _privileges(where("privileges"), user, item["privileges"])
+    account.require_tls = _truth(where("require_tls"), user, item.get("require_tls", False))
     return account, files
 
 
@@ -213,45 +242,41 @@ def _proven(
     where: str, user: str, kind: str, proof: str, plugins: tuple[Plugin, ...] | None, folder: Path
 ) -> tuple[User, list[Path]]:
     if kind == "auth_string":
-        return _stored(where, user, proof, plugins), []
+        return _stored(where, user, proof), []
     if kind == "password":
         return _with_password(where, user, proof.encode("utf-8"), plugins), []
     file = folder / proof
     try:
-        password = _read(file)
+        password = _read_password(file, user)
     except UsersError as problem:
         if isinstance(problem.__cause__, FileNotFoundError):
             raise _NoPasswordError(str(problem), user) from None
         raise
-    return _with_password(where, user, password.rstrip(b"\r\n"), plugins), [file]
+    return _with_password(where, user, password, plugins), [file]
 
 
 def _privileges(where: str, user: str, given: object) -> Privileges:
     if given is None:
-        return ALL
+        raise UsersError(f"{where} ({user}): has no items. List the privileges, or write [] for none or [ALL] for all")
     names = ", ".join(Privilege)
     if not isinstance(given, list) or any(not isinstance(name, str) for name in given):
-        raise UsersError(f"{where}.privileges ({user}): expected a list of {names} or ALL, found {_kind(given)}")
+        raise UsersError(f"{where} ({user}): expected a list of {names} or ALL, found {_kind(given)}")
     try:
         return privileges_of(given)
     except ValueError as unknown:
-        raise UsersError(
-            f"{where}.privileges ({user}): unknown privilege {str(unknown)!r}: expected {names} or ALL"
-        ) from None
+        raise UsersError(f"{where} ({user}): unknown privilege {str(unknown)!r}: expected {names} or ALL") from None
 
 
-def _truth(where: str, user: str, key: str, given: object) -> bool:
+def _truth(where: str, user: str, given: object) -> bool:
     if not isinstance(given, bool):
-        raise UsersError(f"{where}.{key} ({user}): expected true or false, found {_kind(given)}")
+        raise UsersError(f"{where} ({user}): expected true or false, found {_kind(given)}")
     return given
 
 
-def _plugins(where: str, user: str, given: object) -> tuple[Plugin, ...] | None:
-    if given is None:
-        return None
+def _plugins(where: str, user: str, given: object) -> tuple[Plugin, ...]:
     names = [str(plugin) for plugin in Plugin]
     if not isinstance(given, list) or not given or any(name not in names for name in given):
-        raise UsersError(f"{where}.plugins ({user}): expected a list of {' and '.join(names)}")
+        raise UsersError(f"{where} ({user}): expected a list of {' and '.join(names)}")
     return tuple(dict.fromkeys(Plugin(name) for name in given))
 
 
@@ -260,18 +285,20 @@ def _with_password(where: str, user: str, password: bytes, plugins: tuple[Plugin
         raise UsersError(
             f"{where} ({user}): expected a password of at most {_MAX_PASSWORD_BYTES} bytes, none of them NUL"
         )
+    hint = password_hint(password)
     return User(
         user,
         plugins or _BOTH,
         native=native_hash(password) if password else None,
         sha2=sha2_digest(password) if password else None,
         empty=not password,
+        hint=hint and f"the password of this user in serve.users_file {hint}",
     )
 
 
-def _stored(where: str, user: str, text: str, plugins: tuple[Plugin, ...] | None) -> User:
+def _stored(where: str, user: str, text: str) -> User:
     problem = UsersError(
-        f"{where}.auth_string ({user}): expected * and 40 hexadecimal digits (mysql_native_password) or $A$005$ and 63 "
+        f"{where} ({user}): expected * and 40 hexadecimal digits (mysql_native_password) or $A$005$ and 63 "
         "bytes (caching_sha2_password), as they are or as 0x and hexadecimal digits"
     )
     try:
@@ -285,8 +312,6 @@ def _stored(where: str, user: str, text: str, plugins: tuple[Plugin, ...] | None
             account = User(user, (Plugin.CACHING_SHA2,), sha2_stored=Sha2Stored.parse(raw))
     except ValueError:
         raise problem from None
-    if plugins is not None and plugins != account.plugins:
-        raise UsersError(f"{where}.plugins ({user}): this auth_string is for {account.plugins[0]} only")
     return account
 
 
@@ -322,6 +347,12 @@ class Users:
         with self._lock:
             self._refresh()
             return self._accounts.get(user)
+
+    def problem(self) -> str:
+        """Return why the files as they are now were not loaded, or "" if they were."""
+        with self._lock:
+            self._refresh()
+            return self._trouble
 
     def decoy(self, user: str, key: bytes) -> Account:
         """What stands for a name that is nobody's (`Account.decoy`): of the kind of some account, by chance, but for a
@@ -366,3 +397,22 @@ class Users:
             if files == self._files:
                 return accounts, seen
             self._files = files
+
+
+class UsersFileCheck:
+    """Tells the core process whether the serve processes can load the users file. Thread-safe.
+
+    It applies their rules, so it looks at the files at most once a second, and reads valid ones only after a change.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._users: Users | None = None
+
+    def problem(self) -> str:
+        """Return one line that says what is wrong with the users file, or "" if nothing is."""
+        try:
+            self._users = self._users or Users(self._path)
+        except UsersError as problem:
+            return str(problem)
+        return self._users.problem()

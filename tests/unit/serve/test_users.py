@@ -117,10 +117,9 @@ def test_privileges_have_the_names_that_grant_has(tmp_path: Path, names: str, pr
         ("- {user: a, password: s3cret, require_tls: 1}", "expected true or false, found a number"),
         ("- {user: a, password:s3cret}", r"\[0\]: a key without a value: expected auth_string, password"),
         ("- {user: a, password: so, s3cret}", r"\[0\]: a key without a value: expected auth_string, password"),
-        ("- {user: a, password: 's3cret", r"expected YAML in UTF-8 \(line"),
-        ("- {user: s3cret, password: 2024-02-31}", "expected YAML in UTF-8"),
-        ("- {user: s3cret, password: 0x_}", "expected YAML in UTF-8"),
-        ("[s3cret, " * 5000, "expected YAML in UTF-8"),
+        ("- {user: a, password: 's3cret", "line 1, column 30: not valid YAML: check the quotes"),
+        ("- {user: s3cret, password: 0x_}", "not valid YAML"),
+        ("[s3cret, " * 5000, "not valid YAML"),
         (r'- {user: a, password: "s3cret\ud800"}', "users.yaml: a text in it has a character that is none"),
         (r'- {user: a, password_file: "s3cret\0"}', "users.yaml: a text in it has a character that is none"),
     ],
@@ -166,7 +165,7 @@ def test_a_rotated_password_is_in_force_without_a_restart(tmp_path: Path, monkey
     assert watched.digest("other") == sha2_digest(b"three")
 
 
-@pytest.mark.parametrize("mistake", ["- {user: repl}", "- {user: repl, password: 2024-02-31}"])
+@pytest.mark.parametrize("mistake", ["- {user: repl}", "- {user: repl, password: 0x_}"])
 def test_a_mistake_leaves_the_old_users_in_force(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, mistake: str
 ) -> None:
@@ -292,7 +291,7 @@ def test_an_alias_in_the_list_is_not_a_user_besides(tmp_path: Path) -> None:
 
 def test_a_mistake_in_the_list_of_a_folder_lets_nobody_in_unlimited(tmp_path: Path) -> None:
     _mounted(tmp_path, "1", {"cdc": "x", "users.yaml": "- {user: cdc, password_file: cdc, privilege: []}"})
-    with pytest.raises(UsersError, match=r"users\.yaml: \[0\]: unknown key 'privilege'"):
+    with pytest.raises(UsersError, match=r"users\.yaml: line 1: \[0\]: unknown key 'privilege'"):
         load_users(tmp_path)
 
 
