@@ -23,6 +23,7 @@ _MODULES: Final = {
     "binlogs": "binlogs",
     "certs": "certs",
     "completion": "completion",
+    "config": "config",
     "gtid": "gtid",
     "init": "cluster",
     "leader": "cluster",

@@ -16,6 +16,7 @@ kingbus binlogs list --admin 10.0.0.1:8080
 kingbus binlogs purge --before 7d
 kingbus certs 10.0.0.1 10.0.0.2 10.0.0.3 --to certs
 kingbus completion bash
+kingbus config check --config /etc/kingbus/kingbus.yaml
 kingbus demo --flavor mariadb
 kingbus gtid contains "$(kingbus gtid executed)" 3e11fa47-71ca-11e1-9e33-c80aa9429562:1-9104
 kingbus gtid executed

@@ -19,8 +19,8 @@ INTRODUCTION = """\
 
 <!-- Made from the code by `make docs`: change the help texts in node/kingbus_node/cli instead. -->
 
-`kingbus` runs a node, and asks and orders running ones. All commands but `node`, `setup`, `certs`, `demo`,
-`restore` and `archive verify` talk to
+`kingbus` runs a node, and asks and orders running ones. All commands but `node`, `config check`, `setup`, `certs`,
+`demo`, `restore` and `archive verify` talk to
 the admin API of one node, any of them: what only the leader can do is passed on to it ([the API](http.md)).
 
 - **Which node.** `--admin URL`, or `KINGBUS_ADMIN`; `http://127.0.0.1:8080` if neither is given. `--ca-file` verifies

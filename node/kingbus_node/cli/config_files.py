@@ -1,0 +1,137 @@
+"""Reads every file that a configuration names, with the loaders that a node uses, for ``kingbus config check``."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import ssl
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from logging.handlers import BufferingHandler
+from pathlib import Path
+
+from kingbus_node.cluster.options import PeerTlsError, TlsFiles
+from kingbus_node.cluster.tls import PeerTls
+from kingbus_node.config import AdminTls, ArchiveSettings, Config, ServeTls, SourceSettings, SourceTls
+from kingbus_node.serve import users
+from kingbus_node.serve.sql.privileges import ALL
+from kingbus_node.source.connection import read_password, read_user
+from kingbus_node.source.errors import Refused
+from kingbus_node.source.login import pinned_keys
+from kingbus_node.util import pem
+from kingbus_node.util.certificates import first_end
+from kingbus_node.util.text_files import password_hint
+from kingbus_node.util.tokens import TokenError, TokenFile
+
+
+@dataclass(slots=True)
+class Findings:
+    """What the files hold. Nothing in it is secret."""
+
+    problems: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+    users: list[dict[str, object]] = field(default_factory=list)
+
+    @contextlib.contextmanager
+    def checking(self, setting: str, *failures: type[Exception]) -> Iterator[None]:
+        """Record one of `failures` as a problem of `setting`, and carry on."""
+        try:
+            yield
+        except failures as error:
+            # The loaders of the source's account name the reader's settings, also for the administrator's files.
+            message = str(error).removeprefix("source.user_file ").removeprefix("source.password_file ")
+            self.problems.append(message if message.startswith(setting) else f"{setting}: {message}")
+
+
+def check_files(config: Config) -> Findings:
+    """Load all files, and return every problem rather than the first."""
+    found = Findings()
+    _check_users(config.serve.users_file, found)
+    _check_source(config.source, found)
+    _check_tls(config, found)
+    _check_archive(config.archive, found)
+    if config.admin.token_file is not None:
+        with found.checking("admin.token_file", TokenError):
+            TokenFile(config.admin.token_file).read()
+    return found
+
+
+def _check_users(path: Path, found: Findings) -> None:
+    logged = BufferingHandler(capacity=2**31)  # the loader logs listed users whose password file is missing
+    logged.setLevel(logging.WARNING)
+    users.logger.addHandler(logged)
+    with found.checking("serve.users_file", users.UsersError), contextlib.ExitStack() as stack:
+        stack.callback(users.logger.removeHandler, logged)
+        accounts, _ = users.load_users(path)
+        found.warnings += [f"serve.users_file: {record.getMessage()}" for record in logged.buffer]
+        if not accounts:
+            found.warnings.append(f"serve.users_file: {path} names no user, so nobody can log in")
+        for name, user in accounts.items():
+            privileges = ["ALL"] if user.privileges == ALL else sorted(map(str, user.privileges))
+            found.users.append(
+                {
+                    "user": name,
+                    "has_password": not user.empty,
+                    "require_tls": user.require_tls,
+                    "privileges": privileges,
+                }
+            )
+            if user.hint:
+                found.warnings.append(f"user {name!r}: {user.hint}")
+
+
+def _check_source(source: SourceSettings, found: Findings) -> None:
+    failover = source.failover
+    for prefix, user_file, password_file in (
+        ("source.", source.user_file, source.password_file),
+        ("source.failover.admin_", failover.admin_user_file, failover.admin_password_file),
+    ):
+        with found.checking(f"{prefix}user_file", Refused):
+            read_user(source.model_copy(update={"user_file": user_file}))
+        with found.checking(f"{prefix}password_file", Refused):
+            if password_file is not None and (hint := password_hint(read_password(password_file))):
+                found.warnings.append(f"{prefix}password_file: the password in {password_file} {hint}")
+    if source.public_key_file is not None:
+        with found.checking("source.public_key_file", Refused):
+            pinned_keys(source.public_key_file)
+
+
+def _check_tls(config: Config, found: Findings) -> None:
+    raft = config.raft.tls
+    if raft.ca is not None and raft.cert is not None and raft.key is not None:
+        with found.checking("raft.tls", PeerTlsError):
+            PeerTls(TlsFiles(raft.ca, raft.cert, raft.key))
+    others: dict[str, ServeTls | SourceTls | AdminTls] = {
+        "serve": config.serve.tls,
+        "source": config.source.tls,
+        "admin": config.admin.tls,
+    }
+    for name, tls in others.items():
+        if tls.cert is not None:
+            setting = f"{name}.tls: expected a certificate in {tls.cert} and its private key in {tls.key}, in PEM"
+            with found.checking(setting, OSError):
+                pem.load_certificate(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), tls.cert, tls.key)
+    authorities = {name: tls.ca for name, tls in others.items()} | {"archive": config.archive.tls.ca}
+    for name, ca in authorities.items():
+        if ca is not None:
+            with found.checking(f"{name}.tls.ca: expected CA certificates in {ca}, in PEM", OSError):
+                pem.client_context(ca)
+    for name, cert in ({"raft": raft.cert} | {name: tls.cert for name, tls in others.items()}).items():
+        if cert is not None and (end := first_end([cert])) is not None and end < time.time():
+            when = datetime.fromtimestamp(end, UTC)
+            found.warnings.append(f"{name}.tls.cert: {cert} expired on {when:%Y-%m-%d}. Replace it")
+
+
+def _check_archive(archive: ArchiveSettings, found: Findings) -> None:
+    if archive.credentials_file is not None:
+        from kingbus_node.archive.bucket import BucketError, _credentials
+
+        with found.checking("archive.credentials_file", BucketError):
+            _credentials(archive.credentials_file)
+    if archive.encryption.key_file is not None:
+        from kingbus_node.archive.parcel import Keys, ParcelError
+
+        with found.checking("archive.encryption.key_file", ParcelError, OSError):
+            Keys.read(archive.encryption.key_file)

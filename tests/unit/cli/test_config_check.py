@@ -1,0 +1,160 @@
+"""``kingbus config check`` reads the configuration and its files, starts nothing, and prints no secret."""
+
+from __future__ import annotations
+
+import json
+import socket
+
+import pytest
+from click.testing import CliRunner
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import rsa
+from saved_files import in_every_encoding
+
+from kingbus_node.cli import main
+from kingbus_node.cluster import certificates
+
+CONFIGURATION = """\
+node: {name: n1, data_dir: data}
+raft: {listen: 127.0.0.1, tls: {ca: raft/ca.crt, cert: raft/tls.crt, key: raft/tls.key}}
+serve: {tls: {ca: serve/ca.crt, cert: serve/tls.crt, key: serve/tls.key}}
+admin: {token_file: token, tls: {ca: admin/ca.crt, cert: admin/tls.crt, key: admin/tls.key}}
+source:
+  endpoints: [127.0.0.1]
+  user_file: user
+  password_file: password
+  public_key_file: source.pem
+  tls: {ca: source/ca.crt, cert: source/tls.crt, key: source/tls.key}
+  failover: {admin_user_file: dba, admin_password_file: dba.password}
+archive:
+  url: s3://bucket/prefix
+  endpoint: http://127.0.0.1:1
+  credentials_file: credentials
+  encryption: {key_file: keys}
+  tls: {ca: archive/ca.crt}
+"""
+KEY = "5ec2e7" * 10 + "0000"
+FILES = {
+    "kingbus.yaml": CONFIGURATION,
+    "users.yaml": "- {user: repl, password_file: repl.password, privileges: [REPLICATION SLAVE]}\n"
+    "- {user: dba, password: s3cret-inline, require_tls: true}\n",
+    "user": "reader\n",
+    "dba": "dba\n",
+    **{name: f"s3cret-{name}\n" for name in ("repl.password", "password", "dba.password", "token")},
+    "credentials": "[default]\naws_access_key_id = s3cret-id\naws_secret_access_key = s3cret-key\n",
+    "keys": f"{KEY}\n",
+}
+
+
+@pytest.fixture(scope="module")
+def public_key():
+    key = rsa.generate_private_key(65537, 2048).public_key()
+    return key.public_bytes(serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo)
+
+
+@pytest.fixture
+def folder(tmp_path, public_key, monkeypatch):
+    monkeypatch.setattr(socket, "socket", lambda *_, **__: pytest.fail("a socket was opened"))
+    certificates.make(tmp_path, ["raft", "serve", "admin", "source", "archive"])
+    (tmp_path / "source.pem").write_bytes(public_key)
+    for name, content in FILES.items():
+        (tmp_path / name).write_text(content)
+    return tmp_path
+
+
+def check(folder, *more, **environment):
+    arguments = ["config", "check", "--config", str(folder / "kingbus.yaml"), *more]
+    result = CliRunner(env=environment).invoke(main, arguments, catch_exceptions=False)
+    for secret in ("s3cret", KEY, "PRIVATE KEY"):
+        assert secret not in result.output
+    return result
+
+
+def test_prints_effective_settings_and_users_and_writes_nothing(folder):
+    before = sorted(folder.rglob("*"))
+    result = check(folder, KINGBUS_STORAGE__RETENTION__MAX_AGE="36 hours")
+    assert (result.exit_code, result.stderr) == (0, "")
+    lines = [" ".join(line.split()) for line in result.stdout.splitlines()]
+    assert {
+        "storage.retention.max_age 36h",
+        "storage.retention.max_bytes 50GiB",
+        "source.retry.initial 100ms",
+        "source.endpoints 127.0.0.1:3306",
+        "raft.listen 127.0.0.1:7401",
+        f"source.password_file {folder}/password",
+        "repl yes no REPLICATION SLAVE",
+        "dba yes yes ALL",
+    } <= set(lines)
+    assert sorted(folder.rglob("*")) == before
+
+
+@in_every_encoding
+def test_result_is_the_same_in_every_encoding(folder, encode):
+    expected = check(folder, "-o", "json").stdout
+    for file in folder.rglob("*"):
+        if file.is_file() and file.name not in ("credentials", "keys"):
+            file.write_bytes(encode(file.read_text()))
+    result = check(folder, "-o", "json")
+    assert (result.exit_code, result.stderr, result.stdout) == (0, "", expected)
+
+
+def test_warnings_go_to_stderr_and_into_json(folder):
+    (folder / "kingbus.yaml").write_text(
+        "source: {endpoints: [127.0.0.1], user: u, password_file: password}\n"
+        "storage: {retention: {max_age: 7}}\narchive: {endpoint: 'http://127.0.0.1:1'}\n"
+    )
+    (folder / "password").write_text("\n")
+    (folder / "repl.password").write_text("s3cret \n")
+    result = check(folder, "-o", "json", KINGBUS_STORAGE_RETENTION_MAX_AGE="3d")
+    answer = json.loads(result.stdout)
+    assert result.exit_code == 0
+    assert answer["settings"]["storage"]["retention"]["max_age"] == "7s"
+    assert result.stderr.splitlines() == [f"Warning: {warning}" for warning in answer["warnings"]]
+    expected = ("means 7 seconds", "nothing is archived", "MAX_AGE is ignored", "trailing spaces", "password is empty")
+    for words, warning in zip(expected, answer["warnings"], strict=True):
+        assert words in warning
+
+
+def test_listed_user_without_password_file_in_a_folder_is_a_warning(folder):
+    (folder / "users").mkdir()
+    (folder / "users" / "users.yaml").write_text("- {user: cdc, password_file: cdc}")
+    result = check(folder, KINGBUS_SERVE__USERS_FILE="users")
+    assert result.exit_code == 0
+    assert "Warning: serve.users_file: " in result.stderr
+    assert "cdc cannot log in" in result.stderr
+
+
+@pytest.mark.parametrize(
+    ("name", "setting"),
+    [
+        ("users.yaml", "serve.users_file"),
+        ("repl.password", "serve.users_file"),
+        ("user", "source.user_file"),
+        ("password", "source.password_file"),
+        ("dba", "source.failover.admin_user_file"),
+        ("dba.password", "source.failover.admin_password_file"),
+        ("source.pem", "source.public_key_file"),
+        ("token", "admin.token_file"),
+        ("credentials", "archive.credentials_file"),
+        ("keys", "archive.encryption.key_file"),
+        ("archive/ca.crt", "archive.tls.ca"),
+        *(
+            (f"{section}/{name}", f"{section}.tls")
+            for section in ("raft", "serve", "source", "admin")
+            for name in ("ca.crt", "tls.crt", "tls.key")
+        ),
+    ],
+)
+def test_every_named_file_is_read(folder, name, setting):
+    (folder / name).write_bytes(b"s3cret\0")
+    result = check(folder)
+    assert (result.exit_code, result.stdout) == (1, "")
+    (line,) = result.stderr.splitlines()
+    assert line.startswith(f"Error: {folder}/kingbus.yaml: {setting}")
+    assert str(folder / name) in line
+
+
+def test_all_bad_files_are_reported_at_once(folder):
+    for name in ("repl.password", "token", "keys"):
+        (folder / name).write_text("\n")
+    assert len(check(folder).stderr.splitlines()) == 4
