@@ -615,6 +615,8 @@ def effective_settings(section: BaseModel) -> dict[str, object]:
             shown[name] = units.format_size(value)
         else:
             shown[name] = str(value) if isinstance(value, Path | Address) else value
+    if isinstance(section, RaftSettings):
+        shown["isolation_timeout"] = units.format_duration(section.isolation)
     return shown
 
 

@@ -80,6 +80,7 @@ def test_prints_effective_settings_and_users_and_writes_nothing(folder):
         "storage.retention.max_bytes 50GiB",
         "source.retry.initial 100ms",
         "source.endpoints 127.0.0.1:3306",
+        "raft.isolation_timeout 3s",
         "raft.listen 127.0.0.1:7401",
         f"source.password_file {folder}/password",
         "repl yes no REPLICATION SLAVE",

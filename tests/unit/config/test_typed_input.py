@@ -201,6 +201,6 @@ def test_clear_settings_and_variables_of_other_programs_get_no_warning(file):
 
 
 def test_effective_settings_read_back_as_the_same_configuration(file):
-    file.write_text(SOURCE + "raft: {election_timeout: 1.25s}\nstorage: {scrub: off, min_free_bytes: 1234567}")
+    file.write_text(SOURCE + "raft: {isolation_timeout: 1.25s}\nstorage: {scrub: off, min_free_bytes: 1234567}")
     config = load(file, {})
     assert parse(module.effective_settings(config), file.parent, {}) == config
