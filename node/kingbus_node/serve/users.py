@@ -150,11 +150,13 @@ def clear_password(path: Path, user: str) -> str | None:
         return None
 
 
-def _load_list(path: Path, *, beside: bool = False) -> tuple[dict[str, User], list[Path]]:
-    """`beside`: it says more about files beside it, which may come later, as they may be of another Secret. Until then
-    nobody is let in under such a name.
+def _load_list(path: Path, missing: list[_NoPasswordError] | None = None) -> tuple[dict[str, User], list[Path]]:
+    """Read a list of users. A folder passes `missing`, which collects the password files that do not exist yet: they
+    may come from another Secret. Until then nobody can log in under such a name.
     """
     document = _read_list(path)
+    if document.value is None and missing is not None:
+        raise UsersError(f"{path}: is empty. List the users, or write [] to give all in the folder all privileges")
     items = [] if document.value is None else document.value
     if not isinstance(items, list):
         raise UsersError(f"{path}: expected a list of users, found {_kind(items)}")
@@ -169,11 +171,11 @@ def _load_list(path: Path, *, beside: bool = False) -> tuple[dict[str, User], li
         where = functools.partial(place, number)
         try:
             account, extra = _account(where, item, path.parent)
-        except _NoPasswordError as missing:
-            if not beside:
+        except _NoPasswordError as problem:
+            if missing is None:
                 raise
-            logger.warning("%s; until it is there %s cannot log in", missing, missing.user)
-            account, extra = User(missing.user, _BOTH), []
+            missing.append(problem)
+            account, extra = User(problem.user, _BOTH), []
         if account.empty and not document.is_quoted(number, "password"):  # `password: |` with nothing below it
             raise UsersError(f'{where("password")} ({account.user}): is empty. Write the password, or "" for none')
         if account.user in accounts:
@@ -190,14 +192,17 @@ def _load_folder(folder: Path) -> tuple[dict[str, User], tuple[Path, ...]]:
         raise UsersError(f"{folder}: cannot be read: {problem.strerror}") from problem
     listed: dict[str, User] = {}
     apart: list[Path] = []
+    missing: list[_NoPasswordError] = []
     if (folder / _LIST) in files:
-        listed, apart = _load_list(folder / _LIST, beside=True)
+        listed, apart = _load_list(folder / _LIST, missing)
         apart.append(folder / _LIST)
     accounts = {
         file.name: _with_password(str(file), file.name, _read_password(file, file.name), None)
         for file in files
         if file not in apart and file.name not in listed
     }
+    for one in missing:  # only now: a folder that fails is read again every second
+        logger.warning("%s; until it is there %s cannot log in", one, one.user)
     return accounts | listed, (folder, *files, *apart)
 
 

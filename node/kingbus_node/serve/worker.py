@@ -389,6 +389,8 @@ class Worker:
         """
         while self._unserved:
             self._try_tell({"op": "closed", "id": self._unserved.popleft()})
+        # Also without logins: the users that stay in force after a mistake must be the last valid ones, not older ones.
+        self._server.users.problem()
         self._report_latency()
         dumps = self._registry.dumps()
         if not dumps:

@@ -47,6 +47,13 @@ def test_list_in_a_folder_can_declare_an_account_without_password(file):
     assert load_users(file.parent)[0]["open"].empty
 
 
+@pytest.mark.parametrize("text", ["", "# - {user: repl, password_file: repl.password, privileges: []}\n"])
+def test_empty_list_in_a_folder_does_not_grant_all_privileges(file, text):
+    file.write_text(text)
+    with pytest.raises(UsersError, match=r"users\.yaml: is empty"):
+        load_users(file.parent)
+
+
 def test_emptied_password_file_keeps_the_old_password_on_reload(file, keys):
     shutil.copy(file, keys.folder)
     shutil.copy(file.parent / "repl.password", keys.folder)

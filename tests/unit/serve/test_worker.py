@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 from unit.serve.clients import USERS
 
+from kingbus_node.serve import users
 from kingbus_node.serve.channel import Channel
 from kingbus_node.serve.dump.registry import Dump
 from kingbus_node.serve.facts import SessionFacts
@@ -67,6 +68,15 @@ def core(tmp_path: Path) -> Iterator[Core]:
     made._control.close()
     os.close(wake)
     log.close()
+
+
+def test_idle_worker_keeps_the_last_valid_users_after_a_mistake(core: Core, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(users, "_CHECK_SECONDS", 0.0)
+    (tmp_path / "users.yaml").write_text("- {user: new, password: x}")
+    core.worker._report({})
+    (tmp_path / "users.yaml").write_text("- {user: new}")
+    assert core.worker._server.users.find("repl") is None
+    assert core.worker._server.users.find("new") is not None
 
 
 def no_thread(_: threading.Thread) -> None:
