@@ -54,6 +54,13 @@ _MYSQL_GTID_SET = re.compile(rf"{_GTIDS_OF_UUID}(?:,{_GTIDS_OF_UUID})*", re.IGNO
 _EVERYWHERE = ("0.0.0.0", "::")
 _CONTRADICTION = "kingbus_contradiction"
 _MARIADB_POSITION = re.compile(r"\d+-\d+-\d+(?:,\d+-\d+-\d+)*")
+_PATTERNS_IN_WORDS = {
+    "node.name": "up to 63 ASCII letters, digits, dots, underscores or dashes, with a letter or digit at both ends",
+    "serve.advertised_version": "auto, or a version without spaces such as 8.4.3",
+    "archive.endpoint": "a URL such as https://minio:9000, without credentials",
+    "archive.region": "a region in lower case such as eu-central-1",
+    "admin.advertise": "a URL such as https://node-1:8080, without a path or credentials",
+}
 
 
 class ConfigError(Exception):
@@ -715,6 +722,8 @@ def _problem(details: ErrorDetails, names: Mapping[tuple[str, ...], str]) -> str
         .replace("Input should be", "expected")
         .replace("a valid string", "text")
     )
+    if kind == "string_pattern_mismatch" and path in _PATTERNS_IN_WORDS:
+        message = f"expected {_PATTERNS_IN_WORDS[path]}"
     message = message if message.startswith("expected") else f"expected something else: {message}"
     value = details["input"]
     if not isinstance(value, str | int | float):

@@ -10,6 +10,8 @@ import yaml
 
 _TAG: Final = "tag:yaml.org,2002:"
 _OCTAL_OR_BASE_60: Final = re.compile(r"[-+]?0[0-9_]+|.*:.*")
+_UNICODE_SPACE: Final = re.compile(r"(?:^[ -]*|:)[\u00a0\u2000-\u200b\u202f\u3000]", re.MULTILINE)
+"""Where YAML needs a plain space. Text that is copied from a web page often has these."""
 
 
 class YamlError(Exception):
@@ -62,7 +64,7 @@ def parse_yaml(text: str) -> Document:
         root = loader.get_single_node()
         return Document(None if root is None else loader.construct_document(root), root)
     except yaml.MarkedYAMLError as error:
-        raise YamlError(_advice(error), error.problem_mark) from None
+        raise YamlError(_advice(error, text), error.problem_mark) from None
     except yaml.reader.ReaderError as error:
         line = text.count("\n", 0, error.position) + 1
         raise YamlError(f"line {line} has a control character") from None
@@ -70,11 +72,16 @@ def parse_yaml(text: str) -> Document:
         raise YamlError("") from None
 
 
-def _advice(error: yaml.MarkedYAMLError) -> str:
+def _advice(error: yaml.MarkedYAMLError, text: str) -> str:
     """Translate PyYAML's message, which may quote the text, into advice that does not."""
     problem, context = error.problem or "", error.context or ""
     if r"'\t'" in problem:
         return "found a tab; use spaces"
+    if "'`'" in problem and "```" in text:
+        return "found a Markdown code fence; remove the lines with ```"
+    if space := _UNICODE_SPACE.search(text):
+        line = text.count("\n", 0, space.start()) + 1
+        return f"line {line} has a no-break or other Unicode space; use plain spaces"
     if "single document" in context:
         return "found a second document; remove the --- before it"
     if "quoted scalar" in context or "flow" in context:

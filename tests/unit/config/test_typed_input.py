@@ -86,6 +86,8 @@ def test_file_and_environment_read_a_value_as_typed(file, name, text, value):
         ("storage.retention.max_age", "1h,5h", "expected a duration"),
         ("storage.retention.max_bytes", "1,5GiB", "expected a size"),
         ("serve.server_id", "1:41", "expected a whole number"),
+        ("node.name", "node 1", "expected up to 63 ASCII letters"),
+        ("archive.endpoint", "minio:9000", "expected a URL such as https://minio:9000"),
         ("serve.listen", "3306", "expected an address"),
         ("source.endpoints", "db,3306", "'3306': expected an address"),
         ("source.endpoints", "10.0.0.1.3306", "expected an address"),
@@ -142,6 +144,8 @@ def test_configuration_is_read_in_every_encoding(file, encode):
         ("source: {password: a, hunter2, hunter2}", "duplicate key"),
         ("log: {}\n---\nnode: {}", "found a second document"),
         ("log: {}\nnode: \x1a", "line 2 has a control character"),
+        ("```yaml\nlog: {}\n```", "found a Markdown code fence"),
+        ("log:\n  level:\u00a0info\n  format: text", "line 2 has a no-break or other Unicode space"),
         ("log: !!int hunter2", "not valid YAML"),
     ],
 )
