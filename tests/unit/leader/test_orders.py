@@ -406,8 +406,8 @@ def test_of_two_orders_at_once_both_are_carried_out(bench: Bench, monkeypatch: p
 
 
 def test_settings_that_cannot_be_used_are_422_with_the_key(bench: Bench) -> None:
-    with pytest.raises(Declined, match=r"source\.endpoints\.0: 'nowhere'") as refused:
-        bench.orders.switch_source({"endpoints": ["nowhere"]}, force=False)
+    with pytest.raises(Declined, match=r"source\.endpoints\.0: 'no where'") as refused:
+        bench.orders.switch_source({"endpoints": ["no where"]}, force=False)
     assert refused.value.status == 422
 
 

@@ -77,7 +77,7 @@ def test_a_change_keeps_the_rest() -> None:
     ("change", "told"),
     [
         ({"endpoints": []}, "source.endpoints"),
-        ({"endpoints": ["nowhere"]}, "source.endpoints.0: 'nowhere': expected an address"),
+        ({"endpoints": ["no where"]}, "source.endpoints.0: 'no where': expected an address"),
         ({"server_id": 0}, "source.server_id: 0: expected"),
         ({"server_id": 101}, "source.server_id and serve.server_id are both 101"),
         ({"password_file": "/x"}, "password_file: expected one of endpoints"),
