@@ -12,7 +12,7 @@ from pathlib import Path
 from chaos.record import Verdict
 
 _PAIRS = "two at a time"
-BEGIN, END = "<!-- figures: made by `make chaos`, see above -->", "<!-- end of the figures -->"
+BEGIN, END = "<!-- figures: written by `make chaos`; see testing.md -->", "<!-- end of the figures -->"
 
 
 @dataclass(slots=True)
@@ -124,10 +124,22 @@ def write_into(document: Path, runs: Sequence[Run], order: Sequence[str]) -> Non
     before, _, rest = text.partition(BEGIN)
     _, _, after = rest.partition(END)
     assert after, f"{document} has no place for the figures: {BEGIN} ... {END}"
-    calls = ["| command | begun | minutes | of them under faults | rounds |", "|---|---|---:|---:|---:|"]
-    for run in runs:
-        faulty = sum(one.lasted for one in run.rounds)
-        calls.append(
-            f"| `{run.command}` | {run.begun} | {run.seconds / 60:.0f} | {faulty / 60:.1f} | {len(run.rounds)} |"
-        )
-    document.write_text("\n\n".join([before + BEGIN, "\n".join(calls), table(runs, order), END]) + after)
+    document.write_text("\n\n".join([before + BEGIN, overview(runs, order), END]) + after)
+
+
+def overview(runs: Sequence[Run], order: Sequence[str]) -> str:
+    """Render the totals, the commands and each fault's longest wait, for the manual."""
+    total = _summary([one for run in runs for one in run.rounds])
+    totals = (
+        "{rounds} rounds with {written:,} transactions, {acknowledged:,} of them acknowledged: "
+        "**{lost} lost, {repeated} repeated, {differing} altered**. Rounds that did not recover: {failed}."
+    )
+    found = by_fault(runs)
+    rows = [
+        "| {} | {rounds} | {wait_median} | {wait_worst} |".format(name, **found[name])
+        for name in (*order, _PAIRS)
+        if name in found and found[name]["rounds"]
+    ]
+    header = ["| fault | rounds | longest wait: median, s | worst, s |", "|---|---:|---:|---:|"]
+    commands = "\n".join(f"    {run.command}" for run in runs)
+    return "\n\n".join([totals.format(**total), "\n".join([*header, *rows]), commands])

@@ -1,4 +1,4 @@
-"""README.md, "Install", as it stands there, but for the folders: the wheel outside the tree, and the unit's command."""
+"""Install the wheel as docs/install.md and README.md say, in temporary directories, and run the unit's command."""
 
 from __future__ import annotations
 
@@ -38,7 +38,9 @@ def test_the_wheel_brings_a_node_that_runs_as_the_unit_says(tmp_path: Path) -> N
     for name in ("bin", "etc"):
         (tmp_path / name).mkdir()
     run(["make", "dist", f"DIST={tmp_path}/dist"], ROOT)
-    run(["bash", "-euc", here(blocks("README.md", "## Install")[0])], tmp_path / "dist")
+    (install,) = blocks("docs/install.md", "## Install the package")
+    assert blocks("README.md", "## Install") == [install]
+    run(["bash", "-euc", here(install)], tmp_path / "dist")
 
     unit = configparser.ConfigParser(interpolation=None)
     unit.optionxform = str  # type: ignore[assignment,method-assign]

@@ -37,7 +37,7 @@ def chain(pool: Pool, flavor: Flavor) -> Chain:
 def shell(request: pytest.FixtureRequest, pool: Pool, tmp_path: Path) -> Iterator[Shell]:
     """With a MySQL as the source, or what a test's parameter says."""
     source = pool.server(SOURCE[getattr(request, "param", Flavor.MYSQL)])
-    source.sql(*statements("README.md", "## Five minutes")[0])
+    source.sql(*statements("docs/quickstart.md", "## One node")[0])
     shell = Shell(tmp_path, source)
     yield shell
     shell.end()

@@ -23,7 +23,7 @@ from kingbus_node.demo.servers import Flavor
 
 RUNBOOK = "docs/operations.md"
 (SWITCH,) = blocks(RUNBOOK, "### Source moved")[:1]
-GIVE_BACK = dict(zip(Flavor, blocks(RUNBOOK, "#### Give a source back what it has lost"), strict=True))
+GIVE_BACK = dict(zip(Flavor, blocks(RUNBOOK, "#### Replay missing transactions"), strict=True))
 
 
 @dataclass

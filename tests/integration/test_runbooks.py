@@ -1,5 +1,5 @@
-"""docs/runbooks.md, typed as it stands there: one cluster lives through all of it, and its last replica has every row.
-That of a MySQL, and that of a MariaDB.
+"""Run every recipe of docs/runbooks.md and docs/upgrading.md on one cluster, with MySQL and with MariaDB, and check
+that the restored server has every row.
 
 Only names are other ones: machines are folders with an address on loopback each, and servers have other ports.
 """
@@ -23,6 +23,7 @@ from kingbus_node.demo.servers import Flavor
 from kingbus_node.demo.waiting import wait_until
 
 RUNBOOKS = "docs/runbooks.md"
+UPGRADING = "docs/upgrading.md"
 
 
 class Operator:
@@ -42,13 +43,15 @@ class Operator:
         text = re.sub(r"node-(\d)(\.example)?", rf"{self._shell.network}\1", text)
         return self._shell.type(MACHINES + self._first + text)
 
-    def blocks(self, heading: str) -> list[str]:
+    def blocks(self, heading: str, page: str = RUNBOOKS) -> list[str]:
         """Those of a section, but for what is for the other flavour."""
         other = "# MySQL" if self._flavor is Flavor.MARIADB else "# MariaDB"
-        return [block for block in blocks(RUNBOOKS, heading) if not block.startswith(other)]
+        return [block for block in blocks(page, heading) if not block.startswith(other)]
 
-    def follow(self, heading: str) -> None:
-        for block in self.blocks(heading):
+    def follow(self, heading: str, page: str = RUNBOOKS) -> None:
+        blocks = self.blocks(heading, page)
+        assert blocks, f"{page} has no commands under {heading}"
+        for block in blocks:
             self.type(block)
 
     def set_up(self, command: str) -> None:
@@ -62,8 +65,9 @@ def test_no_line_is_typed_after_one_that_failed(tmp_path: Path) -> None:
     failing = "".join(f"{name}() {{ echo {name} >> called; return 1; }}\n" for name in programs.split())
     for number in (1, 2, 3):
         (tmp_path / f"cluster/node-{number}.example").mkdir(parents=True)
-    for heading in re.findall("^## .*", (ROOT / RUNBOOKS).read_text(), re.MULTILINE):
-        for block in blocks(RUNBOOKS, heading):
+    sections = [(RUNBOOKS, heading) for heading in re.findall("^## .*", (ROOT / RUNBOOKS).read_text(), re.MULTILINE)]
+    for page, heading in [*sections, (UPGRADING, "## Rolling upgrade")]:
+        for block in blocks(page, heading):
             (tmp_path / "called").write_text("")
             subprocess.run(["bash", "-c", failing + block], cwd=tmp_path, check=False, capture_output=True, timeout=30)
             assert len((tmp_path / "called").read_text().splitlines()) <= 1, block
@@ -88,10 +92,10 @@ def test_a_cluster_lives_through_all_runbooks(shell: Shell, pool: Pool) -> None:
     me.follow("## Change a password")
     db1.sql("INSERT INTO shop.t VALUES (2)")
     wait_caught_up(db1, db2)
-    me.follow("## May a replica go?")
+    me.follow("## Retire a replica")
     db2.sql("START REPLICA")
     me.type("touch kingbus-0.2.0-py3-none-any.whl")
-    me.follow("## Upgrade")
+    me.follow("## Rolling upgrade", UPGRADING)
     me.follow("## Promote a replica")
     db2.sql("INSERT INTO shop.t VALUES (3)", "CREATE DATABASE other")
     replicate(db1, Upstream(3306, password=(first / "repl.password").read_text().strip(), host=f"{shell.network}2"))
@@ -104,7 +108,7 @@ def test_a_cluster_lives_through_all_runbooks(shell: Shell, pool: Pool) -> None:
     me.type(remove)
     shell.wait_voters(3)
 
-    dump, export, restore = me.blocks("## Back up, and restore")
+    dump, export, restore = me.blocks("## Back up without an archive")
     me.type(dump)
     me.type(export)
     db2.sql(

@@ -1,5 +1,5 @@
-"""The commands of README.md and docs/operations.md, typed as they stand there, on a real source: from one node to
-three, three from nothing, and what to do when more than half of the disks is gone.
+"""Run the commands of docs/quickstart.md, install.md and operations.md against a real source: grow from one node to
+three, bootstrap three, and recover after a majority of the disks is lost.
 
 Only addresses are other ones: each test has a network of its own on loopback, and the source has another port.
 """
@@ -16,7 +16,8 @@ from servers.shell import Shell
 from kingbus_node.demo.replication import wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
-SETUP = next(block for block in blocks("README.md", "## Five minutes") if "cat > kingbus.yaml" in block)
+QUICKSTART = "docs/quickstart.md"
+(SETUP,) = blocks(QUICKSTART, "## One node")
 """The files, and the node in the foreground."""
 
 
@@ -28,13 +29,13 @@ def test_one_node_with_a_replica_then_three(shell: Shell, pool: Pool) -> None:
     shell.wait("the one node to serve", ready=True)
     replica = pool.server("mysql-8.4")
     replica.sql(
-        *(one.replace("127.0.0.1", f"{shell.network}1") for one in statements("README.md", "## Five minutes")[1])
+        *(one.replace("127.0.0.1", f"{shell.network}1") for one in statements(QUICKSTART, "## Connect a replica")[0])
     )
     shell.source.sql("CREATE DATABASE shop")
     wait_caught_up(shell.source, replica)
     replica.stop()
     shell.end(signal.SIGTERM)
-    grow, add, *_ = blocks("README.md", "### One becomes three")
+    grow, add, *_ = blocks(QUICKSTART, "## Grow to three nodes")
     shell.type(grow.replace("KINGBUS_RAFT__LISTEN=127.0.0.1", f"{environment}KINGBUS_RAFT__LISTEN=127.0.0.1"))
     for number in (1, 2, 3):
         shell.wait(f"node {number} to answer", number, node=f"node-{number}")
@@ -49,8 +50,8 @@ def test_one_node_with_a_replica_then_three(shell: Shell, pool: Pool) -> None:
 
 def test_three_machines_with_certificates(shell: Shell) -> None:
     """`ssh` and `scp` mean folders of this machine, one for each host; all else is as it stands there."""
-    distribute, begin = blocks("README.md", "### On three machines")
-    (settings,) = blocks("README.md", "### On three machines", "yaml")
+    distribute, begin = blocks("docs/install.md", "## Set up a cluster by hand")
+    (settings,) = blocks("docs/install.md", "## Set up a cluster by hand", "yaml")
     distant = 'ssh() { [ "$1" = -n ] && "${@:3:$#-3}" "$2"; }; scp() { cp -r "${@:1:$#-1}" "${*: -1:1}"; }'
     distribute = re.sub(r"node-(\$?\w)\.example", rf"{shell.network}\1", distribute)
     files = SETUP.rsplit("\n", 2)[0]
@@ -71,7 +72,7 @@ def test_three_machines_with_certificates(shell: Shell) -> None:
 
 
 def test_three_from_nothing_and_one_that_is_left(shell: Shell) -> None:
-    grow, _, begin = blocks("README.md", "### One becomes three")
+    grow, _, begin = blocks(QUICKSTART, "## Grow to three nodes")
     environment = "KINGBUS_ADMIN__LISTEN=127.0.0.1:8080 "
     grow = grow.replace("KINGBUS_RAFT__LISTEN=127.0.0.1", f"{environment}KINGBUS_RAFT__LISTEN=127.0.0.1")
     shell.type(SETUP.rsplit("\n", 2)[0] + "\n" + grow)
