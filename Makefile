@@ -217,8 +217,8 @@ manifests: venv programs ## regenerate the manifests that are copied or rendered
 	$(PY) scripts/manifests
 
 .PHONY: docs
-docs: venv ## regenerate docs/cli.md, docs/http.md, the expected command output and the Raft scenarios
-	KINGBUS_WRITE_GOLDEN=1 $(PY) -m pytest -q tests/unit/cli tests/unit/admin/test_reference.py tests/simulation/test_stories.py
+docs: venv ## regenerate the reference pages, the expected command output and the Raft scenarios
+	KINGBUS_WRITE_GOLDEN=1 $(PY) -m pytest -q tests/unit/cli tests/unit/admin/test_reference.py tests/unit/docs/test_*_reference.py tests/simulation/test_stories.py
 
 .PHONY: pictures
 pictures: venv servers ## regenerate the screenshots of the status page (root only)

@@ -214,4 +214,4 @@ def test_a_raw_backup_that_never_stops_is_interrupted_and_goes_on(
     with backup(chain, tmp_path, first):
         chain.workload.flush_logs()
         wait_until(complete, 120, "the backup to be complete again")
-    works(tool(chain), "--raw --stop-never, gone on with", name_of(chain))
+    works(tool(chain), "--raw --stop-never, resumed", name_of(chain))

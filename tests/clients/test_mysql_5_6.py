@@ -95,7 +95,7 @@ def test_a_5_6_source_and_a_5_6_replica(gtid: bool, pool: Pool, tmp_path: Path, 
             write(source, 10)
             converge(source, node, replica)
     works(NAME, "auto-position" if gtid else "file and position", f"MySQL {VERSION}")
-    reads(source, "events as old servers write them, a kill under way")
+    reads(source, "old event formats, with a kill")
 
 
 def fate(source: Server, replica: Mysql56) -> str:

@@ -46,7 +46,7 @@ MODES = (
         change=", SOURCE_SSL = 1, SOURCE_SSL_CA = '{ca}', SOURCE_SSL_VERIFY_SERVER_CERT = 1",
         quick=True,
     ),
-    Mode("caching_sha2_password with the public key asked for", change=", SOURCE_SSL = 0, GET_SOURCE_PUBLIC_KEY = 1"),
+    Mode("caching_sha2_password with GET_SOURCE_PUBLIC_KEY", change=", SOURCE_SSL = 0, GET_SOURCE_PUBLIC_KEY = 1"),
     Mode("mysql_native_password", user=NATIVE, change=", GET_SOURCE_PUBLIC_KEY = 0"),
     Mode("semi-sync", SEMI_SYNC, quick=True),
     Mode("semi-sync, file and position, TLS", SEMI_SYNC, ", SOURCE_SSL = 1", FilePosition()),

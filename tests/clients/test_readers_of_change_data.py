@@ -145,7 +145,7 @@ def test_it_reads_from_a_node_what_it_reads_from_the_source(
             except ReaderFailed as failed:
                 outcomes.append(failed.reason)
             except AssertionError:
-                outcomes.append("none: it goes on without them")
+                outcomes.append("none: it skips them silently")
             else:
                 outcomes.append("")
     assert re.sub(r"\d+", "N", outcomes[0]) == re.sub(r"\d+", "N", outcomes[1])

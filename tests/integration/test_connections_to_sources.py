@@ -178,7 +178,7 @@ def test_a_source_without_tls_is_refused_by_all_modes_that_need_it(
         assert outcome(ingest, mode) == "in clear"
     for mode in ("required", "verify-ca", "verify-identity"):
         assert f"source.tls.mode is {mode}, but 127.0.0.1 offers no TLS" in outcome(ingest, mode, ca=ca)
-    reads(ingest.source, "TLS: a source that has none, in clear or refused as the mode says")
+    reads(ingest.source, "TLS: not offered (plain text or refused, by mode)")
 
 
 @pytest.mark.parametrize("release", [*RELEASES, *OTHER_MYSQL])
@@ -191,7 +191,7 @@ def test_an_account_that_needs_a_certificate_is_let_in_with_one(
     ca, cert, key = (Path(str(options[f"ssl-{name}"])) for name in ("ca", "cert", "key"))
     assert "Access denied" in outcome(ingest, "required")
     assert outcome(ingest, "verify-identity", ca=ca, cert=cert, key=key).startswith("TLSv1")
-    reads(ingest.source, "TLS: a source that wants the certificate of the cluster (REQUIRE X509)")
+    reads(ingest.source, "TLS: REQUIRE X509")
 
 
 def ingest_of(pool: Pool, folder: Path, release: str, options: Options) -> Ingest:

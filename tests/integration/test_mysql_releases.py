@@ -64,9 +64,9 @@ def test_a_source_is_upgraded_where_it_is_and_then_replaced_by_a_newer_replica(
     chain.workload.everything()
     chain.converge(*replicas)
     assert_files_equal(chain)
-    reads(source, "upgraded where it is, from 8.0")
+    reads(source, "in-place upgrade from 8.0")
 
     chain = switched(chain, newer)
     chain.workload.everything()
     chain.converge(*replicas)
-    reads(newer, "switched to, from an older version")
+    reads(newer, "a switch to a newer version")

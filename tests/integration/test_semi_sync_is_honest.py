@@ -39,7 +39,7 @@ def test_every_commit_is_acknowledged(synchronous: Chain, reads: Reads) -> None:
     assert variable(synchronous.source, "status") == "ON"
     assert variable(synchronous.source, "no_tx") == before
     assert int(variable(synchronous.source, "yes_tx")) > 0
-    reads(synchronous.source, "semi-sync, waiting for the cluster for ever")
+    reads(synchronous.source, "semi-sync without a timeout")
 
 
 def test_what_a_client_saw_committed_survives_the_loss_of_source_and_node(synchronous: Chain) -> None:

@@ -118,7 +118,7 @@ def test_restarts_and_crashes_of_the_source_leave_no_gap(source: Server, ingest:
         running.assert_holds_the_source_files()
         assert str(running.log.state.executed) == executed(source)
         assert running.status().reconnects >= 4
-    reads(source, "stopped, and crashed: its file ends without a ROTATE")
+    reads(source, "shutdown and crash")
 
 
 @pytest.mark.long(but="mysql-8.4")

@@ -115,7 +115,7 @@ def test_the_source_is_switched_to_a_promoted_replica_and_replicas_notice_nothin
     assert (now.io_error, now.sql_error, now.source_file) == ("", "", after[-1])
     late = moved.replica()
     moved.converge(late)
-    reads(second, "switched to, as a promoted replica, under replicas at work")
+    reads(second, "a switch to a promoted replica, under load")
 
 
 def test_a_replica_that_was_promoted_is_not_away(chain: Chain) -> None:
@@ -236,7 +236,7 @@ def test_a_switch_to_a_server_that_lacks_something_is_refused_with_exactly_that_
     mysql = chain.source.flavor is Flavor.MYSQL
     own = f"{text(second.value('SELECT @@server_uuid'))}:1-2" if mysql else executed(second)
     wait_until(lambda: own in chain.node.executed(), 60, f"{own} of the new source", found=chain.node.executed)
-    reads(second, "lacks something at a switch: refused with exactly that, read from by force")
+    reads(second, "lacks transactions at a switch: refused unless forced")
 
 
 @pytest.mark.long(but="mysql")
@@ -382,7 +382,7 @@ def test_purged_transactions_are_named_everywhere_until_another_endpoint_has_the
     moved = Chain(pool, workload.at(second), node)
     moved.workload.small(3)
     moved.converge(replica)
-    reads(source, "purged what is needed: refused with the missing set, goes on by itself when an endpoint has it")
+    reads(source, "purged binlogs: refused until an endpoint has them")
 
 
 @pytest.mark.long(but="mysql")
@@ -413,7 +413,7 @@ def test_the_next_endpoint_is_read_from_once_it_has_everything(pool: Pool, flavo
     moved.workload.small(3)
     moved.converge(replica)
     assert_rising(served_names(node))
-    reads(second, "the next endpoint, when the first is gone, once it has everything")
+    reads(second, "fallback to the next endpoint")
 
 
 def has_received(replica: Server, source: Server) -> bool:
@@ -484,7 +484,7 @@ def test_a_name_that_moves_is_followed_to_a_server_that_has_everything(
         stored = running.files(served=True)
         assert_rising(list(stored))
         assert list(stored.values())[-1].endswith(file.read_bytes()[before:])
-    reads(second, "a name that moves to another server")
+    reads(second, "a DNS name that moves to another server")
 
 
 @pytest.mark.long(but="mariadb")
