@@ -404,10 +404,13 @@ class SourceConnection:
         self.execute(b"\x1b\0\0")
 
     def run(self, statements: Sequence[str]) -> None:
-        """Statements in one go: the first that fails ends it. QueryError, Refused, Disconnected."""
+        """Send statements together; the first that fails ends them. Raises QueryError, Refused or Disconnected.
+
+        Surrogate escapes stand for raw bytes, for a session whose character set is not UTF-8.
+        """
         try:
             with self._client.cursor() as cursor:
-                cursor.execute("; ".join(statements))
+                cursor.execute("; ".join(statements).encode(errors="surrogateescape"))  # type: ignore[arg-type]
                 while cursor.nextset():
                     pass
         except pymysql.err.MySQLError as error:
