@@ -19,7 +19,9 @@ import shutil
 import threading
 import time
 import uuid
-from concurrent.futures import Future, wait
+from collections.abc import Callable
+from concurrent import futures
+from concurrent.futures import Future
 from contextlib import closing
 from http import HTTPStatus
 from typing import Final
@@ -71,10 +73,15 @@ class Bootstrap:
         self._lock = threading.Lock()
         self._work: tuple[Birth, Future[Founded]] | None = None
         self._alive: set[str] = set()
+        self.progress = ""
+        """The current step; empty while no cluster is being started from the archive."""
         shutil.rmtree(self._folder, ignore_errors=True)
 
-    def begin(self, order: Birth) -> Founded:
-        """What has come of an order, which is given again as long as that says ``fetching``. ``Declined``."""
+    def begin(self, order: Birth, wait: float | None = None) -> Founded:
+        """What has come of an order, which is given again as long as that says ``fetching``. ``Declined``.
+
+        `wait`: seconds after which to answer with the progress instead.
+        """
         if self._config.raft.listen is None:
             raise Declined(HTTPStatus.CONFLICT, _ALONE)
         with self._lock:
@@ -84,8 +91,8 @@ class Bootstrap:
             begun, outcome = work = self._work
         if begun != order:
             raise Declined(HTTPStatus.CONFLICT, "an archive is being fetched by another order: a restart ends that")
-        if not wait([outcome], _ANSWER).done:
-            return Founded("", str(self._cluster.disk), fetching=True)
+        if not futures.wait([outcome], _ANSWER if wait is None else wait).done:
+            return Founded("", str(self._cluster.disk), fetching=True, progress=self.progress)
         with self._lock:
             if outcome.exception() is not None and self._work is work:
                 self._work = None
@@ -93,8 +100,13 @@ class Bootstrap:
 
     def _run(self, order: Birth, outcome: Future[Founded]) -> None:
         try:
-            with explained():
-                outcome.set_result(self._found(order))
+            try:
+                self.progress = f"looking for the end of {self._config.archive.url}"
+                with explained():
+                    founded = self._found(order)
+            finally:
+                self.progress = ""
+            outcome.set_result(founded)
         except Exception as error:  # noqa: BLE001 - it is raised where the order came
             logger.warning("no cluster begins with the archive: %s", error)
             shutil.rmtree(self._folder, ignore_errors=True)
@@ -113,10 +125,15 @@ class Bootstrap:
         only = Member(cluster.address, incarnation=cluster.disk, name=cluster.name)
         first, entries = _parcel(parcels, _start(*_parcel(parcels, newest.first)))
         logger.info("fetching the entries %d to %d of archive %s", first.first, newest.last, parcels.parts[-1].name)
+
+        def report(last: int) -> None:
+            percent = 100 * (last + 1 - first.first) // (newest.last + 1 - first.first)
+            self.progress = f"downloading the newest binlog: {percent} %"
+
         self._folder.mkdir()
         unpack(self._folder, first, entries)
         with closing(Log.open(self._folder, segment_bytes=config.storage.segment_bytes)) as log:
-            end = _fill(log, parcels, newest.last)
+            end = _fill(log, parcels, newest.last, report)
             own = (
                 Entry(Kind.STATE, meta=Meta(json=_facts(config, end, cluster_id, parcels))),
                 Entry(Kind.CONFIGURATION, meta=Meta(members=Configuration((only,), order.voters).encode())),
@@ -124,9 +141,11 @@ class Bootstrap:
             log.append(prepare(entry).at(index, end.term + 1) for index, entry in enumerate(own, end.index + 1))
             staged = stage(log)
         warnings = _warnings(config, staged.state, _moment(parcels, end))
+        self.progress = f"checking for {max(0.0, watched - time.monotonic()):.0f} s that the old cluster stores nothing"
         time.sleep(max(0.0, watched - time.monotonic()))
         self._at_rest(parcels, newest)
         parcels_of(config.archive, parcels.parts[-1].name, latest=True)  # another node may have been told the same
+        self.progress = "claiming the archive and starting the cluster"
         self._claim(parcels, end)
         born = cluster.begin_with(staged, cluster_id, time.monotonic() + PATIENCE)
         for warning in warnings:
@@ -176,9 +195,10 @@ def _start(newest: About, entries: bytes) -> int:
     return newest.first if begins or file is None else file.start_index
 
 
-def _fill(log: Log, parcels: Parcels, last: int) -> LogState:
-    """Appends the whole transactions up to entry `last`; the state after them."""
+def _fill(log: Log, parcels: Parcels, last: int, report: Callable[[int], None]) -> LogState:
+    """Append the whole transactions up to entry `last`, and return the state after them. `report` hears how far."""
     while log.last_index < last:
+        report(log.last_index)
         about, entries = _parcel(parcels, log.last_index + 1)
         view, at, wanted = memoryview(entries), 0, []
         for header in headers_in(entries):

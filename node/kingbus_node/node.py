@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING
 
 from kingbus_node import __version__, logs
 from kingbus_node.admin import contents, download, snapshot
+from kingbus_node.admin.archived_files import FileStarts
 from kingbus_node.admin.bodies import Birth
 from kingbus_node.admin.http import AdminError, AdminServer
 from kingbus_node.admin.metrics import Metrics
@@ -87,6 +88,7 @@ from kingbus_node.util.service import tell_service_manager
 
 if TYPE_CHECKING:  # only a node with an archive imports these
     from kingbus_node.archive.archive import Archive
+    from kingbus_node.archive.existing import ExistingArchives
     from kingbus_node.bootstrap import Bootstrap
     from kingbus_node.leader.archiving import Archiving
 
@@ -187,6 +189,7 @@ class Node:
         self._orders: Orders
         self._cluster: Cluster
         self._bootstrap: Bootstrap | None = None
+        self._existing: ExistingArchives | None = None
         self._fence: Fence
         self._leader: LeaderWork
         self._failover: Failover
@@ -220,7 +223,8 @@ class Node:
             elsewhere=self._archive,
         )
         self._log.on_drop = self._log_reader.let_go
-        self._contents = contents.Contents(self._log_reader)
+        archived_files = None if self._archive is None else FileStarts(self._archive.file_start)
+        self._contents = contents.Contents(self._log_reader, archived_files)
         self._undo.callback(self._log_reader.close)
         self._cluster = cluster = self._join()
         self._undo.callback(cluster.close)
@@ -245,12 +249,18 @@ class Node:
             ),
             ask_for_readers=remembered.hear,
             room=Room(cluster, self._log, config.storage.min_free_bytes),
+            in_archive=lambda index: self._archive is not None and self._archive.oldest(index) == index,
         )
         if self._archive is not None:
+            from kingbus_node.archive.existing import ExistingArchives
             from kingbus_node.bootstrap import Bootstrap
             from kingbus_node.leader.archiving import Archiving
 
             self._bootstrap = Bootstrap(config, self._log, cluster)
+            self._existing = ExistingArchives(config.archive, lambda: cluster.is_new)
+            self._undo.callback(self._existing.stop)
+            self._existing.start()
+            cluster.new_disk_advice = self._new_disk_advice
             purge, interval = self._keeper.give_up, config.archive.interval
             facts, source = self._leader.facts, self._leader.status
             self._archiving = Archiving(self._log, cluster, facts, self._archive, purge, interval, source)
@@ -262,7 +272,9 @@ class Node:
         asking.answer(cluster, _FIRST_ENTRY, lambda _: self._log.first_index)
         switching = Switching(config, self._log, cluster, self._leader, self._supervisor.replicas)
         self._failover = Failover(config, self._log, cluster, self._leader, switching)
-        self._orders = Orders(config, self._log, cluster, self._leader, self._keeper, switching, self._failover)
+        self._orders = Orders(
+            config, self._log, cluster, self._leader, self._keeper, switching, self._failover, self._init_warnings
+        )
         self._admin = AdminServer(config.admin, config.node.name, self, self._orders, self._metrics)
         self._undo.callback(self._admin.stop)
         asking.answer(cluster, _REPLICAS, lambda _: remembered.shared())
@@ -287,6 +299,14 @@ class Node:
         cluster.add_reign_listener(self._failover.lead)
         self._keeper.start()
         self._scrub.start()
+
+    def _new_disk_advice(self) -> str:
+        if self._bootstrap is not None and (step := self._bootstrap.progress):
+            return f"`kingbus init --from-archive` is running: {step}"
+        return "" if self._existing is None else self._existing.advice()
+
+    def _init_warnings(self) -> Sequence[str]:
+        return self._existing.warnings() if self._existing is not None and self._cluster.is_new else ()
 
     def _join(self) -> Cluster:
         """Take part in the cluster, from here on."""
@@ -485,7 +505,8 @@ class Node:
         if stored.recoverable is not None:
             until, lag = self._archiving.recoverable, max(0.0, now - stored.recoverable - self._config.archive.interval)
         trouble, hole = self._archiving.trouble, self._archiving.hole
-        return Archived(self._config.archive.url, until, trouble, stored.parcels, stored.bytes, lag, hole)
+        told = Archived(self._config.archive.url, until, trouble, stored.parcels, stored.bytes, lag, hole)
+        return replace(told, earliest=stored.earliest, earliest_file=stored.earliest_file or None, cold=stored.cold)
 
     def is_primary(self, server: str) -> bool:
         """See `views.Node.is_primary`."""
@@ -576,11 +597,11 @@ class Node:
             logger.error("%s is damaged at byte %s: %s", damage["file"], damage["offset"], damage["problem"])
             self._cluster.mender.look(int(Path(str(damage["file"])).stem), known=True)
 
-    def begin_from_archive(self, order: Birth) -> Founded:
+    def begin_from_archive(self, order: Birth, wait: float | None = None) -> Founded:
         """See `Bootstrap.begin`."""
         if self._bootstrap is None:
             raise Declined(HTTPStatus.CONFLICT, "archive.url is not set in this configuration")
-        return self._bootstrap.begin(order)
+        return self._bootstrap.begin(order, wait)
 
     def mend(self, segment: str) -> Mended:
         """Have another member mend a damaged segment of the log."""

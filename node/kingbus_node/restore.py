@@ -16,6 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from kingbus_node.archive.bucket import ColdObjectError
 from kingbus_node.archive.checking import folded, history_of, noted, when
 from kingbus_node.archive.ending import End, Finder, RestoreError, Until
 from kingbus_node.archive.parcel import About, ParcelError, headers_in
@@ -59,6 +60,8 @@ class Restore:
         """Where what is served ends; None: where the archive does."""
         self.trouble = ""
         """Why a server has not got something of the archive, the last time."""
+        self.cold: ColdObjectError | None = None
+        """The cold object that keeps older binlogs from being served, if there is one."""
         self._lock = threading.Lock()
         try:
             self._log = self._ending(until, newest)
@@ -106,7 +109,7 @@ class Restore:
                     return None
                 before = reader.executed_at_file_start(file.id)
             except LaterError as error:
-                if not _is_lost(error):
+                if not _is_unreadable(error):
                     raise
                 return None
             return before if isinstance(before, MariadbState) and before.newest(last.domain) == last else None
@@ -134,7 +137,7 @@ class Restore:
                     if index is not None and isinstance(then := reader.state_after(index).executed, MariadbState):
                         yield domain, then
                 except LaterError as error:
-                    if not _is_lost(error):
+                    if not _is_unreadable(error):
                         raise
 
     def close(self) -> None:
@@ -159,7 +162,7 @@ class Restore:
             self._shelf.fetch(index, seconds)
         except LaterError as error:
             if not _is_lost(error):
-                self.trouble = f"{error}. The server tries again"
+                self.trouble = f"{error}. A server that needs them waits and tries again"
                 raise
             with self._lock:
                 state = self._log.state
@@ -208,31 +211,43 @@ class Restore:
         return state
 
     def _begin(self, log: Log) -> None:
-        """What is served begins with the oldest source file that the bucket has as a whole, of this history."""
+        """What is served begins with the oldest source file of this history whose start can be read."""
         log.look_elsewhere(self._shelf)
         state = log.state
         first = history_of(state) or 1
 
         def before(index: int, _: int) -> Iterator[FileInfo]:
-            with contextlib.suppress(ParcelError):
+            try:
                 yield from self._parcels.files_before(index, first)
+            except ColdObjectError as cold:
+                self.cold = cold
+            except ParcelError:
+                return
 
         log.add_files(unlisted(log.directory, state, before))
         for file in CatalogueReader(log.directory).range(first, state.file_id):
             try:
                 self._shelf.fetch(file.start_index)
             except LaterError as error:
-                if not _is_lost(error):
+                if not _is_unreadable(error):
                     raise
+                self.cold = error.__cause__ if isinstance(error.__cause__, ColdObjectError) else None
             else:
                 _append(log, log.purge_entry(file.id))
                 return
+        if self.cold is not None:
+            raise RestoreError(f"cannot read the start of the last binlog file of the restore: {self.cold}")
         raise RestoreError("what begins the source file of that moment is gone from the archive")
 
 
 def _is_lost(error: LaterError) -> bool:
     """Whether it is the object that is missing or damaged, and not the store that fails."""
     return isinstance(error.__cause__, ParcelError | CorruptLogError)
+
+
+def _is_unreadable(error: LaterError) -> bool:
+    """Return whether one object is missing, damaged or in cold storage, while the store itself works."""
+    return _is_lost(error) or isinstance(error.__cause__, ColdObjectError)
 
 
 def _not_purged(about: About, entries: bytes) -> tuple[About, bytes]:

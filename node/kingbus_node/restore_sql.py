@@ -20,6 +20,8 @@ from kingbus_node.store.state import FACT_SOURCE
 
 _SAME_ID: Final = "CONCAT('This server has server_id ', @@server_id, ', as a source had: set another')"
 _NEWER: Final = "This server has transactions past the end: take an older backup"
+_PURGED: Final = "This server needs binlogs that were purged: take a newer backup"
+_COLD: Final = "This server needs binlogs in cold storage: thaw {name} and older objects, or take a newer backup"
 _EVENTS: Final = (
     "@@event_scheduler = 'ON' AND EXISTS (SELECT 1 FROM information_schema.EVENTS WHERE STATUS = 'ENABLED')"
 )
@@ -39,7 +41,7 @@ _MYSQL: Final = """\
     WHEN NOT GTID_SUBSET(@@GLOBAL.gtid_executed, @allowed)
       THEN CONCAT('{newer}. ', GTID_SUBTRACT(@@GLOBAL.gtid_executed, @allowed))
     WHEN NOT GTID_SUBSET('{purged}', @@GLOBAL.gtid_executed)
-      THEN 'This server needs binlogs that were purged: take a newer backup'
+      THEN '{too_old}'
     WHEN NOT GTID_SUBSET('{given_up}', @@GLOBAL.gtid_executed)
       THEN 'A switch by force has given up {given_up}: add that to gtid_purged'
     ELSE @@completion_type END;
@@ -122,6 +124,7 @@ def statements(found: Restore, host: str, port: int, user: str, password: str) -
         uuids, untold = ",".join(sorted(writers(state))), never_logged(state)
         lacking = GtidSet.parse(accepted_missing(state.facts))  # the log has them, and the source never had
         sets = {"end": end, "untold": untold, "purged": state.purged or "", "given_up": lacking}
+        both["too_old"] = _PURGED if found.cold is None else _COLD.format(name=found.cold.name.replace("'", "''"))
         return _MYSQL.format(**both, **sets, ids=",".join(ids), uuids=uuids)
     ids |= {str(gtid.server) for gtid in end}
     gone = list(found.deleted_domains())

@@ -16,13 +16,14 @@ from pathlib import Path
 
 import pytest
 from servers import semi_sync, storing
-from servers.archives import LITTLE, archived, kingbus, wait_gone, wait_stored
+from servers.archives import LITTLE, archived, kingbus, restoring, wait_gone, wait_stored
 from servers.chain import SOURCE, Chain
 from servers.files import assert_files_equal
 from servers.fixtures import Pool
 from servers.gate import Fate, Gate
 from servers.object_store import ObjectStore
 from servers.raw import dump, file_command
+from servers.restores import wait_applied
 from servers.workload import Workload
 
 from kingbus_node.archive.bucket import Bucket, BucketError
@@ -31,7 +32,7 @@ from kingbus_node.archive.parcel import name_of
 from kingbus_node.config import ArchiveSettings
 from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, connect
 from kingbus_node.demo.node_process import NodeProcess
-from kingbus_node.demo.replication import FilePosition, replicate, status
+from kingbus_node.demo.replication import FilePosition, Upstream, executed, replicate, status
 from kingbus_node.demo.servers import Flavor
 from kingbus_node.demo.waiting import wait_until
 
@@ -172,7 +173,7 @@ def test_a_copy_of_a_cluster_writes_over_nothing_and_says_so(pool: Pool, store: 
 def test_200_readers_of_an_old_file_have_each_object_fetched_once(pool: Pool, store: ObjectStore, gate: Gate) -> None:
     archive = store.settings(gate.port, url="s3://binlogs/crowd")
     chain = with_history(pool, Flavor.MYSQL, archive)
-    command = file_command(names(chain.node)[0])
+    command = file_command(chain.source.binary_logs()[0])
     stored = parcels_of(ArchiveSettings.model_validate(archive)).all(1)
     lengths = {f"{about.first:020d}": about.length for about in stored}
     asked = len(gate.requests)
@@ -242,7 +243,7 @@ def test_a_store_that_never_answers_is_told(pool: Pool, tmp_path: Path) -> None:
     chain.node.stop()
     archive |= {"url": "s3://binlogs/typo", "endpoint": "http://127.0.0.1:port", "credentials_file": str(folder / "c")}
     (folder / "c").write_text("[default]\naws_access_key_id = a\naws_secret_access_key = b\n")
-    wait_verdict(chain.node.start(), "InvalidPort")
+    wait_verdict(chain.node.start(), "archive.endpoint is not a valid URL")
 
 
 @pytest.mark.parametrize("way", ["copy", "snapshot"])
@@ -279,3 +280,41 @@ def test_a_new_disk_knows_all_binlogs_while_the_store_is_away(
     wait_until(lambda: listed() == files, 60, "all files to be listed", interval=0.2, found=lambda: str(listed()))
     gate.heal()
     assert_files_equal(chain)
+
+
+@pytest.mark.long(but="mysql")
+def test_cold_objects_do_not_stop_a_restore_from_a_newer_backup(
+    pool: Pool, store: ObjectStore, gate: Gate, flavor: Flavor
+) -> None:
+    archive = store.settings(gate.port, url=f"s3://binlogs/cold-{flavor}")
+    chain = Chain.start(pool, flavor, settings={"archive": archive})
+    backup = chain.replica()
+
+    def write(count: int) -> None:
+        for _ in range(count):
+            chain.workload.small(1)
+            chain.wait_node()
+            wait_stored(chain.node)
+
+    write(1)
+    chain.workload.flush_logs()
+    write(1)
+    parcels = parcels_of(ArchiveSettings.model_validate(archive))
+    warm = [about.first for about in parcels.all(1)]
+    write(6)
+    # The oldest object is cold, and so are most of those in the second file, where the server's search goes first.
+    cold = [name_of(parcels.parts[-1].name, one.first) for one in parcels.all(1) if one.first not in warm[1:]]
+    chain.workload.flush_logs()
+    chain.converge(backup)
+    backup.sql("STOP REPLICA", "RESET REPLICA ALL")
+    write(1)
+    chain.node.stop()
+    gate.cold = {f"/binlogs/cold-{flavor}/{name}" for name in cold}
+
+    log = pool.folder / "restore.log"
+    with restoring(chain.node, log) as port:
+        replicate(backup, Upstream(port))
+        wait_applied(backup, executed(chain.source))
+    assert f"{archive['url']}/{cold[0]} is in cold storage" in log.read_text()
+    verified = kingbus(chain.node, "archive", "verify")
+    assert (verified.returncode, f"not checked: {len(cold)}." in verified.stdout) == (0, True), verified

@@ -28,12 +28,14 @@ class Fate(StrEnum):
     THROTTLED = "503"
     FULL = "507"
     OVERWRITES = "condition ignored"
+    COLD = "403"
 
 
 _REFUSALS = {
     Fate.CONFLICT: "ConditionalRequestConflict",
     Fate.THROTTLED: "SlowDown",
     Fate.FULL: "StorageFull",
+    Fate.COLD: "InvalidObjectState",
 }
 
 
@@ -55,6 +57,8 @@ class Gate:
         self.fate: Callable[[str], Fate] = lambda _: Fate.PASSES
         self.answered: Callable[[Request], object] = lambda _: None
         self.requests: list[Request] = []
+        self.cold: set[str] = set()
+        """Paths of objects that are listed but cannot be read, as in S3 Glacier."""
         self._target = target
         self._healed = threading.Event()
         self._uploading = threading.Lock()  # of two at the same instant SeaweedFS 4.09 may take both; S3 does not
@@ -88,6 +92,8 @@ class Gate:
     def _handle(self, asked: BaseHTTPRequestHandler) -> None:
         length, healed = int(asked.headers.get("Content-Length", 0)), self._healed
         body, fate = asked.rfile.read(length), self.fate(asked.command)
+        if asked.command == "GET" and asked.path in self.cold:
+            fate = Fate.COLD
         if fate is Fate.LOST or len(body) < length:
             return
         if fate in (Fate.LATE, Fate.HANGS):

@@ -6,7 +6,7 @@ import os
 import sys
 
 from kube import binaries
-from servers import object_store
+from servers import minio, object_store
 
 from kingbus_node.demo import servers
 from kingbus_node.demo.instance import data_template
@@ -17,7 +17,7 @@ def fetch_all() -> None:
     """Fetch what is not in the cache yet. Raises ToolMissing or ServerMissing."""
     for name in servers.RELEASES:
         data_template(servers.ensure(name, print))
-    for fetch in (binaries.ensure, helm.ensure, object_store.program, prometheus.ensure, haproxy.ensure):
+    for fetch in (binaries.ensure, helm.ensure, object_store.program, minio.program, prometheus.ensure, haproxy.ensure):
         fetch()
     if os.geteuid() == 0:  # only root can run it
         browser.ensure()

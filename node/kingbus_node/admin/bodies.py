@@ -124,6 +124,9 @@ class PurgeOrder(_Body):
         default=None, allow_inf_nan=False, description="Unix time: files with nothing newer go"
     )
     dry_run: bool = Field(default=False, description="only say what would go, and whom it would cut off")
+    keep_archived: bool = Field(
+        default=False, description="delete only the copies on the disks, and keep serving the files from the archive"
+    )
 
 
 class MendOrder(_Body):

@@ -2,7 +2,8 @@
 
 There may be thousands of files, so of each only a little is read: a record of the index, and the events at its head.
 There the source says what it had executed before; of two neighbours that tells what is in the first one. Where it does
-not (another source wrote the second, or something was left out) the log itself is asked.
+not (another source wrote the second, or something was left out) the log itself is asked. Files that have left the disk
+are looked up in the archive: see `archived_files`.
 
 A moment is looked for by the times at which files end, one after the other: any transaction can have any time (``SET
 TIMESTAMP``), and one would lead a binary search astray. Where the source's clock was put back a moment comes twice, and
@@ -23,6 +24,7 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from kingbus_node.admin import snapshot
+from kingbus_node.admin.archived_files import FileStarts
 from kingbus_node.admin.views import Binlog, Found
 from kingbus_node.binlog.checksum import is_correct
 from kingbus_node.binlog.constants import GTID_EVENTS, HEADER_LENGTH, ChecksumAlgorithm, EventType
@@ -74,8 +76,9 @@ class Contents:
     when it takes too long. For any thread.
     """
 
-    def __init__(self, reader: LogReader) -> None:
+    def __init__(self, reader: LogReader, archived: FileStarts | None = None) -> None:
         self._reader = reader
+        self._archived = archived
         self._known: dict[int, _Told] = {}  # by a file's first entry
 
     def listed(self) -> list[Binlog]:
@@ -83,10 +86,11 @@ class Contents:
         reader = self._reader
         state, since, until = reader.state(), snapshot.since_file(reader), time.monotonic() + _PATIENCE
         kept: dict[int, _Told] = {}
-        out: list[Binlog] = []
+        out: list[tuple[FileInfo, _Told | None]] = []
         following: FileInfo | None = None
         after: _Head | None = None
-        for file in reversed([file for file in reader.files() if file.id <= state.file_id]):  # the newest matter most
+        files = [file for file in reader.files() if file.id <= state.file_id]
+        for file in reversed(files):  # the newest matter most
             told, head = self._known.get(file.start_index), None
             if told is None and time.monotonic() < until and file.start_index >= reader.first_here:
                 try:
@@ -100,10 +104,54 @@ class Contents:
                     logger.warning("what is in %s is not known: %s", file.name, error)
             if told is not None and following is not None:
                 kept[file.start_index] = told
-            out.append(replace(snapshot.binlog(file, since), **(told or _Told())._asdict()))
+            out.append((file, told))
             following, after = file, head
+        archived = self._from_archive(state, out, until)
+        kept |= {index: told for index, told in archived.items() if index != files[-1].start_index}
         self._known = kept
-        return out[::-1]
+        return [
+            replace(
+                snapshot.binlog(file, since),
+                archived=file.start_index < reader.first_here,
+                **(told or archived.get(file.start_index) or _Told())._asdict(),
+            )
+            for file, told in reversed(out)
+        ]
+
+    def _from_archive(
+        self, state: LogState, files: Sequence[tuple[FileInfo, _Told | None]], until: float
+    ) -> dict[int, _Told]:
+        """Look up those of `files` (newest first) that are unknown and have left the disk, until a monotonic time."""
+        if self._archived is None:
+            return {}
+        here = self._reader.first_here
+        wanted = [
+            (file, files[at - 1][0].start_index if at else None)
+            for at, (file, told) in enumerate(files)
+            if told is None and file.start_index < here
+        ]
+        indexes = {index for file, end in wanted for index in (file.start_index, end) if index and index < here}
+        starts = self._archived.get(sorted(indexes, reverse=True), max(0.0, until - time.monotonic()))
+        found: dict[int, _Told] = {}
+        for file, end in wanted:
+            start = starts.get(file.start_index)
+            if start is None or (end is not None and end < here and end not in starts):
+                continue
+            after = state
+            try:
+                if end is not None:
+                    after = starts[end].before if end < here else self._reader.state_after(end - 1)
+            except StoreError as error:
+                logger.warning("what is in %s is not known: %s", file.name, error)
+                continue
+            gtids = None if _precedes_gap(state, file) else _between(start.before.executed, after.executed)
+            found[file.start_index] = _Told(start.time, after.timestamp, gtids)
+        return found
+
+
+def _precedes_gap(state: LogState, file: FileInfo) -> bool:
+    """Return whether the next source had purged transactions, which count as executed but are in no file."""
+    return state.flavor is not None and file.id + 1 in accepted_purged(state.flavor, state.facts)
 
 
 def _look(
@@ -117,8 +165,8 @@ def _look(
     """`head`, `after`: of the file, and of the following one, if there is one."""
     ended = state.timestamp if following is None else _time_before(reader, following)
     gtids = None
-    if state.flavor is not None and file.id + 1 in accepted_purged(state.flavor, state.facts):
-        pass  # what the next source had purged counts as executed, and is in no file
+    if _precedes_gap(state, file):
+        pass
     elif head and after and head.server_id == after.server_id and not file.left_out:
         gtids = _between(head.executed, after.executed)
     else:

@@ -21,6 +21,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from functools import partial
 from http import HTTPStatus
 from typing import Final, TypeVar
 
@@ -72,6 +73,7 @@ _BEGIN_SECONDS = 10.0
 """How long an order may wait for its turn, and for a leader: the disk of a node that was alone may take five seconds to
 lead."""
 _AGAIN_SECONDS = 0.1
+_PROGRESS_SECONDS = 1.0
 
 _PROBES = 2
 """Threads for probes and metrics."""
@@ -253,6 +255,7 @@ class AdminServer:
         new_leader: dict[str, object] = {"type": "object", "properties": {"leader": {"type": "string"}}}
         anything: dict[str, object] = {"type": "object"}
         start = {"from": "position of an event: the file's head, then from there on"}
+        progress = {"progress": "true: with from_archive, answer every second with the current step"}
         place = {"time": "Unix time: the first transaction of then or later", "gtid": "the one with this GTID"}
         return [
             Route("GET", "/", "The status page", self._page, media="text/html"),
@@ -266,7 +269,8 @@ class AdminServer:
                   query=_ALONE, who="all"),
             Route("GET", "/v1/archive", "Up to which moment binlogs are stored beyond the disks", self._archive,
                   Archived, query=_ALONE, who="leader"),
-            Route("POST", "/v1/init", "Begin a new cluster on this node", self._init, Founded, bodies.Birth),
+            Route("POST", "/v1/init", "Begin a new cluster on this node", self._init, Founded, bodies.Birth,
+                  query=progress),
             Route("GET", "/v1/members", "The members of the cluster", self._list_members, list[Member], query=_ALONE,
                   who="all"),
             Route("POST", "/v1/members", "Add a member", self._add_member, list[Member], bodies.NewMember,
@@ -440,6 +444,8 @@ class AdminServer:
             return problem(HTTPStatus.UNPROCESSABLE_ENTITY, "expected from_archive beside archive")
 
         def found() -> Founded:
+            if order.from_archive and request.query.get("progress") == "true":
+                return self._node.begin_from_archive(order, _PROGRESS_SECONDS)
             if order.from_archive:
                 return self._node.begin_from_archive(order)
             orders = self._orders
@@ -448,7 +454,7 @@ class AdminServer:
                 if order.from_this_log
                 else orders.begin_cluster(order.cluster_id, order.disk, order.voters)
             )
-            return Founded(born.cluster_id, str(born.disk))
+            return Founded(born.cluster_id, str(born.disk), warnings=born.warnings)
 
         return _json(adapter(Founded).dump_json(await self._carry_out(request, found)))
 
@@ -553,7 +559,8 @@ class AdminServer:
         order = await bodies.read_body(request, bodies.PurgeOrder)
         if (order.to is None) == (order.before is None):
             return problem(HTTPStatus.UNPROCESSABLE_ENTITY, "expected one of to and before")
-
+        if order.keep_archived:
+            return await self._free_disk(request, order)
         files = await asyncio.to_thread(self._node.binlogs)
         done = await self._carry_out(request, lambda: self._orders.purge(order.to, order.before, dry_run=order.dry_run))
         purged = (await asyncio.to_thread(self._node.status)).gtid.purged
@@ -570,7 +577,15 @@ class AdminServer:
         )
         answer: dict[str, object] = adapter(Purged).dump_python(told, mode="json")
         status = await self._status_of_all(request, alone=False, remembered=True)
-        return web.json_response(answer | {"cut_off": cut_off(status, gone), "silent": status["silent"]})
+        answer |= {"cut_off": cut_off(status, gone), "silent": status["silent"], "archive": _archive_url(status)}
+        return web.json_response(answer)
+
+    async def _free_disk(self, request: web.Request, order: bodies.PurgeOrder) -> web.StreamResponse:
+        free = partial(self._orders.free_disk, order.to, order.before, dry_run=order.dry_run)
+        freed = await self._carry_out(request, free)
+        purged = (await asyncio.to_thread(self._node.status)).gtid.purged
+        url = _archive_url(await self._status_of_all(request, alone=False, remembered=False))
+        return _json(adapter(Purged).dump_json(Purged(0, None, purged, archive=url, freed_bytes=freed)))
 
     async def _order(self, request: web.Request, work: Callable[[], None]) -> web.StreamResponse:
         await self._carry_out(request, work)
@@ -606,6 +621,11 @@ class AdminServer:
         else:
             refused = refusal(request, None, self._advertised)  # at once: a probe of the process waits for no thread
         return await handler(request) if refused is None else refused
+
+
+def _archive_url(status: dict[str, object]) -> str | None:
+    archive = status["archive"]
+    return archive.get("url") if isinstance(archive, dict) else None
 
 
 def _next(pieces: Iterator[bytes]) -> bytes | None:

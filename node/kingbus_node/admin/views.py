@@ -121,7 +121,9 @@ class Archived:
     """The archive. ``url``: null without one. ``recoverable``: the moment up to which all that the source has
     committed is there, Unix seconds, and ``lag_seconds``: for how long something is overdue there; null while
     that is not known. ``trouble``: why nothing more is stored, and ``hole``: what was given up within the last day;
-    empty while all is well. ``parcels`` and ``bytes``: objects there, and their size.
+    empty while all is well. ``parcels`` and ``bytes``: objects there, and their size. ``earliest_file``: the oldest
+    binlog file that a restore can start from, and ``earliest``: when it began, Unix seconds by the source's clock;
+    null while that is not known. ``cold``: older objects exist, but are in cold storage.
     """
 
     url: str | None = None
@@ -131,6 +133,9 @@ class Archived:
     bytes: int = 0
     lag_seconds: float | None = None
     hole: str = ""
+    earliest: int | None = None
+    earliest_file: str | None = None
+    cold: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -211,13 +216,14 @@ class Founded:
     """A cluster that has begun: its id, and the number of the disk that it began on.
 
     ``fetching``: not yet, the archive is still being read; the same order again waits for more. ``warnings``: up to
-    which moment the archive reaches, and what is left to people.
+    which moment the archive reaches, and what is left to people. ``progress``: while ``fetching``, the current step.
     """
 
     cluster_id: str
     disk: str
     fetching: bool = False
     warnings: Sequence[str] = ()
+    progress: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -229,7 +235,8 @@ class Binlog:
     earlier files hold their transactions; positions count them, so it ends at ``size`` + ``left_out``. ``first_time``,
     ``last_time``: of its first and its last event, by the source's clock. ``gtids``: of the transactions in it; for
     MariaDB ranges such as ``0-1-7..99``, in which other servers of the domain may have numbers, too. null: not known
-    without reading much.
+    without reading much. ``archived``: its beginning has left this node's disk and is read from the archive; its times
+    and GTIDs are then null until they have been read from there, which a listing starts.
     """
 
     name: str
@@ -240,6 +247,7 @@ class Binlog:
     first_time: int | None = None
     last_time: int | None = None
     gtids: str | None = None
+    archived: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -268,6 +276,8 @@ class Purged:
     ``held``: how many more would go if a connected replica did not need them. ``names`` and ``bytes``: of the files
     that go. ``cut_off``: replicas that are not connected now, and had not been sent all of those when they left: they
     are refused (error 1236) if they come back. ``silent``: nodes that did not say whom they remember.
+    ``archive``: the URL of the archive, if there is one; purged files stay there for restores, but are not served.
+    ``freed_bytes``: with ``keep_archived``, the disk space freed on the leader; ``files`` is then 0.
     """
 
     files: int
@@ -278,6 +288,8 @@ class Purged:
     bytes: int = 0
     cut_off: Sequence[Replica] = ()
     silent: Sequence[str] = ()
+    archive: str | None = None
+    freed_bytes: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -390,8 +402,8 @@ class Node(Protocol):
         """What reading the log again has found: `store.verify.Damage` as JSON."""
         ...
 
-    def begin_from_archive(self, order: Birth) -> Founded:
-        """A new cluster begins on this node's empty disk, with the log that the archive has. ``Declined``."""
+    def begin_from_archive(self, order: Birth, wait: float | None = None) -> Founded:
+        """Start a cluster on this node's empty disk from the archive; report progress after `wait` s. ``Declined``."""
         ...
 
     def mend(self, segment: str) -> Mended:

@@ -18,9 +18,11 @@ from typing import Final, Literal
 
 from kingbus_node.archive.parcels import Part
 from kingbus_node.archive.process import FOLDER, Task
+from kingbus_node.archive.timeline import FileStart
 from kingbus_node.config import ArchiveSettings
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.errors import LaterError
+from kingbus_node.store.state import LogState
 from kingbus_node.util.backoff import Backoff
 from kingbus_node.util.control import ControlClosedError, ControlSocket, Message, Questions, text_of
 
@@ -38,7 +40,8 @@ class ArchiveState:
     all that the cluster had committed is there, Unix seconds. trouble: why nothing more is stored. parcels, bytes:
     objects there. missing: an entry that somebody wanted to read, and no object holds. damaged: the segment of this
     disk that can't be stored, by its first entry. foreign: the part in which another history is stored. skipped: see
-    `Writer.skipped`. unreadable: why this node can't read there.
+    `Writer.skipped`. unreadable: why this node can't read there. earliest, earliest_file, cold: see
+    `admin.views.Archived`.
     """
 
     stored: int | None = None
@@ -51,6 +54,9 @@ class ArchiveState:
     parcels: int = 0
     bytes: int = 0
     missing: int | None = None
+    earliest: int | None = None
+    earliest_file: str = ""
+    cold: bool = False
 
 
 class Archive:
@@ -117,6 +123,14 @@ class Archive:
                 file = FileInfo(*one)  # type: ignore[misc]
                 index = file.start_index
                 yield file
+
+    def file_start(self, index: int) -> FileStart | None:
+        """Return the start of the file that begins with an entry, or None if it is unreadable. Raises LaterError."""
+        match self._ask("start", _PATIENCE, index).get("start"):
+            case [str(name), int(started), dict(before)]:
+                return FileStart(name, started, LogState.from_json(before))
+            case _:
+                return None
 
     def _ask(self, what: str, seconds: float, index: int, **more: int) -> Message:
         answer = self._questions.ask(what, seconds, index=index, within=seconds, **more)

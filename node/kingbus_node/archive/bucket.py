@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import configparser
 import heapq
+import logging
 import os
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from itertools import islice
 from pathlib import Path
@@ -25,12 +26,17 @@ from obstore.exceptions import (
 )
 from obstore.store import LocalStore, S3Store
 
+from kingbus_node.archive.s3_errors import describe, error_code
 from kingbus_node.config import ArchiveSettings
 from kingbus_node.store.durable import fsync_directory
 from kingbus_node.store.errors import StoreError
+from kingbus_node.util.followed import Followed
+from kingbus_node.util.text_files import read_text
 
 if TYPE_CHECKING:
-    from obstore.store import S3Config, S3Credential
+    from obstore.store import ClientConfig, S3Config, S3Credential
+
+logger = logging.getLogger(__name__)
 
 PAGE: Final = 1000
 """Names that a store tells in one answer."""
@@ -41,13 +47,28 @@ _TIMEOUT: Final = "60s"
 _PROBE: Final = "probe"
 _NO_KEY: Final = "NoSuchKey"
 _EMPTY: Final = "InvalidRange"
-_XML: Final = re.compile(r"<Code>(?P<code>[^<]*)</Code>(?:.*?<Message>(?P<message>[^<]*)</Message>)?", re.DOTALL)
-_NOISE: Final = re.compile(r"\?\S+| in \d[\d.]*[a-zµ]+|, after \d+ retries, max_retries: .*?(?= - )")
-"""What is in an address behind its path, and what is another one each time."""
+_COLD: Final = "InvalidObjectState"
+_REGION_VARIABLES: Final = ("AWS_REGION", "AWS_DEFAULT_REGION")
+_ENDPOINT_VARIABLES: Final = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
+_ENDPOINT: Final = re.compile(r"https?://(\[[0-9A-Fa-f:.]+\]|[\w.-]+)(:(?P<port>\d{1,5}))?(/[!-~]*)?", re.ASCII)
 
 
 class BucketError(StoreError):
     """The store did not do what was asked."""
+
+
+class ColdObjectError(BucketError):
+    """An object is in a storage class that cannot be read until the object is thawed, such as S3 Glacier."""
+
+    def __init__(self, url: str, name: str) -> None:
+        self.name = name
+        self.location = f"{url}/{name}"
+        super().__init__(f"{self.location} is in cold storage ({_COLD}): thaw it with `aws s3api restore-object`")
+
+    @property
+    def first(self) -> int:
+        """The first entry that the object holds."""
+        return int(self.name.rpartition("/")[2])
 
 
 class NoObjectError(StoreError):
@@ -62,7 +83,13 @@ class Bucket:
         self.url = settings.url or ""
         url = urlsplit(self.url)
         self._folder = Path(url.path) if url.scheme == "file" else None
-        self._store: S3Store | LocalStore = _store_of(settings)
+        self._endpoint = _endpoint(settings, os.environ) or "Amazon S3"
+        ca = [] if settings.tls.ca is None else [settings.tls.ca]
+        self._client = Followed(ca, lambda: _store_of(settings), BucketError, "archive.tls.ca", logger)
+
+    @property
+    def _store(self) -> S3Store | LocalStore:
+        return self._client.get()
 
     def create(self, name: str, data: bytes) -> bool:
         """Stores a new object. False: there is one of that name already, perhaps by this very request, whose answer was
@@ -74,13 +101,13 @@ class Bucket:
             obstore.put(self._store, name, data, mode="create", use_multipart=False)
         except (AlreadyExistsError, PreconditionError):
             return False
-        except BaseError as error:
-            raise self._error("store", error) from error
+        except (BaseError, OSError) as error:  # the client raises FileNotFoundError for every 404
+            raise self._error("write to", error) from error
         return True
 
     def read(self, name: str, end: int) -> bytes:
         """What an object has up to byte `end`: how long it is, somebody else may have chosen. NoObjectError,
-        BucketError.
+        ColdObjectError, BucketError.
         """
         try:
             if self._folder is not None:
@@ -88,13 +115,15 @@ class Bucket:
                     return file.read(end)
             return bytes(obstore.get_range(self._store, name, start=0, end=end))
         except FileNotFoundError as error:
-            if self._folder is None and _NO_KEY not in str(error):  # somebody else's 404, on the way to the store
-                raise BucketError(f"{self.url} is not found: {_plain(str(error))}") from error
+            if self._folder is None and error_code(error) != _NO_KEY:  # no such bucket, or a proxy's 404
+                raise self._error("read from", error) from error
             raise NoObjectError(f"there is no {name} in {self.url}") from error
         except BaseError as error:
-            if _EMPTY in str(error):
+            if error_code(error) == _EMPTY:
                 return b""
-            raise self._error("read", error) from error
+            if error_code(error) == _COLD:
+                raise ColdObjectError(self.url, name) from error
+            raise self._error("read from", error) from error
 
     def numbers(self, folder: str, after: int) -> list[int]:
         """Of the objects in a folder whose names are 20 digits the first `PAGE` behind `after`, rising. BucketError."""
@@ -109,7 +138,7 @@ class Bucket:
             found = [*map(int, islice(filter(_NUMBER.fullmatch, names), PAGE))]
         except FileNotFoundError as error:
             if self._folder is None:
-                raise BucketError(f"{self.url} is not found: {_plain(str(error))}") from error
+                raise self._error("list", error) from error
             return []
         except BaseError as error:
             raise self._error("list", error) from error
@@ -121,7 +150,7 @@ class Bucket:
         """Those that objects lie in. BucketError."""
         try:
             found = obstore.list_with_delimiter(self._store)["common_prefixes"]
-        except BaseError as error:
+        except (BaseError, OSError) as error:
             raise self._error("list", error) from error
         return sorted(str(one).strip("/") for one in found if str(one).strip("/") != _PROBE)
 
@@ -145,16 +174,8 @@ class Bucket:
         except (BaseError, FileNotFoundError):
             return
 
-    def _error(self, doing: str, error: BaseError) -> BucketError:
-        return BucketError(f"{self.url} does not {doing} what it should: {_plain(str(error))}")
-
-
-def _plain(text: str) -> str:
-    """What the store, or the way to it, has said, without what is only for who wrote the client."""
-    found = _XML.search(text)
-    if found:
-        return ": ".join(part for part in (found["code"], found["message"]) if part)
-    return _NOISE.sub("", text.partition("\n")[0])[:300]
+    def _error(self, action: str, error: Exception) -> BucketError:
+        return BucketError(f"cannot {action} {self.url}: {describe(error, self._endpoint)}")
 
 
 def _create_file(path: Path, data: bytes) -> bool:
@@ -183,41 +204,80 @@ def _store_of(settings: ArchiveSettings) -> S3Store | LocalStore:
         if not Path(url.path).is_dir():
             raise BucketError(f"archive.url {settings.url}: there is no such folder: is its file system mounted?")
         return LocalStore(url.path)
-    config: S3Config = {"region": settings.region or "us-east-1", "checksum_algorithm": "sha256"}
+    region = settings.region or _first_set(os.environ, _REGION_VARIABLES) or "us-east-1"
+    config: S3Config = {"region": region, "checksum_algorithm": "sha256"}
     file = settings.credentials_file
     if file is not None:
         _credentials(file)
-    if settings.endpoint is not None:
-        config["endpoint"] = settings.endpoint
+    if (endpoint := _endpoint(settings, os.environ)) is not None:
+        _check_endpoint(endpoint, "archive.endpoint" if settings.endpoint else "the S3 endpoint in the environment")
+        # The client prefers the second key, and fills it from AWS_ENDPOINT_URL_S3 unless it is set here.
+        config["endpoint"] = config["aws_endpoint_url_s3"] = endpoint
+    options: ClientConfig = {"allow_http": True, "connect_timeout": _CONNECT, "timeout": _TIMEOUT}
+    if settings.tls.ca is not None:
+        options["root_certificate"] = read_ca(settings.tls.ca)
     try:
         return S3Store(
             url.netloc,
             prefix=prefix or None,
             config=config,
             credential_provider=None if file is None else lambda: _credentials(file),
-            client_options={"allow_http": True, "connect_timeout": _CONNECT, "timeout": _TIMEOUT},
+            client_options=options,
             retry_config={"max_retries": 2, "retry_timeout": timedelta(seconds=60)},
         )
-    except BaseError as error:
-        raise BucketError(f"archive.url {settings.url} cannot be used: {_plain(str(error))}") from error
+    except (BaseError, ValueError) as error:
+        raise BucketError(f"cannot use {settings.url}: {describe(error, endpoint or 'Amazon S3')}") from error
+
+
+def _first_set(environ: Mapping[str, str], names: Sequence[str]) -> str | None:
+    return next(filter(None, map(environ.get, names)), None)
+
+
+def _endpoint(settings: ArchiveSettings, environ: Mapping[str, str]) -> str | None:
+    """Return the configured endpoint, else the environment's; None for Amazon's."""
+    return settings.endpoint or _first_set(environ, _ENDPOINT_VARIABLES)
+
+
+def _check_endpoint(endpoint: str, origin: str) -> None:
+    """Raise BucketError for a malformed URL, on which the client would panic."""
+    found = _ENDPOINT.fullmatch(endpoint)
+    if found is None or int(found["port"] or 0) >= 1 << 16:
+        raise BucketError(f"{origin} is not a valid URL: expected http://HOST[:PORT] or https://HOST[:PORT]")
+
+
+def read_ca(path: Path) -> bytes:
+    """Return the PEM certificates in ``archive.tls.ca``. Raises BucketError."""
+    from cryptography import x509  # slow to import
+
+    try:
+        pem = read_text(path).encode()
+        x509.load_pem_x509_certificates(pem)
+    except OSError as error:
+        raise BucketError(f"archive.tls.ca {path} cannot be read: {error.strerror}") from error
+    except ValueError:
+        raise BucketError(f"archive.tls.ca {path}: expected CA certificates in PEM format") from None
+    return pem
 
 
 def _credentials(path: Path) -> S3Credential:
-    """Of a file as the tools of AWS have it. They end at once, so that each request asks anew: the file may change."""
+    """Read an AWS credentials file. Raises BucketError.
+
+    The credentials expire at once, so that the client reads the file again for each request.
+    """
     parser = configparser.ConfigParser(interpolation=None)
     try:
-        parser.read_string(path.read_text())
+        parser.read_string(read_text(path))
         profile = parser["default"]
-        return {
-            "access_key_id": profile["aws_access_key_id"],
-            "secret_access_key": profile["aws_secret_access_key"],
-            "token": profile.get("aws_session_token"),
-            "expires_at": datetime.now(UTC),
-        }
+        key, secret = profile["aws_access_key_id"], profile["aws_secret_access_key"]
+        token = profile.get("aws_session_token") or None
     except OSError as error:
         raise BucketError(f"archive.credentials_file {path} cannot be read: {error.strerror}") from error
-    except (configparser.Error, KeyError, UnicodeError):
+    except (configparser.Error, KeyError):
         raise BucketError(
             f"archive.credentials_file {path}: expected a section [default] with aws_access_key_id and "
             "aws_secret_access_key"
         ) from None
+    # An indented line continues the value before it, and the client panics on a line break in a header.
+    if not key or not secret or "\n" in f"{key}{secret}{token}":
+        raise BucketError(f"archive.credentials_file {path}: expected one value for each key, on the key's line")
+    return {"access_key_id": key, "secret_access_key": secret, "token": token, "expires_at": datetime.now(UTC)}

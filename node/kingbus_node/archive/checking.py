@@ -11,13 +11,14 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import NamedTuple
 
+from kingbus_node.archive.bucket import ColdObjectError
 from kingbus_node.archive.parcel import About, ParcelError, headers_in
 from kingbus_node.archive.parcels import Parcels
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.store.entry import HEADER_SIZE, Flag, Kind, Meta, parse_header
 from kingbus_node.store.errors import InvalidEntryError
-from kingbus_node.store.state import FACT_ACCEPTED_PURGED, FACT_ANEW, LogState
+from kingbus_node.store.state import FACT_ACCEPTED_PURGED, FACT_ANEW, FACT_SETTINGS, FACT_SOURCE, LogState
 from kingbus_node.util.crc import crc32
 
 
@@ -45,6 +46,40 @@ def walk(parcels: Parcels, index: int | None) -> Iterator[tuple[About, bytes] | 
         index = following
 
 
+class _ColdRun(NamedTuple):
+    """Consecutive objects in cold storage."""
+
+    first: ColdObjectError
+    last: ColdObjectError
+    objects: int
+
+    def __str__(self) -> str:
+        if self.objects == 1:
+            return f"Not checked: {self.first}"
+        return (
+            f"Not checked: {self.objects} objects are in cold storage, {self.first.location} to {self.last.name}: "
+            "thaw them with `aws s3api restore-object`"
+        )
+
+
+def _walk_past_cold(parcels: Parcels) -> Iterator[tuple[About, bytes] | str | _ColdRun]:
+    """Walk the whole archive, and yield each run of cold objects in their place."""
+    index, run = parcels.first_behind(1), None
+    while index is not None:
+        try:
+            for found in walk(parcels, index):
+                if run is not None:
+                    yield run
+                    run = None
+                yield found
+            index = None
+        except ColdObjectError as cold:
+            run = _ColdRun(cold, cold, 1) if run is None else _ColdRun(run.first, cold, run.objects + 1)
+            index = parcels.first_behind(max(index or 0, cold.first) + 1)
+    if run is not None:
+        yield run
+
+
 def when(milliseconds: int) -> str:
     """A moment as ``--until`` takes it; 0 is one that nobody has noted."""
     if not milliseconds:
@@ -64,6 +99,24 @@ def break_in(meta: Meta) -> str | None:
     return next((fact for fact in (FACT_ANEW, FACT_ACCEPTED_PURGED) if facts.get(fact)), None)
 
 
+def given_up_in(meta: Meta) -> str:
+    """Return the GTIDs that the new source lacks if an entry is a forced source switch; else an empty string."""
+    facts = meta.json if isinstance(meta.json, dict) else {}
+    settings = facts.get(FACT_SETTINGS)
+    return str(settings.get("accept_missing") or "") if FACT_SOURCE in facts and isinstance(settings, dict) else ""
+
+
+def _describe_break(meta: Meta) -> str:
+    """Return what happened if an entry ends a restorable range; else an empty string."""
+    fact, given_up = break_in(meta), given_up_in(meta)
+    if fact == FACT_ANEW:
+        return "a source switch reset the log"
+    causes = ["a source switch skipped transactions that the new source had purged"] if fact else []
+    if given_up:
+        causes.append(f"a forced source switch gave up {given_up}, which the new source does not have")
+    return ", and ".join(causes)
+
+
 class _Point(NamedTuple):
     """A place in the archive: what was executed there, and when the cluster had that, in Unix milliseconds."""
 
@@ -76,8 +129,9 @@ class _Point(NamedTuple):
 
 @dataclass(slots=True)
 class Check:
-    """read: bytes of entries, up to entry `last`."""
+    """read: bytes of entries, up to entry `last`. cold: objects that were skipped because they are in cold storage."""
 
+    cold: int = 0
     read: int = 0
     last: int = 0
     problems: int = 0
@@ -87,7 +141,13 @@ class Check:
         before: LogState | None = None  # None: at the beginning, and behind a problem
         since: _Point | None = None
         until: _Point | None = None
-        for found in walk(parcels, parcels.first_behind(1)):
+        for found in _walk_past_cold(parcels):
+            if isinstance(found, _ColdRun):
+                yield from _restorable(since, until)
+                yield str(found)
+                self.cold += found.objects
+                before = since = until = None
+                continue
             state, problem = (None, found) if isinstance(found, str) else _following(before, *found)
             if isinstance(found, str) or state is None:
                 yield from _restorable(since, until)
@@ -101,7 +161,7 @@ class Check:
             for index, breaks in _marks(about, entries):
                 if breaks:
                     yield from _restorable(since, _before(about, entries, index))
-                    yield "Break: by order, the cluster went on with a source that did not fit what it had"
+                    yield f"Break: at {when(noted(about, index))} {breaks}"
                 since = None if breaks else since or _before(about, entries, index)
             events = [one.index for one in headers_in(entries) if one.kind == Kind.DATA and one.index <= about.last]
             if events or before is None or until is None:
@@ -113,7 +173,7 @@ class Check:
             yield f"Missing: all that follows {until}"
         elif since is None:
             self.problems += 1
-            yield "Problem: the beginning of the newest binlog is not there. FLUSH BINARY LOGS, and take a new backup"
+            yield "Problem: the beginning of the newest binlog cannot be read. FLUSH BINARY LOGS, and take a new backup"
 
 
 def _following(before: LogState | None, about: About, entries: bytes) -> tuple[LogState | None, str]:
@@ -127,16 +187,16 @@ def noted(about: About, index: int) -> int:
     return next((at for last, at in about.times if last >= index and at), 0)
 
 
-def _marks(about: About, entries: bytes) -> Iterator[tuple[int, bool]]:
-    """The entries with which source files begin, from where servers read; and, with True, the breaks."""
+def _marks(about: About, entries: bytes) -> Iterator[tuple[int, str]]:
+    """The entries with which source files begin, from where servers read; and, with a description, the breaks."""
     at = HEADER_SIZE
     for header in headers_in(entries):
         if header.index > about.last:
             return
         if header.kind == Kind.DATA and header.flags & Flag.FILE_START:
-            yield header.index, False
-        elif header.kind == Kind.STATE and break_in(Meta.decode(entries[at : at + header.meta_len])):
-            yield header.index, True
+            yield header.index, ""
+        elif header.kind == Kind.STATE and (text := _describe_break(Meta.decode(entries[at : at + header.meta_len]))):
+            yield header.index, text
         at += header.size
 
 

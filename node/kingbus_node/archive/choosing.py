@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import NamedTuple
 
-from kingbus_node.archive.bucket import Bucket
+from kingbus_node.archive.bucket import Bucket, ColdObjectError
 from kingbus_node.archive.checking import folded, when
 from kingbus_node.archive.ending import RestoreError
 from kingbus_node.archive.parcel import About, Keys, ParcelError
@@ -43,13 +43,20 @@ def parcels_of(settings: ArchiveSettings, name: str | None = None, *, latest: bo
         raise RestoreError("archive.url is not set in this configuration")
     bucket, keys = Bucket(settings), Keys.read(settings.encryption.key_file)
     found: dict[str, _Found] = {}
+    cold: dict[str, ColdObjectError] = {}
     for folder in bucket.folders() if name is None or latest else [name]:
         try:
             if (one := _look(Parcels(bucket, keys, [Part(folder, 1)]))) is not None:
                 found[folder] = one
+        except ColdObjectError as error:
+            cold[folder] = error
         except ParcelError as error:
             if name in (None, folder):
                 raise RestoreError(error.advised + ". With --archive another one can be read" * bool(found)) from error
+    continued = {part.name for one in found.values() for part in one.parts[:-1]}
+    for folder, frozen in cold.items():
+        if folder == name or (name is None and folder not in continued):
+            raise RestoreError(f"{frozen}" + "".join(f", or choose --archive {one}" for one in found)) from frozen
     names = [folder for folder, old in found.items() if not any(new.takes_over(old) for new in found.values())]
     if name is None and len(names) == 1:
         name = names[0]

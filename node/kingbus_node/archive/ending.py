@@ -3,19 +3,21 @@
 Only what the bucket holds is asked, from parcel to parcel, and not what the newest one says of those before it: much of
 that may have been purged since, or be gone. There may be millions, so they are bisected by the numbers of entries and
 by what they say of themselves; whole ones are read near the end alone. Those that are missing or damaged matter only
-where the end may be in them.
+where the end may be in them. The same holds for objects in cold storage: the search goes on to either side of one.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import pairwise
 from typing import Final, NamedTuple
 
 import numpy as np
 
-from kingbus_node.archive.checking import break_in, history_of, walk, when
+from kingbus_node.archive.bucket import ColdObjectError
+from kingbus_node.archive.checking import break_in, given_up_in, history_of, walk, when
 from kingbus_node.archive.parcel import About, ParcelError
 from kingbus_node.archive.parcels import Parcels
 from kingbus_node.binlog.constants import GTID_EVENTS, ChecksumAlgorithm, EventType, Flavor
@@ -26,7 +28,7 @@ from kingbus_node.binlog.scan import Events, event_of
 from kingbus_node.binlog.transactions import TransactionTracker
 from kingbus_node.store.entry import OFFSET_MASK, Entry, Flag, Kind, Meta, decode
 from kingbus_node.store.errors import StoreError
-from kingbus_node.store.state import FACT_ACCEPTED_PURGED, FACT_ANEW, FACT_SETTINGS, FACT_SOURCE, LogState
+from kingbus_node.store.state import FACT_ACCEPTED_PURGED, FACT_ANEW, FACT_SOURCE, LogState
 from kingbus_node.util.crc import crc32
 
 _WRONG: Final = 60_000_000
@@ -34,10 +36,20 @@ _WRONG: Final = 60_000_000
 _NEVER: Final = 1 << 62
 _UNREADABLE: Final = 8
 """Parcels in a row that are passed over. More are rather sealed by a key that is not here."""
+_COLD_DETOURS: Final = 16
+"""How often the search goes on before a cold object. If all older objects are cold, it would try every one."""
 
 
 class RestoreError(StoreError):
     """It can't be restored to there; the text says why."""
+
+
+class _EarlierError(Exception):
+    """The end is before the entries that were searched, or may be."""
+
+
+class _LaterError(Exception):
+    """The end is after the entries that were searched, or may be."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,20 +95,57 @@ class Finder:
         self._unnoted = (0, 0, 0)  # entries of which nobody has noted when they came, and the next moment that was
         self._parcels = parcels
         self._flavor = flavor
-        self._last = last
+        self._archive_end = last
+        self._first, self._last = 1, last  # the entries being searched: narrowed to avoid cold objects
+        self._earliest = _NEVER  # the earliest arrival time seen among them, Unix microseconds
+        self._passed: list[ColdObjectError] = []  # cold objects that the end is in or before, the newest first
 
     def find(self, until: Until) -> End | None:
         """None: it is where the archive ends."""
-        if until.moment is not None:
-            return self._of_moment(until.moment)
-        return self._of_gtid(until.gtid, before=until.before) if until.gtid else None
+        if until.moment is None and not until.gtid:
+            return None
+        try:
+            return self._search(until, 1, self._archive_end)
+        except (_EarlierError, _LaterError):
+            raise RestoreError(
+                f"cannot find the end of the restore: {self._passed[0]}. Thaw any other cold objects between the backup "
+                "and the end too: `kingbus archive verify` lists them"
+            ) from None
+
+    def _search(self, until: Until, first: int, last: int) -> End | None:
+        """Find the end among the entries `first` to `last`; at a cold object, look after it and then before it."""
+        self._first, self._last, self._earliest, self._unnoted = first, last, _NEVER, (0, 0, 0)
+        try:
+            if until.moment is not None:
+                return self._of_moment(until.moment)
+            return self._of_gtid(until.gtid, before=until.before)
+        except ColdObjectError as error:
+            if not first <= error.first <= last:
+                raise
+            cold = error
+        following = self._parcels.first_behind(cold.first + 1)
+        if following is not None and following <= last:
+            with suppress(_EarlierError):
+                return self._search(until, following, last)
+        self._passed.append(cold)
+        if len(self._passed) > _COLD_DETOURS or self._parcels.first_behind(first) == cold.first:
+            raise _EarlierError
+        try:
+            return self._search(until, first, cold.first - 1)
+        except _LaterError:
+            if cold in self._passed[-1:]:  # everything before it was read, so the end is in it or just after
+                self._passed = [cold]
+            raise
 
     def _of_moment(self, moment: int) -> End | None:
         near = self._near(moment)
+        if self._first > 1 and self._earliest > moment:
+            raise _EarlierError  # commit times alone prove nothing: a new source may begin with old transactions
         last: _Begun | None = None
         anew: _Begun | None = None  # later than the moment; what the new source had committed before follows it
         hole = ""
-        for one in self._transactions(self._parcels.first_behind(1) or 1 if near is None else _begins(near)):
+        begin = self._parcels.first_behind(self._first) or 1 if near is None else max(self._first, _begins(near))
+        for one in self._transactions(begin):
             if isinstance(one, str):
                 hole = hole or one
             elif one.moment <= moment:
@@ -111,9 +160,14 @@ class Finder:
                     "look for the transaction with `kingbus binlogs events`, and say --before-gtid"
                 )
             elif near is None and last is None:
+                if self._first > 1:
+                    raise _EarlierError
                 raise RestoreError(f"the archive begins later, with {one.gtid} of {when(one.moment // 1000)}")
             else:
                 return self._cut(one, one.row)
+        else:
+            if self._last < self._archive_end:
+                raise _LaterError
         if hole:
             way = "" if last is None else f"--until-gtid {last.gtid} ends before that, at {when(last.moment // 1000)}. "
             raise RestoreError(
@@ -140,13 +194,13 @@ class Finder:
             )
 
         found = self._last_where(
-            lambda about: 0 < max((at for _, at in about.times), default=0) * 1000 <= surely, 1, self._last
+            lambda about: 0 < max((at for _, at in about.times), default=0) * 1000 <= surely, self._first, self._last
         )
         if found is not None and not begins_before(found):  # its clock may have been wrong
             found = None
         if self._flavor is Flavor.MYSQL:
-            changes = self._next_source(found or self._from(1))
-        low, step = (1, self._last) if found is None else (found.last + 1, found.last + 1 - found.first)
+            changes = self._next_source(found or self._from(self._first))
+        low, step = (self._first, self._last) if found is None else (found.last + 1, found.last + 1 - found.first)
         while (about := self._from(low + step)) is not None and begins_before(about):
             found, low, step = about, about.last + 1, 2 * step
         return self._last_where(begins_before, low, min(low + step, self._last)) or found
@@ -169,17 +223,23 @@ class Finder:
             return executed is None or not holds(executed)
 
         places = {about.first: about for about in self._places(lacks) if about is not None}
+        if not places and self._first > 1:
+            raise _EarlierError
         if not places:
             raise RestoreError(f"{wanted} was executed before the archive begins")
         why, found = "if it is new, try again after archive.interval. `kingbus archive verify` tells which it has", []
         for about in places.values():
-            for one in self._transactions(_begins(about)):
+            for one in self._transactions(max(self._first, _begins(about))):
                 if isinstance(one, str):
                     why = f"{one}. `kingbus archive verify` tells what is missing"
                 elif one.last > about.last:
                     break
                 elif one.gtid == wanted:
                     found.append(one)
+        if not found and self._first > 1 and (self._history or min(map(_begins, places.values())) < self._first):
+            raise _EarlierError
+        if not found and self._last < self._archive_end:
+            raise _LaterError
         if not found:
             raise RestoreError(f"there is no transaction {wanted} in the archive: {why}")
         if len(found) > 1:
@@ -197,11 +257,11 @@ class Finder:
         def is_older(about: About) -> bool:
             return history_of(LogState.from_json(about.snapshot)) < history
 
-        while history and (begins := self._last_where(is_older, 1, high)) is not None:
+        while history and (begins := self._last_where(is_older, self._first, high)) is not None:
             yield begins
             yield self._last_where(lacks, begins.last + 1, high)
             history, high = history_of(LogState.from_json(begins.snapshot)), begins.last
-        yield self._last_where(lacks, 1, high)
+        yield self._last_where(lacks, self._first, high)
 
     def _last_where(self, fits: Callable[[About], bool], low: int, high: int) -> About | None:
         """The last parcel with any of the entries `low` to `high` that fits; all before one that does are to fit."""
@@ -221,6 +281,7 @@ class Finder:
         while index is not None and index <= self._last:
             try:
                 if (about := self._parcels.about(index)) is not None:
+                    self._earliest = min([self._earliest, *(at * 1000 for _, at in about.times if at)])
                     return about
             except ParcelError:
                 unreadable += 1
@@ -245,7 +306,7 @@ class Finder:
                 broken = break_in(entry.meta) if entry.index >= index else None
                 if broken == FACT_ACCEPTED_PURGED:
                     yield "the cluster has accepted a source that had purged transactions"
-                elif broken == FACT_ANEW or (entry.index >= index and _gives_up(entry.meta)):
+                elif broken == FACT_ANEW or (entry.index >= index and given_up_in(entry.meta)):
                     yield _Begun(entry, 0, 0, entry.index, False, "", *self._moment_of(about, entry, 0))
                 elif entry.kind is Kind.DATA and entry.index >= index:
                     opened = entry if entry.flags & Flag.FIRST else opened
@@ -306,13 +367,6 @@ class Finder:
             transaction_count=len(found),
         )
         return End(entry.index, rest)
-
-
-def _gives_up(meta: Meta) -> bool:
-    """Whether an entry names a source that lacks something of the log."""
-    facts = meta.json if isinstance(meta.json, dict) else {}
-    settings = facts.get(FACT_SETTINGS)
-    return FACT_SOURCE in facts and isinstance(settings, dict) and bool(settings.get("accept_missing"))
 
 
 def _source_of(about: About) -> object:

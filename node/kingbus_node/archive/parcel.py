@@ -31,6 +31,7 @@ from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.entry import Header, Json, parse_header
 from kingbus_node.store.errors import StoreError
 from kingbus_node.util.crc import crc32
+from kingbus_node.util.text_files import read_text
 
 if sys.version_info >= (3, 14):
     from compression import zstd
@@ -113,10 +114,14 @@ class Keys:
 
     @classmethod
     def read(cls, path: Path | None) -> Keys:
-        """One key a line, as 64 hexadecimal digits; the newest is the last. ParcelError, OSError."""
+        """One key a line, as 64 hexadecimal digits; the newest is the last. Raises ParcelError."""
         if path is None:
             return cls()
-        keys, lines = [], [line.strip() for line in path.read_text("ascii", "replace").splitlines()]
+        try:
+            lines = [line.strip() for line in read_text(path).splitlines()]
+        except OSError as error:
+            raise KeysError(f"archive.encryption.key_file {path} cannot be read: {error.strerror}") from error
+        keys = []
         for number, text in enumerate(lines, 1):
             if text in ("", _PLAIN) or text.startswith("#"):
                 continue

@@ -12,11 +12,12 @@ import threading
 from bisect import bisect_right
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from kingbus_node.archive.bucket import Bucket, NoObjectError
+from kingbus_node.archive.bucket import Bucket, ColdObjectError, NoObjectError
 from kingbus_node.archive.names import Names
 from kingbus_node.archive.parcel import (
     HEAD_SIZE,
@@ -130,7 +131,10 @@ class Parcels:
         nothing at all: then it is rather the wrong place.
         """
         self.forget()
-        return index if self.about(index) is not None else self.first_behind(index)
+        try:
+            return index if self.about(index) is not None else self.first_behind(index)
+        except ColdObjectError:
+            return index
 
     def all(self, index: int) -> Iterator[About]:
         """What holds entry `index` and all behind it, in order, up to the first gap."""
@@ -155,11 +159,13 @@ class Parcels:
             for number, part in enumerate(self.parts):
                 end = self._end_of(number)
                 if (page := self._names[number].behind(0)) and page[0] < end:
-                    first = self.read(name_of(part.name, page[0]))
-                    parcels, size = parcels - first.number, size - first.offset
-                    if end < _NO_END:
-                        last = self.about(end - 1) or first
-                        parcels, size = parcels + last.number + 1, size + last.offset + last.length
+                    first = None
+                    with suppress(ColdObjectError):  # then objects that have expired before it are counted too
+                        first = self.read(name_of(part.name, page[0]))
+                        parcels, size = parcels - first.number, size - first.offset
+                    with suppress(ColdObjectError):
+                        if end < _NO_END and (last := self.about(end - 1) or first) is not None:
+                            parcels, size = parcels + last.number + 1, size + last.offset + last.length
             origin = self._origin = Sizes(parcels, size)
         return Sizes(origin.parcels + newest.number + 1, origin.bytes + newest.offset + newest.length)
 

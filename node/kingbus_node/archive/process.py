@@ -2,7 +2,7 @@
 
 Started as ``python -m kingbus_node.archive.process`` with `Task` as JSON on standard input. Its main thread listens to
 the core, and ends with it. Core to process: ``parts`` (see `Parcels`; ``writes``: this node leads), ``ask`` (fetch,
-forget, oldest, files). Process to core: ``state``, ``answer``.
+forget, oldest, files, start). Process to core: ``state``, ``answer``.
 """
 
 from __future__ import annotations
@@ -22,11 +22,13 @@ from pathlib import Path
 from typing import Final, Literal
 
 from kingbus_node import logs
-from kingbus_node.archive.bucket import Bucket, BucketError
+from kingbus_node.archive.bucket import Bucket, BucketError, ColdObjectError
+from kingbus_node.archive.existing import archive_names
 from kingbus_node.archive.parcel import Keys, ParcelError
 from kingbus_node.archive.parcels import Parcels, Part
 from kingbus_node.archive.shelf import Shelf
-from kingbus_node.archive.writing import ForeignError, GapError, Moments, Writer
+from kingbus_node.archive.timeline import file_start, oldest_file_object
+from kingbus_node.archive.writing import CHECK, ForeignError, GapError, Moments, Writer
 from kingbus_node.config import ArchiveSettings
 from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import CorruptLogError, LaterError, StoreError
@@ -40,6 +42,8 @@ FOLDER: Final = "archived"
 """In that of the log: what was fetched."""
 _LOOK: Final = 0.1
 _TOLD: Final = 1.0
+_RETRY: Final = 10.0
+"""Longest pause in seconds after an error of the store, and so the longest that status lags behind its return."""
 _FILES: Final = 100
 """In one answer: each may take a request."""
 
@@ -83,6 +87,9 @@ class _Turn:
     skipped: int | None = None
     parcels: int = 0
     bytes: int = 0
+    earliest: int | None = None
+    earliest_file: str = ""
+    cold: bool = False
 
 
 class Archivist:
@@ -108,6 +115,7 @@ class Archivist:
         threading.Thread(target=self._moments.look_always, name="moments", daemon=True).start()
         threading.Thread(target=self._write_always, name="write", daemon=True).start()
         threading.Thread(target=self._tell_always, name="tell", daemon=True).start()
+        threading.Thread(target=self._survey_always, name="survey", daemon=True).start()
         try:
             while True:
                 received = self._control.receive()
@@ -141,10 +149,7 @@ class Archivist:
                 if not self._parts:
                     raise LaterError("the log does not name its archive yet")
                 settings = self._task.settings
-                try:
-                    keys = Keys.read(settings.encryption.key_file)
-                except OSError as error:
-                    raise BucketError(f"archive.encryption.key_file cannot be read: {error}") from error
+                keys = Keys.read(settings.encryption.key_file)
                 parcels = Parcels(Bucket(settings), keys, self._parts)
                 self._shelf = Shelf(self._task.log / FOLDER, parcels, settings.cache, 2 * self._task.least)
             return self._shelf
@@ -167,6 +172,9 @@ class Archivist:
                         shelf.missing = None
                 case "files":
                     answer["files"] = self._files(index, number_of(message, "oldest"))
+                case "start":
+                    if (start := file_start(self._opened().parcels, index)) is not None:
+                        answer["start"] = [start.name, start.time, start.before.to_json()]
         except (StoreError, OSError) as error:
             answer = {"later": str(error)}
         except Exception as error:
@@ -177,7 +185,7 @@ class Archivist:
     def _files(self, index: int, oldest: int) -> list[Json]:
         """As far back as parcels can be read."""
         found: list[Json] = []
-        with contextlib.suppress(ParcelError):
+        with contextlib.suppress(ParcelError, ColdObjectError):
             for file in islice(self._opened().parcels.files_before(index, oldest), _FILES):
                 found.append([*asdict(file).values()])  # noqa: PERF401 - what was found before the error stays
         return found
@@ -200,6 +208,7 @@ class Archivist:
                 parcels = self._opened().parcels
                 if writer is None:
                     parcels.bucket.probe()
+                    _warn_of_second_archive(parcels)
                     logger.info("storing binlogs in %s, as archive %s", parcels.bucket.url, part)
                     interval = self._task.settings.interval
                     writer = Writer(self._task.log, self._watermark, parcels, self._moments, interval)
@@ -225,11 +234,37 @@ class Archivist:
                 if str(error) != turn.trouble:
                     logger.warning("binlogs are not stored in the archive: %s", error)
                 turn.trouble, pause = str(error), backoff.next()
+                if isinstance(error, BucketError):
+                    pause = min(pause, _RETRY)
             except BaseException as error:  # a panic of the store's client is no Exception
                 logger.exception("storing binlogs failed in a way that should not be possible")
                 turn.trouble, pause, writer = repr(error), backoff.next(), None
             with self._changed:
                 self._changed.wait_for(lambda: turn is not self._turn, pause)
+
+    def _survey_always(self) -> None:
+        """Retry failed reads, and on the leader find out how far back the archive reaches."""
+        surveyed, due, index = self._turn, 0.0, None
+        while True:
+            time.sleep(_TOLD)
+            shelf, turn = self._shelf, self._turn
+            if shelf is None:
+                continue
+            try:
+                shelf.recheck()
+                if turn is not surveyed:
+                    surveyed, due, index = turn, 0.0, None
+                if turn.stored is not None and not turn.trouble and time.monotonic() >= due:
+                    interval = self._task.settings.interval
+                    due = time.monotonic() + interval
+                    index = _note_earliest(turn, shelf.parcels, index)
+                    if turn.earliest is not None:
+                        due = time.monotonic() + CHECK * interval
+            except (StoreError, OSError) as error:
+                logger.debug("cannot tell how far back the archive reaches: %s", error)
+            except Exception:
+                if shelf is self._shelf:  # else it was closed meanwhile
+                    logger.exception("the survey of the archive failed unexpectedly")
 
     # The core
 
@@ -269,6 +304,29 @@ class Archivist:
                 self._control.send(message)
         except ControlClosedError:
             logger.debug("the core process is gone: %s not told", message.get("op"))
+
+
+def _note_earliest(turn: _Turn, parcels: Parcels, known: int | None) -> int | None:
+    """Record the oldest restorable file in `turn`, and return its object. `known` is the previous result."""
+    index, turn.cold = oldest_file_object(parcels)
+    if index != known:
+        start = None if index is None else file_start(parcels, index)
+        turn.earliest, turn.earliest_file = (None, "") if start is None else (start.time, start.name)
+    return index
+
+
+def _warn_of_second_archive(parcels: Parcels) -> None:
+    """Log a warning if this cluster is about to store its first object beside an unrelated archive."""
+    try:
+        names = archive_names(parcels.bucket)
+    except BucketError:
+        return  # the writer reports it, if it is affected too
+    if names and not any(part.name in names for part in parcels.parts):
+        logger.warning(
+            "starting a second archive, %s, beside %s in %s. To continue a lost cluster instead, see "
+            "docs/archive.md#when-all-nodes-are-lost",
+            *(parcels.parts[-1].name, ", ".join(names), parcels.bucket.url),
+        )
 
 
 def main() -> None:

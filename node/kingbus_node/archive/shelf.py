@@ -16,6 +16,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
+from kingbus_node.archive.bucket import BucketError
 from kingbus_node.archive.parcel import About, ParcelError
 from kingbus_node.archive.parcels import Parcels
 from kingbus_node.archive.writing import MOST
@@ -34,6 +35,9 @@ _FILES: Final = 1000
 """Parcels in the folder, however small they are: readers list it."""
 _TOLD: Final = 600.0
 """Seconds for which a failure is told, unless what was wanted is read after all."""
+_RECHECK: Final = 2.0
+_RECHECK_DAMAGED: Final = 30.0
+"""Seconds until a failed read is tried again; longer where each try downloads a damaged object."""
 _PART: Final = ".part"
 
 
@@ -50,6 +54,7 @@ class Shelf:
         """The last entry that somebody has asked for, and that no parcel holds."""
         self._trouble = ""
         self._failed = (0, -_TOLD)  # the entry, and when
+        self._recheck_at = 0.0
         self._finding = threading.Lock()
         self._limit = limit
         self._least = least
@@ -65,21 +70,42 @@ class Shelf:
 
     def fetch(self, index: int, seconds: float = 60.0) -> None:
         """Waits until the parcel with entry `index` lies in the folder. LaterError."""
-        ends = time.monotonic() + seconds
         try:
-            about = self._find(index, seconds)
-            coming = self._coming_with(about.first)
-            if index == about.first:  # else somebody searches, and does not read on
-                for first in self.parcels.following(about, min(_AHEAD, self._limit // (4 * MOST))):
-                    self._coming_with(first)
-            coming.result(max(0.0, ends - time.monotonic()))
+            about = self._fetch(index, seconds, read_ahead=True)
         except (StoreError, OSError) as error:
-            why = str(error) or "it takes too long"
-            if why != self._trouble:
-                logger.warning("binlogs of the archive can't be read now: %s", why)
-            self._trouble, self._failed = why, (index, time.monotonic())
-            raise LaterError(f"the archive does not give entry {index} now: {why}") from error
-        if about.first <= self._failed[0] <= about.last:
+            self._failed = (index, time.monotonic())
+            raise LaterError(f"cannot read binlogs from the archive: {self._note_failure(error)}") from error
+        self._note_success(about)
+
+    def recheck(self, seconds: float = 25.0) -> None:
+        """Try the last failed read again if that is due, so that `trouble` ends even if the reader has left."""
+        if self.trouble() and time.monotonic() >= self._recheck_at:
+            try:
+                self._note_success(self._fetch(self._failed[0], seconds, read_ahead=False))
+            except (StoreError, OSError) as error:
+                self._note_failure(error)
+
+    def _fetch(self, index: int, seconds: float, *, read_ahead: bool) -> About:
+        ends = time.monotonic() + seconds
+        about = self._find(index, seconds)
+        coming = self._coming_with(about.first)
+        if read_ahead and index == about.first:  # else somebody searches, and does not read on
+            for first in self.parcels.following(about, min(_AHEAD, self._limit // (4 * MOST))):
+                self._coming_with(first)
+        coming.result(max(0.0, ends - time.monotonic()))
+        return about
+
+    def _note_failure(self, error: Exception) -> str:
+        why = str(error) or f"{self.parcels.bucket.url} did not answer in time"
+        if why != self._trouble:
+            logger.warning("cannot read binlogs from the archive: %s", why)
+        pause = _RECHECK if isinstance(error, BucketError | TimeoutError) else _RECHECK_DAMAGED
+        self._trouble, self._recheck_at = why, time.monotonic() + pause
+        return why
+
+    def _note_success(self, about: About) -> None:
+        if self._trouble and about.first <= self._failed[0] <= about.last:
+            logger.info("binlogs can be read from the archive again")
             self._trouble = ""
 
     def trouble(self) -> str:

@@ -10,7 +10,7 @@ import click
 
 from kingbus_node.cli.client import AdminClient, asks_a_node
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.output import Format, Report, field, output_option, show, size, text
+from kingbus_node.cli.output import Format, Report, field, output_option, seconds, show, size, text
 
 
 @click.group()
@@ -22,7 +22,7 @@ def archive() -> None:
 @output_option
 @asks_a_node
 def status(client: AdminClient, form: Format) -> None:
-    """Up to which moment all can be restored, and why no further."""
+    """Show how far back and up to which moment the archive can restore, and any errors."""
     show(client.get("/v1/archive"), form, _report)
 
 
@@ -34,6 +34,7 @@ def _report(answer: object) -> Report:
     made.pairs(
         {
             "Archive": text(field(answer, "url")),
+            "Reaches back": _earliest(answer),
             "Recoverable": recoverable(answer),
             "Size": f"{size(field(answer, 'bytes'))} in {text(field(answer, 'parcels'))} objects",
             **({"Trouble": text(field(answer, "trouble"))} if field(answer, "trouble") else {}),
@@ -43,13 +44,26 @@ def _report(answer: object) -> Report:
     return made
 
 
+def _earliest(archived: object) -> str:
+    since = field(archived, "earliest")
+    if not isinstance(since, int | float):
+        return "not known yet"
+    cold = "; older objects are in cold storage" if field(archived, "cold") else ""
+    age = seconds(max(0.0, time.time() - since))
+    return f"to {_local(since)}, {age} ago ({text(field(archived, 'earliest_file'))}){cold}"
+
+
+def _local(moment: float) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S %Z", time.localtime(moment))
+
+
 def recoverable(archived: object) -> str:
     """Up to which moment, for people."""
     until = field(archived, "recoverable")
     if not isinstance(until, int | float):
         return "not known yet"
     ago = max(0.0, time.time() - until)
-    return f"up to {time.strftime('%Y-%m-%d %H:%M:%S %Z', time.localtime(until))}, {ago:.0f} s ago"
+    return f"up to {_local(until)}, {ago:.0f} s ago"
 
 
 def _of_a_bucket(command: Callable[..., None]) -> Callable[..., None]:
@@ -73,7 +87,8 @@ def _of_a_bucket(command: Callable[..., None]) -> Callable[..., None]:
 def verify(context: click.Context, path: Path, name: str | None) -> None:
     """Read all of it, and tell what can be restored, and what is missing or damaged.
 
-    No cluster has to be running. Exits with 1 if something can't be restored.
+    No cluster has to be running. Exits with 1 if something is missing or damaged. Objects in cold storage are listed
+    and skipped.
     """
     with needs_node_extra():
         from kingbus_node.archive.checking import Check
@@ -87,5 +102,6 @@ def verify(context: click.Context, path: Path, name: str | None) -> None:
     except (ConfigError, StoreError, OSError) as error:
         raise click.ClickException(str(error)) from error
     problems = f"{check.problems or 'no'} problem{'' if check.problems == 1 else 's'}"
-    click.echo(f"Read {size(check.read)} of binlogs, up to entry {check.last}: {problems}.")
+    cold = f" Objects in cold storage, not checked: {check.cold}." if check.cold else ""
+    click.echo(f"Read {size(check.read)} of binlogs, up to entry {check.last}: {problems}.{cold}")
     context.exit(1 if check.problems else 0)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import sys
 import time
+from functools import partial
 from urllib.parse import quote
 
 import click
@@ -35,25 +36,34 @@ def list_binlogs(client: AdminClient, form: Format) -> None:
 
     Times are UTC, by the source's clock. GTIDS: of the transactions in the file; ? where that is not known without
     reading much. After a change of the source also what the present one calls them; nothing for files that an earlier
-    one wrote.
+    one wrote. With an archive, WHERE says which files have left this node's disk.
     """
-    show(client.get("/v1/binlogs"), form, _binlogs)
+    answer = client.get("/v1/binlogs")
+    show(answer, form, _binlogs)
+    if unread := sum(bool(field(file, "archived")) and field(file, "last_time") is None for file in items(answer)):
+        click.echo(
+            f"Archived files whose times and GTIDs are not known yet: {unread}. The node reads them in the background; "
+            "run this again. If they stay unknown, run `kingbus archive verify`.",
+            err=True,
+        )
 
 
 def _binlogs(answer: object) -> Report:
     files = items(answer)
     theirs = [field(file, "source_name") for file in files]
     moved = any(theirs) and theirs != [field(file, "name") for file in files]
+    archived = any(field(file, "archived") for file in files)
     rows = [
         [
             *(text(field(file, name)) for name in ("name", "size", "closed")),
             *(utc(field(file, name)) for name in ("first_time", "last_time")),
+            *(["archive" if field(file, "archived") else "disk"] if archived else []),
             *([text(field(file, "source_name"))] if moved else []),
             "?" if field(file, "gtids") is None else text(field(file, "gtids")),
         ]
         for file in files
     ]
-    columns = ("file", "size", "closed", "from", "to", *(["at the source"] if moved else []), "gtids")
+    columns = ("file", "size", "closed", "from", "to", *["where"] * archived, *["at the source"] * moved, "gtids")
     narrow = [[*row[:-1], _UUID.sub(r"\1…", row[-1])] for row in rows]
     made = Report()
     made.table(columns, rows, narrow=narrow)
@@ -92,15 +102,23 @@ def events(client: AdminClient, form: str, file: str, start: int, limit: int | N
 @click.option("--to", metavar="FILE", help="Drop the files before FILE.")
 @click.option("--before", metavar="TIME", help="Drop files with nothing newer: 2026-01-31T12:00, or an age such as 7d.")
 @click.option("--dry-run", is_flag=True, help="Only say which files would go, and which replicas that would cut off.")
+@click.option(
+    "--keep-archived", is_flag=True, help="Only free disk space: the files are still served, from the archive."
+)
 @click.option("--yes", is_flag=True, help="Do not ask. Nobody is asked without a terminal either.")
 @output_option
 @asks_a_node
-def purge(client: AdminClient, form: Format, to: str | None, before: str | None, dry_run: bool, yes: bool) -> None:
+def purge(
+    client: AdminClient, form: Format, to: str | None, before: str | None, dry_run: bool, keep_archived: bool, yes: bool
+) -> None:
     """Drop old binlog files on all nodes, but for those that a connected replica still needs.
 
     A replica that is away, comes back and needs them is refused with error 1236: those that Kingbus remembers are
     named, and on a terminal you are asked first. Room on the disk comes back by whole files of the log, of
     storage.segment_bytes each.
+
+    With an archive, purged files stay in the bucket for `kingbus restore`, but are never served to replicas again. To
+    free disk space and keep serving them, add --keep-archived.
     """
     if (to is None) == (before is None):
         raise click.UsageError("give one of --to and --before")
@@ -108,6 +126,9 @@ def purge(client: AdminClient, form: Format, to: str | None, before: str | None,
     asks = not yes and _is_asked()
     if before is not None:
         click.echo(f"What ended before {utc(order['before'])}:", err=True)  # whichever time zone was meant
+    if keep_archived:
+        show(_free_disk(client, {**order, "dry_run": dry_run}), form, partial(_freed, dry_run=dry_run))
+        return
     if dry_run or asks:
         plan = client.send("POST", "/v1/binlogs/purge", {**order, "dry_run": True}, ORDER_SECONDS)
         if dry_run or not field(plan, "files"):
@@ -120,6 +141,42 @@ def purge(client: AdminClient, form: Format, to: str | None, before: str | None,
     show(done, form, _purged)
     if not asks and (field(done, "cut_off") or field(done, "silent")):
         click.echo(_cut_off(Report(), done).plain, err=True)
+
+
+def _free_disk(client: AdminClient, order: dict[str, object]) -> object:
+    try:
+        return client.send("POST", "/v1/binlogs/purge", {**order, "keep_archived": True}, ORDER_SECONDS)
+    except click.ClickException as error:
+        if "keep_archived: unknown key" not in error.message:
+            raise
+        raise click.ClickException(
+            f"{client.url} runs an older version without --keep-archived, so nothing was deleted: upgrade that node"
+        ) from error
+
+
+def _freed(answer: object, *, dry_run: bool) -> Report:
+    made, freed = Report(), field(answer, "freed_bytes")
+    amount = (
+        f"{size(freed)} on the leader; the other nodes follow within about 10 s"
+        if freed
+        else "nothing: these files fill no whole segment (storage.segment_bytes) on the disk"
+    )
+    served = f"all files; those that have left the disks are read from {field(answer, 'archive') or 'the archive'}"
+    made.pairs({"Would free" if dry_run else "Freed": amount, "Still served": served})
+    return made
+
+
+def _archive_note(answer: object, *, done: bool) -> dict[str, str]:
+    """Return the lines that say what a purge means for files that are in an archive."""
+    url, names = field(answer, "archive"), [text(name) for name in items(field(answer, "names"))]
+    if url is None or not names:
+        return {}
+    files = names[0] if len(names) == 1 else f"{names[0]} to {names[-1]}"
+    return {
+        "No longer served" if done else "Stops serving": f"{files}, permanently, also from the archive",
+        "Archive": f"{text(url)} keeps the data for `kingbus restore`",
+        "Hint": "--keep-archived frees disk space and keeps serving the files",
+    }
 
 
 def _is_asked() -> bool:
@@ -135,6 +192,7 @@ def _plan(answer: object) -> Report:
             "Files to go": f"{len(names)}, {names[0]} to {names[-1]}, {bytes_}" if names else "none",
             "Kept for replicas": text(field(answer, "held")),
             "Known is": "what replicas were sent; one that hangs or lags, and restarts, may ask for some of it again",
+            **_archive_note(answer, done=False),
         }
     )
     return _cut_off(made, answer)
@@ -161,6 +219,7 @@ def _purged(answer: object) -> Report:
             "Oldest left": text(field(answer, "oldest")),
             "Kept for replicas": text(field(answer, "held")),
             "Purged": text(field(answer, "purged")),
+            **_archive_note(answer, done=True),
         }
     )
     return made

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
 from urllib.parse import quote
 
@@ -57,8 +58,14 @@ def init(
         body |= {"from_archive": True, "archive": archive}
     client.refuse_if_others_lead()
     client.ask_only_the_first()
-    while field(answer := client.send("POST", "/v1/init", body, ORDER_SECONDS), "fetching"):
-        click.echo("The node is still reading the archive, and goes on without this command, too.", err=True)
+    path, shown = "/v1/init" + "?progress=true" * from_archive, ""
+    while field(answer := client.send("POST", path, body, ORDER_SECONDS), "fetching"):
+        if not shown:
+            click.echo("The node is reading the archive. It continues if you interrupt this command.", err=True)
+        step = text(field(answer, "progress") or "still reading the archive")
+        if step != shown:
+            click.echo(f"{time.strftime('%H:%M:%S')} {step}", err=True)
+        shown = step
     show(answer, form, _founded)
 
 

@@ -108,6 +108,12 @@ def restore(
                         reaches += " Nothing was written since, or it is not stored yet: see kingbus archive status."
                         statements += f"  SELECT '{reaches}' AS 'Note';\n"  # for who sees only the server
                     click.echo(reaches, err=True)
+                if found.cold is not None:
+                    click.echo(
+                        f"The backup must contain {found.state.purged}. For an older one, start again after this: "
+                        f"{found.cold}, and so any older cold objects back to the time of the backup.",
+                        err=True,
+                    )
                 if sql is not None:
                     _publish(sql, statements)
                     stack.callback(sql.unlink, missing_ok=True)

@@ -14,7 +14,7 @@ import socket
 import threading
 import time
 import uuid
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
@@ -81,6 +81,7 @@ class Born:
 
     cluster_id: str
     disk: int
+    warnings: Sequence[str] = ()
 
 
 class Cluster:
@@ -121,6 +122,8 @@ class Cluster:
         self._address = options.address or str(self.listens_at)
         self._options = options
         self._on_commit = on_commit
+        self.new_disk_advice: Callable[[], str] = lambda: ""
+        """Returns a text that replaces the suggestion to run `kingbus init`, or an empty string."""
         _move(journal, self._address, name, listens=listening is not None)
         settings = Settings(options.election_timeout)
         settings.append_bytes, settings.window_bytes = options.append_bytes, options.window_bytes
@@ -278,13 +281,23 @@ class Cluster:
         people.
         """
         if not self.in_touch:
-            return self._roster.waiting_for()
+            return self._advice_for_new_disk() or self._roster.waiting_for()
         if not self.awaited_voters:
             return None
         now = f"the source is read when {self.awaited_voters} nodes vote, {len(self._raft.configuration.voters)} do"
         if self._options.own_cluster is not None:
             return now
         return f"{now}: add others, or say that fewer will do: `kingbus init --voters 1`"
+
+    @property
+    def is_new(self) -> bool:
+        """Whether this node's disk is empty and belongs to no cluster."""
+        return self._raft.disk.is_new
+
+    def _advice_for_new_disk(self) -> str:
+        with self._loop.lock:
+            claimed = any(greeting.cluster for greeting in self._loop.greetings.values())
+        return self.new_disk_advice() if self.is_new and not claimed and self._options.own_cluster is None else ""
 
     # Reigns
 

@@ -20,6 +20,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
+from itertools import pairwise
 from typing import Final
 
 from kingbus_node.cluster.cluster import Cluster
@@ -38,7 +39,7 @@ from kingbus_node.leader.retention import (
     SegmentUse,
     decide,
 )
-from kingbus_node.raft.errors import ConsensusError
+from kingbus_node.raft.errors import ChangeRefusedError, ConsensusError
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.store.catalogue import CatalogueReader, FileInfo
 from kingbus_node.store.errors import StoreError
@@ -104,6 +105,7 @@ class RetentionKeeper:
         readers_away: Callable[[], Sequence[away.Away]] = tuple,
         ask_for_readers: Callable[[], object] = _nobody,
         room: Callable[[], int | None] = lambda: None,
+        in_archive: Callable[[int], bool] = lambda _: True,
         interval: float = INTERVAL,
     ) -> None:
         """
@@ -116,6 +118,7 @@ class RetentionKeeper:
         :param readers_away: those that have left, as far as this node has heard
         :param ask_for_readers: has this node hear what the others know of those
         :param room: bytes of log for which a majority of the disks has room; None: not known. It asks the others
+        :param in_archive: asks the store whether it still has an entry. It may raise LaterError
         :param interval: seconds between looks
         """
         self._log = log
@@ -129,6 +132,7 @@ class RetentionKeeper:
         self._away = readers_away
         self._ask_for_readers = ask_for_readers
         self._room = room
+        self._in_archive = in_archive
         self.losing: list[away.Losing] = []
         """On the leader: the readers whose binlogs will go soon."""
         self._known = time.monotonic()  # when it was known how far the archive is
@@ -258,6 +262,36 @@ class RetentionKeeper:
             floors = self._floors()
             found = self._purger.to_file(to, floors) if to is not None else self._purger.before(before or 0.0, floors)
             return self._asked_for(reign, found, dry_run=dry_run)
+
+    def free_disk(self, to: str | None, before: float | None, *, dry_run: bool = False) -> int:
+        """Delete this disk's copy of the files that `purge` selects, and return the bytes freed.
+
+        The files are still served, from the archive, so replicas hold nothing back. Followers see where the leader's
+        disk begins and delete the same. Raises ChangeRefusedError, and the errors of `purge`.
+        """
+        self._all_known()
+        with self._one_at_a_time:
+            plan = self._purger.to_file(to) if to is not None else self._purger.before(before or 0.0)
+            first, archived = self._log.retained_index, self._archived() or 0
+            if not isinstance(plan, PurgePlan) or plan.oldest.start_index <= first:
+                return 0
+            if plan.oldest.start_index > archived + 1:
+                raise ChangeRefusedError(
+                    f"a file before {plan.oldest.name} is not in the archive yet, so nothing was deleted: see "
+                    "`kingbus archive status`"
+                )
+            cut = min(plan.oldest.start_index, archived)  # the writer compares the last stored entry with the archive
+            segments = pairwise(self._log.segment_files())
+            freed = sum(one.size + one.index_size for one, following in segments if following.first_index <= cut)
+            if freed and not self._in_archive(first):
+                raise ChangeRefusedError(
+                    "the oldest binlogs on the disk are no longer in the archive, so nothing was deleted: purge them "
+                    "without --keep-archived, and check the bucket's lifecycle rule"
+                )
+            if freed and not dry_run:
+                logger.info("deleting the local copy of the archived binlogs before %s", plan.oldest.name)
+                self._log.make_room(cut)
+            return freed
 
     def _all_known(self) -> Reign:
         """A new leader may not know yet of the latest files, whose names were read on another node."""

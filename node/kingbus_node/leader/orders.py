@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import hmac
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from http import HTTPStatus
 from typing import Final
 
@@ -28,6 +29,7 @@ from kingbus_node.source import settings
 from kingbus_node.source.reader import SourceState
 from kingbus_node.source.resume import ReadableLog
 from kingbus_node.store.entry import Json
+from kingbus_node.store.errors import LaterError
 from kingbus_node.store.state import FACT_SETTINGS
 from kingbus_node.util.declined import Declined
 from kingbus_node.util.tokens import TokenError, TokenFile
@@ -53,7 +55,10 @@ class Orders:
         keeper: RetentionKeeper,
         switching: Switching,
         failover: Failover,
+        init_warnings: Callable[[], Sequence[str]] = tuple,
     ) -> None:
+        """`init_warnings` returns what to warn of when a new, empty cluster starts on this node."""
+        self._init_warnings = init_warnings
         self._config = config
         self._log = log
         self._cluster = cluster
@@ -73,7 +78,7 @@ class Orders:
             [
                 *(self._set_source, self._stop_source, self._start_source, self._switch_source),
                 *(self._promote, self._readmit),
-                *(self._add_member, self._remove_member, self._transfer, self._purge),
+                *(self._add_member, self._remove_member, self._transfer, self._purge, self._free_disk),
             ],
             self._proof,
         )
@@ -144,6 +149,19 @@ class Orders:
         connected replica reads. None: nothing went. `dry_run`: only tells what would go.
         """
         return self._by_leader(self._purge, to, before, dry_run)
+
+    def free_disk(self, to: str | None, before: float | None, *, dry_run: bool = False) -> int:
+        """Delete the local copies of the archived files that `purge` selects, and return the leader's bytes freed."""
+        try:
+            return self._by_leader(self._free_disk, to, before, dry_run)
+        except Declined as refusal:
+            if refusal.status != HTTPStatus.NOT_IMPLEMENTED:
+                raise
+            raise Declined(
+                HTTPStatus.NOT_IMPLEMENTED,
+                "the leader runs an older version without --keep-archived, so nothing was deleted: upgrade it, or "
+                "move the leadership with `kingbus leader transfer`",
+            ) from refusal
 
     def purge_for_client(self, to: str | None, before: float | None) -> PurgeOutcome | None:
         """The same for somebody who may do it in SQL, and knows no admin token."""
@@ -267,7 +285,9 @@ class Orders:
         """A new cluster begins on this node's disk, which must be new."""
         with leading(), explained():
             number = None if disk is None else int(disk)
-            return self._cluster.begin_cluster(cluster_id=cluster_id, disk=number, voters=voters, deadline=_deadline())
+            warnings = tuple(self._init_warnings())  # before the new cluster stores anything itself
+            born = self._cluster.begin_cluster(cluster_id=cluster_id, disk=number, voters=voters, deadline=_deadline())
+            return replace(born, warnings=warnings)
 
     def begin_from_log(self) -> Born:
         """This node's log becomes that of a new cluster: the way out when the majority is gone for good."""
@@ -299,6 +319,15 @@ class Orders:
     def _purge(self, to: str | None, before: float | None, dry_run: bool) -> PurgeOutcome | None:
         with explained():
             return self._keeper.purge(to, before, dry_run=dry_run)
+
+    def _free_disk(self, to: str | None, before: float | None, dry_run: bool) -> int:
+        if self._config.archive.url is None:
+            raise Declined(HTTPStatus.CONFLICT, "--keep-archived needs an archive, and archive.url is not set")
+        try:
+            with explained():
+                return self._keeper.free_disk(to, before, dry_run=dry_run)
+        except LaterError as error:
+            raise Declined(HTTPStatus.SERVICE_UNAVAILABLE, f"nothing was deleted: {error}") from error
 
 
 def _deadline() -> float:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -42,6 +43,7 @@ from kingbus_node.store.watermark import Watermark
 _NUMBER = re.compile(r"\d{1,18}\Z")
 _CACHED_SETS = 16
 _RECORDS_AT_ONCE = 4096
+_SKIP_SECONDS = 10.0  # for which a search keeps skipping unreadable archived segments, after its first tries
 
 
 class LogReader:
@@ -238,7 +240,7 @@ class LogReader:
         return None
 
     def _last_segment_where(
-        self, accepts: Callable[[ExecutedSet], bool], first: int, last: int, tries: int = 2
+        self, accepts: Callable[[ExecutedSet], bool], first: int, last: int, tries: int = 2, until: float = 0.0
     ) -> Segment | None:
         """Of the segments with the entries `first` to `last` the last one for which ``accepts(executed before it)``,
         which must hold for those before it as well; None if it does for none. Whom this disk can serve does not wait
@@ -248,12 +250,14 @@ class LogReader:
             found_here = self._last_segment_where(accepts, here, last)
             return found_here or self._last_segment_where(accepts, first, here - 1)
         found: Segment | None = None
+        until = until or time.monotonic() + _SKIP_SECONDS
         while first <= last:
             middle = (first + last) // 2
             try:
                 segment = self._segments.find(middle)
-            except LaterError:  # what is damaged there stops only who needs it
-                found = self._last_segment_where(accepts, middle + 1, last, tries - 1) if tries else None
+            except LaterError:  # a damaged or cold object stops only the readers that need it
+                skips = tries > 0 or time.monotonic() < until
+                found = self._last_segment_where(accepts, middle + 1, last, tries - 1, until) if skips else None
                 if found is None:
                     raise
                 return found

@@ -171,7 +171,9 @@ def test_sealed_parcels_open_with_their_key_and_under_their_name(tmp_path: Path)
 def test_a_changed_file_of_credentials_counts_from_the_next_request_on(tmp_path: Path) -> None:
     file = tmp_path / "credentials"
     file.write_text("[default]\naws_access_key_id = old\naws_secret_access_key = a%b\n")
-    store: Any = Bucket(ArchiveSettings(url="s3://binlogs/a", credentials_file=file))._store
+    store: Any = Bucket(
+        ArchiveSettings(url="s3://binlogs/a", endpoint="http://127.0.0.1:1", credentials_file=file)
+    )._store
     ask = store.credential_provider
     assert (ask()["access_key_id"], ask()["secret_access_key"], ask()["token"]) == ("old", "a%b", None)
     file.write_text("[default]\naws_access_key_id = new\naws_secret_access_key = x\naws_session_token = t\n")
@@ -219,6 +221,26 @@ def test_what_is_nowhere_may_come_again(tmp_path: Path) -> None:
     log.make_room(log.last_index)
     with shelved(tmp_path / "log", parcels_in(tmp_path / "bucket")) as shelf, pytest.raises(LaterError):
         LogReader(tmp_path / "log", elsewhere=shelf).cursor(1).read(65536)
+    log.close()
+
+
+def test_a_search_skips_any_number_of_unreadable_objects_that_it_does_not_need(tmp_path: Path) -> None:
+    log, source = started(tmp_path / "log", segment_bytes=4096, transactions=1)
+    parcels = parcels_in(tmp_path / "bucket")
+    for _ in range(30):
+        write(log, source.transaction())
+        stored(log.directory, parcels)
+    for path in sorted((tmp_path / "bucket" / "a").iterdir())[1:-1]:
+        path.write_bytes(b"unreadable")
+    write(log, source.end_of_file(), source.file(), source.transaction())
+    stored(log.directory, parcels)
+    write(log, *(source.transaction() for _ in range(40)))
+    stored(log.directory, parcels)
+    log.make_room(log.last_index)
+    with shelved(log.directory, parcels_in(tmp_path / "bucket")) as shelf:
+        reader = LogReader(log.directory, elsewhere=shelf)
+        assert reader.first_here > reader.file(2).start_index
+        assert reader.newest_file_where(partial(within, GtidSet.parse(executed(31)))).id == 2
     log.close()
 
 

@@ -17,14 +17,16 @@ from unit.store.samples import NOOP, executed, started, write
 from kingbus_node import bootstrap
 from kingbus_node.admin.bodies import Birth
 from kingbus_node.archive import writing
-from kingbus_node.archive.bucket import Bucket
+from kingbus_node.archive.bucket import Bucket, ColdObjectError
 from kingbus_node.archive.choosing import parcels_of
+from kingbus_node.archive.ending import RestoreError
+from kingbus_node.archive.existing import ExistingArchives
 from kingbus_node.archive.parcel import Keys
 from kingbus_node.archive.parcels import Part
 from kingbus_node.bootstrap import Bootstrap
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.options import ClusterOptions
-from kingbus_node.config import Address, Config, parse
+from kingbus_node.config import Address, ArchiveSettings, Config, parse
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.configuration import Configuration, Member
 from kingbus_node.source.settings import is_stopped
@@ -146,6 +148,28 @@ def test_none_begins_beside_one_that_was_seen_to_store(lost: Lost, monkeypatch: 
         assert (cluster.cluster_id, log.last_index) == ("", 0)
 
 
+def test_each_step_is_reported(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:
+    steps, download, go_on = [], bootstrap._parcel, threading.Event()
+
+    def noting(*arguments):
+        steps.append(node.progress)
+        assert go_on.wait(60)
+        return download(*arguments)
+
+    monkeypatch.setattr(bootstrap, "_parcel", noting)
+    with lost.node() as (node, _, _):
+        wait_until(
+            lambda: node.begin(ORDER, 0).progress == f"looking for the end of file://{lost.bucket}", 60, "a step"
+        )
+        go_on.set()
+        assert node.begin(ORDER).cluster_id == "new"
+        assert node.progress == ""
+    percents = [int(step.split()[-2]) for step in steps if step.startswith("downloading the newest binlog")]
+    assert len(percents) > 1
+    assert percents == sorted(set(percents))
+    assert 0 < percents[0] < percents[-1] < 100
+
+
 def test_none_begins_with_a_hole_in_its_binlog(lost: Lost) -> None:
     parcel = sorted((lost.bucket / "a").iterdir())[-2]
     away = parcel.rename(lost.bucket.with_name("away"))
@@ -195,6 +219,43 @@ def test_an_archive_is_taken_over_only_by_one_that_has_all_of_it(lost: Lost) -> 
             node.begin(Birth(from_archive=True))
         node.begin(Birth(from_archive=True, archive="a"))
         assert str(log.state.executed) == executed(21)
+
+
+def test_a_cold_archive_that_was_taken_over_is_not_needed(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:
+    with lost.node() as (node, log, _):
+        node.begin(ORDER)
+        parts = Part.all_of(log.state.facts["archive"]["parts"])
+        stored(log.directory, parcels_in(lost.bucket, *parts, keys=Keys()))
+    read = Bucket.read
+
+    def read_unless_old(bucket, name, end):
+        if name.startswith("a/"):
+            raise ColdObjectError(bucket.url, name)
+        return read(bucket, name, end)
+
+    monkeypatch.setattr(Bucket, "read", read_unless_old)
+    assert parcels_of(lost.config.archive).parts == parts
+    with pytest.raises(RestoreError, match=r"/a/\d+ is in cold storage"):
+        parcels_of(lost.config.archive, "a")
+
+
+@pytest.mark.parametrize(
+    ("directory", "warning"),
+    [
+        ("bucket/0123456789abcdef", "--archive 0123456789abcdef`"),
+        ("bucket/backups", None),
+        ("other", "could not check"),
+    ],
+)
+def test_init_warns_of_an_existing_archive(tmp_path: Path, directory: str, warning: str | None) -> None:
+    (tmp_path / directory).mkdir(parents=True)
+    (tmp_path / directory / f"{1:020d}").touch()
+    existing = ExistingArchives(ArchiveSettings(url=f"file://{tmp_path}/bucket"), lambda: True)
+    existing.start()
+    found = existing.warnings()
+    existing.stop()
+    assert [warning in one for one in found] == ([True] if warning else [])
+    assert ("--from-archive" in existing.advice()) == directory.endswith("def")
 
 
 def test_none_begins_beside_one_that_has_begun_meanwhile(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -363,6 +363,19 @@ def test_before_a_switch_by_force_nothing_is_given_up(flavor: Flavor, behind: li
                 assert accepted_missing(found.state.facts) == given_up
 
 
+@pytest.mark.parametrize("flavor", Flavor)
+@pytest.mark.parametrize("apart", [[], ["store"]])
+def test_verify_shows_a_break_at_a_forced_switch(flavor: Flavor, apart: list[str]) -> None:
+    with archived(flavor, ["one", "one", *apart, "force", *apart, "one"]) as (settings, source, _):
+        check = Check()
+        before, switch, after = check.run(parcels_of(settings))
+        assert f"any backup, up to {expected(source, 2)} (" in before
+        assert switch.startswith("Break: at 2026-")
+        assert f"a forced source switch gave up {source.told[1][0]}," in switch
+        assert f"a backup with {expected(source, 2)} (" in after
+        assert check.problems == 0
+
+
 @pytest.mark.parametrize("came", [[], ["late"]])
 def test_the_archive_reaches_no_further_for_a_cluster_that_was_behind(came: list[str]) -> None:
     with archived(Flavor.MYSQL, ["one", *came]) as (settings, source, folder):

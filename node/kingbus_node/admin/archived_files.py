@@ -1,0 +1,69 @@
+"""Reads the times and GTIDs of binlog files that are only in the archive, in the background."""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Final
+
+from kingbus_node.store.errors import StoreError
+
+if TYPE_CHECKING:
+    from kingbus_node.archive.timeline import FileStart
+
+logger = logging.getLogger(__name__)
+
+_KEEP_READING: Final = 60.0
+"""Seconds for which reading goes on after a request. Each file costs a download, so it does not go on without end."""
+
+
+class FileStarts:
+    """Looks up file starts on one thread, so that a slow store delays no caller for long. Thread-safe."""
+
+    def __init__(self, read: Callable[[int], FileStart | None]) -> None:
+        """`read` returns the start of the file that begins with an entry, or raises StoreError."""
+        self._read = read
+        self._changed = threading.Condition()
+        self._found: dict[int, FileStart] = {}
+        self._pending: list[int] = []
+        self._until = 0.0
+        self._reading = False
+
+    def get(self, indexes: Sequence[int], timeout: float) -> dict[int, FileStart]:
+        """Return the starts at `indexes` that are known within `timeout` seconds, and forget all others.
+
+        They are read in the order given.
+        """
+        with self._changed:
+            self._found = {index: self._found[index] for index in indexes if index in self._found}
+            self._pending = [index for index in reversed(indexes) if index not in self._found]
+            self._until = time.monotonic() + _KEEP_READING
+            if self._pending and not self._reading:
+                threading.Thread(target=self._run, name="archived-files", daemon=True).start()
+                self._reading = True
+            self._changed.wait_for(lambda: not self._reading, timeout)
+            return dict(self._found)
+
+    def _run(self) -> None:
+        while (index := self._next()) is not None:
+            try:
+                start = self._read(index)
+            except StoreError as error:
+                logger.info("cannot read the times and GTIDs of archived binlogs: %s", error)
+                with self._changed:
+                    self._pending.clear()
+            else:
+                if start is not None:
+                    with self._changed:
+                        self._found[index] = start
+
+    def _next(self) -> int | None:
+        with self._changed:
+            while self._pending and time.monotonic() < self._until:
+                if (index := self._pending.pop()) not in self._found:
+                    return index
+            self._reading = False
+            self._changed.notify_all()
+            return None

@@ -1,0 +1,85 @@
+"""Watches for archives that earlier clusters left at ``archive.url``, while this node has no cluster."""
+
+from __future__ import annotations
+
+import logging
+import re
+import threading
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from kingbus_node.archive.bucket import Bucket
+from kingbus_node.config import ArchiveSettings
+from kingbus_node.store.errors import StoreError
+
+logger = logging.getLogger(__name__)
+
+_NAME: Final = re.compile(r"[0-9a-f]{16}")
+_INTERVAL: Final = 5.0
+_FIRST_ANSWER: Final = 5.0
+"""Seconds for which `warnings` waits for the first answer of the store."""
+
+
+def archive_names(bucket: Bucket) -> list[str]:
+    """Return the names of the archives in a bucket, without other directories there. Raises BucketError."""
+    return [name for name in bucket.folders() if _NAME.fullmatch(name)]
+
+
+class ExistingArchives:
+    """Lists the bucket on its own thread, so that status never waits for the store. Thread-safe."""
+
+    def __init__(self, settings: ArchiveSettings, is_empty: Callable[[], bool]) -> None:
+        """`is_empty` returns whether the node still has no cluster."""
+        self._settings = settings
+        self._is_empty = is_empty
+        self._names: Sequence[str] = ()
+        self._error = "the store has not answered"
+        self._asked = threading.Event()
+        self._stopping = threading.Event()
+
+    def start(self) -> None:
+        """Start watching, if the node is empty."""
+        if self._is_empty():
+            threading.Thread(target=self._run, name="existing-archives", daemon=True).start()
+
+    def stop(self) -> None:
+        """Stop watching, without waiting for a request in flight."""
+        self._stopping.set()
+
+    def advice(self) -> str:
+        """Return what to do with an empty node if the archive holds binlogs; else an empty string."""
+        if not self._names:
+            return ""
+        return (
+            f"this disk is new, and {self._settings.url} already holds binlogs: add this node from a member of its "
+            "cluster, or run `kingbus init --from-archive` if all nodes are lost"
+        )
+
+    def warnings(self) -> list[str]:
+        """Return the warnings for a new, empty cluster that is about to start on this node."""
+        self._asked.wait(_FIRST_ANSWER)
+        if self._names:
+            name = self._names[0] if len(self._names) == 1 else "NAME"
+            warning = (
+                f"{self._settings.url} already holds binlogs ({', '.join(self._names)}). This cluster does not serve "
+                "them, and starts a second archive there. To continue the old one instead, stop this node, empty its "
+                f"data directory, and run `kingbus init --from-archive --archive {name}`"
+            )
+            return [warning]
+        return [f"could not check whether the archive already holds binlogs: {self._error}"] if self._error else []
+
+    def _run(self) -> None:
+        while self._is_empty() and not self._stopping.is_set():
+            try:
+                names = archive_names(Bucket(self._settings))
+            except (StoreError, OSError) as error:
+                if str(error) != self._error:
+                    logger.warning("%s", error)
+                self._error = str(error)
+            else:
+                is_news = names and not self._names
+                self._names, self._error = names, ""
+                if is_news:
+                    logger.info("%s", self.advice())
+            self._asked.set()
+            self._stopping.wait(_INTERVAL)

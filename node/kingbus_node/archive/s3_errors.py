@@ -1,0 +1,79 @@
+"""Turns the S3 client's errors, which span dozens of lines, into one line with the cause and what to check.
+
+The client reports the cause only in its text: the store's XML answer, or a debug dump of the connection error.
+"""
+
+from __future__ import annotations
+
+import html
+import re
+from typing import Final
+
+_XML: Final = re.compile(r"<Code>(?P<code>[^<]*)</Code>(?:.*?<Message>(?P<message>[^<]*)</Message>)?", re.DOTALL)
+_STATUS: Final = re.compile(r"non-2xx status code: (\d{3}[^:\n]*)")
+_OS_ERROR: Final = re.compile(r'Os \{[^}]*message: "([^"]+)"')
+_CERTIFICATE: Final = re.compile(r"InvalidCertificate\(\s*(?:Other\(\s*OtherError\(\s*)?(\w+)")
+_VARYING: Final = re.compile(r"\?\S+| in \d[\d.]*[a-zµ]+|, after \d+ retries, max_retries: .*?(?= - )")
+"""Query strings and timings. Without them a repeated error has the same text, and is logged once."""
+_LONGEST: Final = 200
+
+_CREDENTIALS: Final = "Check archive.credentials_file, or the credentials in the environment"
+_REGION: Final = "Set archive.region to the bucket's region"
+_ADVICE: Final = {
+    "NoSuchBucket": "Create the bucket, or correct archive.url",
+    "InvalidAccessKeyId": _CREDENTIALS,
+    "SignatureDoesNotMatch": _CREDENTIALS,
+    "ExpiredToken": _CREDENTIALS,
+    "InvalidToken": _CREDENTIALS,
+    "AccessDenied": "Check the credentials: they need s3:GetObject, s3:PutObject and s3:ListBucket",
+    "AuthorizationHeaderMalformed": _REGION,
+    "PermanentRedirect": _REGION,
+    "RequestTimeTooSkewed": "Correct this machine's clock",
+}
+_CERTIFICATE_FAULTS: Final = {
+    "UnknownIssuer": "is signed by an unknown CA. Set archive.tls.ca to that CA's certificate",
+    "BadSignature": "is not signed by the trusted CA of that name. Set archive.tls.ca to the right CA's certificate",
+    "NotValidForName": "is for another host name. Use a name from the certificate in archive.endpoint",
+    "Expired": "has expired. Renew it, or correct this machine's clock",
+    "NotValidYet": "is not valid yet. Correct this machine's clock",
+    "CaUsedAsEndEntity": "is a CA certificate. Give the store one with CA:FALSE, and set archive.tls.ca to its issuer",
+}
+_OTHER_FAULTS: Final = (
+    ("HTTP request to an HTTPS server", "{endpoint} expects TLS. Use https:// in archive.endpoint"),
+    ("InvalidContentType", "{endpoint} does not speak TLS. Check the scheme and port of archive.endpoint"),
+    ("redirect without LOCATION", "the bucket is in another region. " + _REGION),
+    ("/latest/api/token", "no credentials were found. Set archive.credentials_file"),
+    ("dns error", "the host name of {endpoint} does not resolve. Check archive.endpoint and DNS"),
+    ("TimedOut", "{endpoint} did not answer in time. Check the store and the network"),
+    ("kind: Timeout", "{endpoint} did not answer in time. Check the store and the network"),
+    ("IncompleteMessage", "{endpoint} closed the connection without an answer. Check the store and the network"),
+)
+
+
+def error_code(error: BaseException) -> str:
+    """Return the S3 error code, such as ``NoSuchKey``; empty if the store sent none."""
+    found = _XML.search(str(error))
+    return found["code"] if found else ""
+
+
+def describe(error: BaseException, endpoint: str) -> str:
+    """Return the cause of a failed request to `endpoint` in one line."""
+    text = str(error)
+    if found := _XML.search(text):
+        answer = ": ".join(_one_line(html.unescape(part)).rstrip(".") for part in found.groups() if part)
+        return ". ".join(filter(None, (answer, _ADVICE.get(found["code"]))))
+    if found := _CERTIFICATE.search(text):
+        fault = _CERTIFICATE_FAULTS.get(found[1].removesuffix("Context"), f"is not valid ({found[1]})")
+        return f"the TLS certificate of {endpoint} {fault}"
+    for sign, cause in _OTHER_FAULTS:
+        if sign in text:
+            return cause.format(endpoint=endpoint)
+    if found := _STATUS.search(text):
+        return f"{endpoint} answered HTTP {_one_line(found[1])}"
+    if found := _OS_ERROR.search(text):
+        return f"the connection to {endpoint} failed: {found[1]}. Check that the store is running, and archive.endpoint"
+    return _one_line(_VARYING.sub("", text.partition("\n")[0]))
+
+
+def _one_line(text: str) -> str:
+    return " ".join(text.split())[:_LONGEST]

@@ -1,0 +1,92 @@
+"""Finds where binlog files start in the archive, with their times and GTIDs, without using the node's cache."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from kingbus_node.archive.bucket import ColdObjectError
+from kingbus_node.archive.checking import folded
+from kingbus_node.archive.parcel import About, ParcelError, headers_in
+from kingbus_node.archive.parcels import Parcels
+from kingbus_node.binlog.constants import HEADER_LENGTH
+from kingbus_node.binlog.event import EventHeader
+from kingbus_node.binlog.scan import EVENT_AT
+from kingbus_node.store.entry import Flag, Kind, decode
+from kingbus_node.store.state import LogState
+
+
+class FileStart(NamedTuple):
+    """The start of a binlog file."""
+
+    name: str
+    time: int  # of the file's first event, Unix seconds by the source's clock
+    before: LogState  # the state at the end of the previous file
+
+
+def file_start(parcels: Parcels, index: int) -> FileStart | None:
+    """Return the first file start at or after entry `index`, within the object that holds that entry.
+
+    Downloads that object. Returns None if it is missing, damaged or in cold storage. Raises BucketError.
+    """
+    try:
+        found = parcels.entries(index)
+    except (ParcelError, ColdObjectError):
+        return None
+    if found is None:
+        return None
+    about, entries = found
+    offset = 0
+    for header in headers_in(entries):
+        if index <= header.index <= about.last and header.kind == Kind.DATA and header.flags & Flag.FILE_START:
+            before, _ = folded(about.up_to(header.index - 1), entries)
+            entry, _ = decode(entries, offset)
+            if before is None or entry.meta.file is None:
+                return None
+            event = EventHeader.parse(bytes(entry.payload[EVENT_AT : EVENT_AT + HEADER_LENGTH]))
+            return FileStart(entry.meta.file.name, event.timestamp, before)
+        offset += header.size
+    return None
+
+
+def oldest_file_object(parcels: Parcels) -> tuple[int | None, bool]:
+    """Return the first entry of the oldest readable object in which a file can start, and whether an older object is
+    in cold storage. A restore needs a file from its start, so the archive reaches back to there.
+
+    Reads only object headers, by bisection. Raises BucketError, ParcelError.
+    """
+    first, newest = parcels.first_behind(1), parcels.newest()
+    if first is None or newest is None:
+        return None, False
+    cold = False
+
+    def readable(index: int) -> About | None:
+        nonlocal cold
+        try:
+            return parcels.about(index)
+        except ColdObjectError:
+            cold = True
+        except ParcelError:
+            pass
+        return None
+
+    def first_where(wanted: Callable[[About], bool], low: int) -> About | None:
+        found, high = None, newest.last
+        while low <= high:
+            middle = (low + high) // 2
+            about = readable(middle)
+            if about is not None and wanted(about):
+                found, high = about, about.first - 1
+            else:
+                low = (middle if about is None else about.last) + 1
+        return found
+
+    oldest = readable(first) or first_where(lambda _: True, first) or newest
+    after = first_where(lambda about: _current_file_start(about) >= oldest.first, oldest.last + 1)
+    holder = newest if after is None else readable(_current_file_start(after))
+    return None if holder is None else holder.first, cold
+
+
+def _current_file_start(about: About) -> int:
+    file = LogState.from_json(about.snapshot).file
+    return 0 if file is None else file.start_index

@@ -1,0 +1,125 @@
+"""Objects in cold storage stop only a restore that needs them, and the error names the object to thaw."""
+
+from __future__ import annotations
+
+from contextlib import closing
+
+import pytest
+from unit.archive.test_restore import MINUTE, archived, expected, served
+
+from kingbus_node.archive.bucket import Bucket, ColdObjectError
+from kingbus_node.archive.checking import Check
+from kingbus_node.archive.choosing import parcels_of
+from kingbus_node.archive.ending import RestoreError, Until
+from kingbus_node.archive.timeline import file_start, oldest_file_object
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.restore import Restore
+from kingbus_node.restore_sql import statements
+from kingbus_node.store.errors import StoreError
+
+OBJECTS = 9
+PLAN = ["one", "store", *["file", "one", "store"] * (OBJECTS - 1)]
+"""Object n holds file n with transaction n."""
+
+
+@pytest.fixture
+def cold(monkeypatch):
+    """Return the set of names that cannot be read."""
+    names, read = set(), Bucket.read
+
+    def read_unless_cold(bucket, name, end):
+        if name in names:
+            raise ColdObjectError(bucket.url, name)
+        return read(bucket, name, end)
+
+    monkeypatch.setattr(Bucket, "read", read_unless_cold)
+    return names
+
+
+def objects(folder):
+    """Return the names of the objects by their number, from 1."""
+    return {number: f"a/{path.name}" for number, path in enumerate(sorted((folder / "bucket" / "a").iterdir()), 1)}
+
+
+@pytest.mark.parametrize("frozen", [{1}, {5}, {1, 2, 3, 4, 5, 6}, {2, 5, 6}], ids=str)
+@pytest.mark.parametrize("flavor", Flavor)
+def test_a_restore_needs_only_the_objects_at_its_end(flavor, frozen, cold):
+    with archived(flavor, PLAN) as (settings, source, folder):
+        names = objects(folder)
+        cold.update(names[number] for number in frozen)
+        assert served(settings, folder, Until()) == expected(source, OBJECTS)
+        for number, (gtid, at) in enumerate(source.told, 1):
+            # A time needs the next object too: only its first transaction proves that none is left out.
+            for until, needed in ((Until(gtid=gtid), {number}), (Until(moment=at + MINUTE // 2), {number, number + 1})):
+                if not needed & frozen:
+                    assert served(settings, folder, until) == expected(source, number)
+                    continue
+                with pytest.raises(StoreError, match="is in cold storage") as refusal:
+                    served(settings, folder, until)
+                (named,) = (one for one in frozen if names[one] in str(refusal.value))
+                low, high = sorted((named, min(needed & frozen)))
+                assert frozen >= set(range(low, high + 1)), "of adjacent cold objects, any may hold the end"
+
+
+def test_a_backup_that_is_too_old_is_told_what_to_thaw(cold):
+    with archived(Flavor.MYSQL, PLAN) as (settings, source, folder):
+        cold.add(name := objects(folder)[3])
+        with closing(Restore(parcels_of(settings), folder / "restore", 1 << 30, Until())) as found:
+            assert (str(found.state.purged), found.cold.name) == (expected(source, 3), name)
+            assert f"thaw {name} and older objects" in statements(found, "host", 3307, "user", "password")
+
+
+def test_a_cold_start_of_the_only_file_is_named(cold):
+    with archived(Flavor.MYSQL, ["one", "store"] * 3) as (settings, _, folder):
+        cold.add(name := objects(folder)[1])
+        with pytest.raises(RestoreError, match=f"start of the last binlog file.*{name} is in cold storage"):
+            served(settings, folder, Until())
+
+
+def test_old_transactions_of_a_new_source_do_not_move_the_end_past_a_cold_object(cold):
+    with archived(Flavor.MYSQL, [*["one", "store"] * 3, "errant", "store", "one"]) as (settings, source, folder):
+        cold.add(objects(folder)[3])
+        assert served(settings, folder, Until(moment=source.told[0][1])) == expected(source, 1)
+
+
+def test_verify_lists_cold_objects_and_checks_the_rest(cold):
+    with archived(Flavor.MYSQL, PLAN) as (settings, source, folder):
+        names, check = objects(folder), Check()
+        cold.update(names[number] for number in (1, 2, 3, 6))
+        run, middle, single, last = check.run(parcels_of(settings))
+        assert run.startswith(f"Not checked: 3 objects are in cold storage, {settings.url}/{names[1]} to {names[3]}")
+        assert f"with {expected(source, 3)} (" in middle
+        assert f"up to {expected(source, 5)} (" in middle
+        assert f"{names[6]} is in cold storage" in single
+        assert f"up to {expected(source, OBJECTS)} (" in last
+        assert (check.problems, check.cold) == (0, 4)
+
+
+def test_cold_objects_still_count_as_stored(cold):
+    with archived(Flavor.MYSQL, PLAN) as (settings, _, folder):
+        cold.add(objects(folder)[1])
+        parcels = parcels_of(settings)
+        assert parcels.oldest(1) == 1
+        assert parcels.sizes(parcels.newest()).parcels == OBJECTS
+
+
+@pytest.mark.parametrize(
+    ("expired", "frozen", "file"), [(0, 0, 1), (1, 0, 2), (3, 0, 2), (4, 0, 3), (0, 2, 2), (1, 3, 3), (6, 0, None)]
+)
+def test_the_archive_reaches_back_to_its_oldest_readable_file_start(cold, expired, frozen, file):
+    plan = [*["one", "store"] * 3, "file", *["one", "store"] * 2, "file", *["one", "store"] * 2]
+    with archived(Flavor.MYSQL, plan) as (settings, source, folder):
+        names = [*objects(folder).values()]
+        for name in names[:expired]:
+            (folder / "bucket" / name).unlink()
+        cold.update(names[expired : expired + frozen])
+        parcels = parcels_of(settings)
+        index, any_cold = oldest_file_object(parcels)
+        start = file_start(parcels, index)
+        assert any_cold == bool(frozen)
+        if file is None:
+            assert start is None
+        else:
+            before = {1: 0, 2: 3, 3: 5}[file]
+            assert (start.name, str(start.before.executed)) == (f"binlog.{file:06}", expected(source, before))
+            assert start.time == source.told[before][1] // 1_000_000
