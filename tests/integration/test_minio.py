@@ -58,7 +58,7 @@ MISTAKES = {
     "no-ca": (lambda *_: {"tls": {}}, "signed by an unknown CA. Set archive.tls.ca"),
     "other-ca": (lambda _, tmp: {"tls": {"ca": make_certificates(tmp / "ca")}}, "Set archive.tls.ca to the right CA"),
     "host": (lambda minio, _: {"endpoint": f"https://localhost:{minio.port}"}, "is for another host name"),
-    "scheme": (lambda minio, _: {"endpoint": f"http://127.0.0.1:{minio.port}"}, "expects TLS. Use https://"),
+    "scheme": (lambda minio, _: {"endpoint": f"http://127.0.0.1:{minio.port}"}, "expects TLS. [Uu]se https://"),
     "stopped": (lambda *_: {"endpoint": STOPPED}, f"connection to {STOPPED} failed: Connection refused"),
 }
 
@@ -85,6 +85,14 @@ def test_a_store_error_is_one_line_with_its_cause(minio, tmp_path, mistake):
 def test_unusable_settings_are_refused_before_any_request(minio, changes, cause):
     with pytest.raises(BucketError, match=cause):
         bucket(minio, **changes(minio))
+
+
+def test_a_credentials_file_that_vanishes_is_named(minio, tmp_path):
+    path = shutil.copy(minio.credentials, tmp_path / "credentials")
+    client = bucket(minio, credentials_file=path)
+    path.unlink()
+    with pytest.raises(BucketError, match=f"orders: archive.credentials_file {path} cannot be read: No such file"):
+        client.probe()
 
 
 def test_a_changed_ca_file_is_reloaded(minio, tmp_path):
@@ -183,8 +191,9 @@ def test_archive_free_disk_outage_purge_restore_and_recovery(pool, minio):
     minio.stop()
     try:
         chain.workload.small(1)
-        run(node, "binlogs", "events", names[0], code=1)
-        wait_status(node, f"read all of the archive: cannot list s3://binlogs/life: the connection to {minio.endpoint}")
+        assert "Connection refused" in run(node, "binlogs", "events", names[0], code=1)
+        assert "nothing was deleted: cannot read" in run(node, "binlogs", "purge", "--to", names[1], code=1)
+        wait_status(node, "read all of the archive")
         wait_status(node, "binlogs are not stored in the archive")
     finally:
         minio.start()

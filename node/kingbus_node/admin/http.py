@@ -55,7 +55,7 @@ from kingbus_node.leader.orders import Orders
 from kingbus_node.leader.promotion import Primary, Promoted
 from kingbus_node.leader.source_view import SourceDetails
 from kingbus_node.raft.errors import ConsensusError
-from kingbus_node.store.errors import StoreError
+from kingbus_node.store.errors import LaterError, StoreError
 from kingbus_node.util.adapters import adapter
 from kingbus_node.util.declined import Declined
 from kingbus_node.util.files import stamp
@@ -428,11 +428,20 @@ class AdminServer:
         name, start = request.match_info["name"], request.query.get("from", "4")
         if not start.isdecimal() or len(start) > 18:
             return problem(HTTPStatus.BAD_REQUEST, f"from={start}: expected the position of an event, a number")
-        pieces = await asyncio.to_thread(self._node.binlog, name, int(start))
+        try:
+            pieces = await asyncio.to_thread(self._node.binlog, name, int(start))
+        except LaterError as error:
+            return problem(HTTPStatus.SERVICE_UNAVAILABLE, str(error))
         answer = web.StreamResponse(headers={"Content-Type": BINLOG})
         await answer.prepare(request)
-        while (piece := await asyncio.to_thread(_next, pieces)) is not None:
-            await answer.write(piece)
+        try:
+            while (piece := await asyncio.to_thread(_next, pieces)) is not None:
+                await answer.write(piece)
+        except LaterError as error:
+            logger.warning("the download of %s was cut off: %s", name, error)
+            if request.transport is not None:
+                request.transport.abort()  # a regular end would pass for the end of the file
+            return answer
         await answer.write_eof()
         return answer
 

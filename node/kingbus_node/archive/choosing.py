@@ -63,7 +63,7 @@ def parcels_of(settings: ArchiveSettings, name: str | None = None, *, latest: bo
     if name is None or name not in names:
         ends = (f"{one} up to {when(max((at for _, at in found[one].newest.times), default=0))}" for one in names)
         wanted = "one archive" if name is None else f"an archive {name}" + " that no other has taken over" * latest
-        choice = ": choose with --archive" if names else ""
+        choice = ": choose with --archive" if names else ": check the prefix in archive.url"
         raise RestoreError(f"expected {wanted} in {bucket.url}, found {', '.join(ends) or 'none'}{choice}")
     return Parcels(bucket, keys, found[name].parts)
 

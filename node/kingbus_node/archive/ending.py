@@ -108,8 +108,8 @@ class Finder:
             return self._search(until, 1, self._archive_end)
         except (_EarlierError, _LaterError):
             raise RestoreError(
-                f"cannot find the end of the restore: {self._passed[0]}. Thaw any other cold objects between the backup "
-                "and the end too: `kingbus archive verify` lists them"
+                f"cannot find the end of the restore: {self._passed[0]}. Thaw any other cold objects between the "
+                "backup and the end too: `kingbus archive verify` lists them"
             ) from None
 
     def _search(self, until: Until, first: int, last: int) -> End | None:

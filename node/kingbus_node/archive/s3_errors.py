@@ -13,6 +13,7 @@ _XML: Final = re.compile(r"<Code>(?P<code>[^<]*)</Code>(?:.*?<Message>(?P<messag
 _STATUS: Final = re.compile(r"non-2xx status code: (\d{3}[^:\n]*)")
 _OS_ERROR: Final = re.compile(r'Os \{[^}]*message: "([^"]+)"')
 _CERTIFICATE: Final = re.compile(r"InvalidCertificate\(\s*(?:Other\(\s*OtherError\(\s*)?(\w+)")
+_OWN_ERROR: Final = re.compile(r"credential provider: BucketError: (.*)")
 _VARYING: Final = re.compile(r"\?\S+| in \d[\d.]*[a-zµ]+|, after \d+ retries, max_retries: .*?(?= - )")
 """Query strings and timings. Without them a repeated error has the same text, and is logged once."""
 _LONGEST: Final = 200
@@ -46,7 +47,6 @@ _OTHER_FAULTS: Final = (
     ("dns error", "the host name of {endpoint} does not resolve. Check archive.endpoint and DNS"),
     ("TimedOut", "{endpoint} did not answer in time. Check the store and the network"),
     ("kind: Timeout", "{endpoint} did not answer in time. Check the store and the network"),
-    ("IncompleteMessage", "{endpoint} closed the connection without an answer. Check the store and the network"),
 )
 
 
@@ -59,6 +59,8 @@ def error_code(error: BaseException) -> str:
 def describe(error: BaseException, endpoint: str) -> str:
     """Return the cause of a failed request to `endpoint` in one line."""
     text = str(error)
+    if found := _OWN_ERROR.search(text):  # the credentials file is read for each request
+        return found[1]
     if found := _XML.search(text):
         answer = ": ".join(_one_line(html.unescape(part)).rstrip(".") for part in found.groups() if part)
         return ". ".join(filter(None, (answer, _ADVICE.get(found["code"]))))
@@ -70,6 +72,9 @@ def describe(error: BaseException, endpoint: str) -> str:
             return cause.format(endpoint=endpoint)
     if found := _STATUS.search(text):
         return f"{endpoint} answered HTTP {_one_line(found[1])}"
+    if "HTTP error:" in text and "kind: Connect," not in text:
+        advice = ". If it expects TLS, use https:// in archive.endpoint" if endpoint.startswith("http:") else ""
+        return f"{endpoint} closed the connection early{advice}"
     if found := _OS_ERROR.search(text):
         return f"the connection to {endpoint} failed: {found[1]}. Check that the store is running, and archive.endpoint"
     return _one_line(_VARYING.sub("", text.partition("\n")[0]))

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import hmac
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from http import HTTPStatus
 from typing import Final
@@ -317,17 +318,23 @@ class Orders:
             return self._cluster.transfer(to, _deadline())
 
     def _purge(self, to: str | None, before: float | None, dry_run: bool) -> PurgeOutcome | None:
-        with explained():
+        with _archive_errors(), explained():
             return self._keeper.purge(to, before, dry_run=dry_run)
 
     def _free_disk(self, to: str | None, before: float | None, dry_run: bool) -> int:
         if self._config.archive.url is None:
             raise Declined(HTTPStatus.CONFLICT, "--keep-archived needs an archive, and archive.url is not set")
-        try:
-            with explained():
-                return self._keeper.free_disk(to, before, dry_run=dry_run)
-        except LaterError as error:
-            raise Declined(HTTPStatus.SERVICE_UNAVAILABLE, f"nothing was deleted: {error}") from error
+        with _archive_errors(), explained():
+            return self._keeper.free_disk(to, before, dry_run=dry_run)
+
+
+@contextmanager
+def _archive_errors() -> Iterator[None]:
+    """Refuse a purge that needs the archive while the archive cannot be read."""
+    try:
+        yield
+    except LaterError as error:
+        raise Declined(HTTPStatus.SERVICE_UNAVAILABLE, f"nothing was deleted: {error}") from error
 
 
 def _deadline() -> float:
