@@ -227,20 +227,20 @@ def test_what_is_nowhere_may_come_again(tmp_path: Path) -> None:
 def test_a_search_skips_any_number_of_unreadable_objects_that_it_does_not_need(tmp_path: Path) -> None:
     log, source = started(tmp_path / "log", segment_bytes=4096, transactions=1)
     parcels = parcels_in(tmp_path / "bucket")
-    for _ in range(30):
-        write(log, source.transaction())
+    for _ in range(60):
+        write(log, *(source.transaction() for _ in range(10)))
         stored(log.directory, parcels)
     for path in sorted((tmp_path / "bucket" / "a").iterdir())[1:-1]:
         path.write_bytes(b"unreadable")
     write(log, source.end_of_file(), source.file(), source.transaction())
     stored(log.directory, parcels)
-    write(log, *(source.transaction() for _ in range(40)))
+    write(log, *(source.transaction() for _ in range(25)))
     stored(log.directory, parcels)
     log.make_room(log.last_index)
     with shelved(log.directory, parcels_in(tmp_path / "bucket")) as shelf:
         reader = LogReader(log.directory, elsewhere=shelf)
         assert reader.first_here > reader.file(2).start_index
-        assert reader.newest_file_where(partial(within, GtidSet.parse(executed(31)))).id == 2
+        assert reader.newest_file_where(partial(within, GtidSet.parse(executed(601)))).id == 2
     log.close()
 
 
