@@ -21,6 +21,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from functools import partial
 from http import HTTPStatus
 from typing import Final, TypeVar
 
@@ -54,7 +55,7 @@ from kingbus_node.leader.orders import Orders
 from kingbus_node.leader.promotion import Primary, Promoted
 from kingbus_node.leader.source_view import SourceDetails
 from kingbus_node.raft.errors import ConsensusError
-from kingbus_node.store.errors import StoreError
+from kingbus_node.store.errors import LaterError, StoreError
 from kingbus_node.util.adapters import adapter
 from kingbus_node.util.declined import Declined
 from kingbus_node.util.files import stamp
@@ -72,6 +73,7 @@ _BEGIN_SECONDS = 10.0
 """How long an order may wait for its turn, and for a leader: the disk of a node that was alone may take five seconds to
 lead."""
 _AGAIN_SECONDS = 0.1
+_PROGRESS_SECONDS = 1.0
 
 _PROBES = 2
 """Threads for probes and metrics."""
@@ -253,6 +255,7 @@ class AdminServer:
         new_leader: dict[str, object] = {"type": "object", "properties": {"leader": {"type": "string"}}}
         anything: dict[str, object] = {"type": "object"}
         start = {"from": "position of an event: the file's head, then from there on"}
+        progress = {"progress": "true: with from_archive, answer every second with the current step"}
         place = {"time": "Unix time: the first transaction of then or later", "gtid": "the one with this GTID"}
         return [
             Route("GET", "/", "The status page", self._page, media="text/html"),
@@ -266,7 +269,8 @@ class AdminServer:
                   query=_ALONE, who="all"),
             Route("GET", "/v1/archive", "Up to which moment binlogs are stored beyond the disks", self._archive,
                   Archived, query=_ALONE, who="leader"),
-            Route("POST", "/v1/init", "Begin a new cluster on this node", self._init, Founded, bodies.Birth),
+            Route("POST", "/v1/init", "Begin a new cluster on this node", self._init, Founded, bodies.Birth,
+                  query=progress),
             Route("GET", "/v1/members", "The members of the cluster", self._list_members, list[Member], query=_ALONE,
                   who="all"),
             Route("POST", "/v1/members", "Add a member", self._add_member, list[Member], bodies.NewMember,
@@ -424,11 +428,20 @@ class AdminServer:
         name, start = request.match_info["name"], request.query.get("from", "4")
         if not start.isdecimal() or len(start) > 18:
             return problem(HTTPStatus.BAD_REQUEST, f"from={start}: expected the position of an event, a number")
-        pieces = await asyncio.to_thread(self._node.binlog, name, int(start))
+        try:
+            pieces = await asyncio.to_thread(self._node.binlog, name, int(start))
+        except LaterError as error:
+            return problem(HTTPStatus.SERVICE_UNAVAILABLE, str(error))
         answer = web.StreamResponse(headers={"Content-Type": BINLOG})
         await answer.prepare(request)
-        while (piece := await asyncio.to_thread(_next, pieces)) is not None:
-            await answer.write(piece)
+        try:
+            while (piece := await asyncio.to_thread(_next, pieces)) is not None:
+                await answer.write(piece)
+        except LaterError as error:
+            logger.warning("the download of %s was cut off: %s", name, error)
+            if request.transport is not None:
+                request.transport.abort()  # a regular end would pass for the end of the file
+            return answer
         await answer.write_eof()
         return answer
 
@@ -440,6 +453,8 @@ class AdminServer:
             return problem(HTTPStatus.UNPROCESSABLE_ENTITY, "expected from_archive beside archive")
 
         def found() -> Founded:
+            if order.from_archive and request.query.get("progress") == "true":
+                return self._node.begin_from_archive(order, _PROGRESS_SECONDS)
             if order.from_archive:
                 return self._node.begin_from_archive(order)
             orders = self._orders
@@ -448,7 +463,7 @@ class AdminServer:
                 if order.from_this_log
                 else orders.begin_cluster(order.cluster_id, order.disk, order.voters)
             )
-            return Founded(born.cluster_id, str(born.disk))
+            return Founded(born.cluster_id, str(born.disk), warnings=born.warnings)
 
         return _json(adapter(Founded).dump_json(await self._carry_out(request, found)))
 
@@ -553,7 +568,8 @@ class AdminServer:
         order = await bodies.read_body(request, bodies.PurgeOrder)
         if (order.to is None) == (order.before is None):
             return problem(HTTPStatus.UNPROCESSABLE_ENTITY, "expected one of to and before")
-
+        if order.keep_archived:
+            return await self._free_disk(request, order)
         files = await asyncio.to_thread(self._node.binlogs)
         done = await self._carry_out(request, lambda: self._orders.purge(order.to, order.before, dry_run=order.dry_run))
         purged = (await asyncio.to_thread(self._node.status)).gtid.purged
@@ -570,7 +586,15 @@ class AdminServer:
         )
         answer: dict[str, object] = adapter(Purged).dump_python(told, mode="json")
         status = await self._status_of_all(request, alone=False, remembered=True)
-        return web.json_response(answer | {"cut_off": cut_off(status, gone), "silent": status["silent"]})
+        answer |= {"cut_off": cut_off(status, gone), "silent": status["silent"], "archive": _archive_url(status)}
+        return web.json_response(answer)
+
+    async def _free_disk(self, request: web.Request, order: bodies.PurgeOrder) -> web.StreamResponse:
+        free = partial(self._orders.free_disk, order.to, order.before, dry_run=order.dry_run)
+        freed = await self._carry_out(request, free)
+        purged = (await asyncio.to_thread(self._node.status)).gtid.purged
+        url = _archive_url(await self._status_of_all(request, alone=False, remembered=False))
+        return _json(adapter(Purged).dump_json(Purged(0, None, purged, archive=url, freed_bytes=freed)))
 
     async def _order(self, request: web.Request, work: Callable[[], None]) -> web.StreamResponse:
         await self._carry_out(request, work)
@@ -606,6 +630,11 @@ class AdminServer:
         else:
             refused = refusal(request, None, self._advertised)  # at once: a probe of the process waits for no thread
         return await handler(request) if refused is None else refused
+
+
+def _archive_url(status: dict[str, object]) -> str | None:
+    archive = status["archive"]
+    return archive.get("url") if isinstance(archive, dict) else None
 
 
 def _next(pieces: Iterator[bytes]) -> bytes | None:
