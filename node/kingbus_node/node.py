@@ -71,7 +71,7 @@ from kingbus_node.serve.settings import ServeOptions
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.serve.supervisor import Supervisor
 from kingbus_node.serve.tls import TlsError
-from kingbus_node.serve.users import UsersError, replication_user
+from kingbus_node.serve.users import UsersError, UsersFileCheck, replication_user
 from kingbus_node.source.resume import known_identity
 from kingbus_node.source.settings import first_endpoint
 from kingbus_node.store.durable import fsync_directory
@@ -127,8 +127,9 @@ class ForgottenError(FatalError):
 
 def run(path: Path) -> int:
     """Run the node that the configuration file describes until it is told to stop. The process's exit code."""
+    warnings: list[str] = []
     try:
-        config = load(path)
+        config = load(path, warn=warnings.append)
     except ConfigError as error:
         sys.stderr.write(f"kingbus: {error}\n")
         return 1
@@ -136,6 +137,8 @@ def run(path: Path) -> int:
     sys.setswitchinterval(_SWITCH_SECONDS)
     allow_all_descriptors()
     logger.info("starting", extra={"node": config.node.name, "version": __version__, "pid": os.getpid()})
+    for warning in warnings:
+        logger.warning("%s", warning)
     with told_to_end() as ending, _crashes() as crashes:
         while not ending.wait(0):
             node = Node(config)
@@ -176,6 +179,7 @@ class Node:
         self._undo = contextlib.ExitStack()
         self._stopping = False
         self._metrics = Metrics(__version__)
+        self._users_file = UsersFileCheck(config.serve.users_file)
         self._archive = self._archive_of(config)
         fetch = (lambda _entry, _seconds: None) if self._archive is None else self._archive.fetch
         self._supervisor = Supervisor(
@@ -488,6 +492,7 @@ class Node:
             archive=self._archive_now() if self._cluster.is_leader else None,
             losing=self._keeper.losing,
             unreadable=self._unreadable(),
+            users_error=self._users_file.problem(),
         )
 
     def _unreadable(self) -> str:

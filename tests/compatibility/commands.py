@@ -9,9 +9,12 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from click.testing import CliRunner
+
 from compatibility.mixed_cluster import MixedCluster
 from compatibility.observe import TIMEOUT, binlog_names, call, has_copied_log, local_status, query, verify_log
 from compatibility.versions import VersionedNode
+from kingbus_node.cli.app import main
 from kingbus_node.demo.instance import Server
 from kingbus_node.demo.replication import wait_caught_up
 from kingbus_node.demo.waiting import wait_until
@@ -112,6 +115,18 @@ def purge(mixed: MixedCluster, leader: VersionedNode, follower: VersionedNode) -
     status, refusal = follower.ask("POST", "/v1/binlogs/purge", {"to": names[0]})
     assert status == 404
     assert names[0] in str(refusal)
+
+
+@_forwards("order/free_disk")
+def keep_archived_is_never_a_purge(_mixed: MixedCluster, leader: VersionedNode, follower: VersionedNode) -> None:
+    # One of the two is the release, which lacks the option. Whichever it is, it has to refuse.
+    names = binlog_names(leader.port)
+    command = ["binlogs", "purge", "--to", names[-1], "--keep-archived"]
+    node = ["--admin", f"http://127.0.0.1:{follower.admin_port}", "--token-file", str(follower.folder / "token")]
+    done = CliRunner().invoke(main, [*command, *node])
+    assert done.exit_code == 1
+    assert "runs an older version without --keep-archived, so nothing was deleted" in done.output
+    assert binlog_names(leader.port) == names
 
 
 @_forwards("order/add_member", "order/remove_member")

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import json
 from http import HTTPStatus
-from typing import TypeVar
+from typing import Annotated, TypeVar
 
 from aiohttp import web
-from pydantic import BaseModel, ConfigDict, Field, ValidationError, field_validator
+from pydantic import AfterValidator, BaseModel, ConfigDict, Field, ValidationError, field_validator
 
 from kingbus_node.cluster.roster import MemberKind
 from kingbus_node.store.entry import Json
+from kingbus_node.util.addresses import MYSQL_PORT, RAFT_PORT, with_port
 from kingbus_node.util.declined import Declined
 
 
@@ -19,6 +20,8 @@ class _Body(BaseModel):
 
 
 _BodyT = TypeVar("_BodyT", bound=_Body)
+_NodeAddress = Annotated[str, AfterValidator(lambda text: with_port(text, RAFT_PORT))]
+_ServerAddress = Annotated[str, AfterValidator(lambda text: with_port(text, MYSQL_PORT))]
 
 
 class Birth(_Body):
@@ -46,7 +49,7 @@ class Birth(_Body):
 class NewMember(_Body):
     """A node that shall belong to the cluster. It receives the log first, and votes when it has caught up."""
 
-    address: str = Field(description="where the other nodes reach it: its raft.advertise")
+    address: _NodeAddress = Field(description="where the other nodes reach it: its raft.advertise")
     name: str = Field(default="", description="its node.name; it tells it itself if this is left out")
     role: MemberKind = "voter"
     priority: int = Field(default=0, ge=-1000, le=1000, description="leadership drifts to the highest")
@@ -105,7 +108,7 @@ class Switch(SourceChanges):
 class Promotion(_Body):
     """Which server shall take the source's place."""
 
-    to: str | None = Field(default=None, description="HOST:PORT; null: the one that is best placed")
+    to: _ServerAddress | None = Field(default=None, description="HOST:PORT; null: the one that is best placed")
     accept_loss: bool = Field(default=False, description="also if transactions may be missing that clients have seen")
     dry_run: bool = Field(default=False, description="only say what would be done")
 
@@ -113,7 +116,7 @@ class Promotion(_Body):
 class Readmission(_Body):
     """Which former source shall replicate from the cluster."""
 
-    server: str = Field(description="HOST:PORT")
+    server: _ServerAddress = Field(description="HOST:PORT")
 
 
 class PurgeOrder(_Body):

@@ -56,6 +56,7 @@ from kingbus_node.leader.promotion import Primary, Promoted
 from kingbus_node.leader.source_view import SourceDetails
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.store.errors import LaterError, StoreError
+from kingbus_node.util import pem
 from kingbus_node.util.adapters import adapter
 from kingbus_node.util.declined import Declined
 from kingbus_node.util.files import stamp
@@ -192,7 +193,7 @@ class AdminServer:
         if tls.cert is None:
             return None
         context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-        context.load_cert_chain(tls.cert, tls.key)
+        pem.load_certificate(context, tls.cert, tls.key)
         return context
 
     async def _follow_certificates(self, tls: ssl.SSLContext | None, peer_tls: ssl.SSLContext | None) -> None:
@@ -208,10 +209,10 @@ class AdminServer:
             try:
                 if settings.cert is not None:
                     # Tried elsewhere first: a certificate without its key would leave the context without either.
-                    ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(settings.cert, settings.key)
-                    tls.load_cert_chain(settings.cert, settings.key)
+                    pem.load_certificate(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), settings.cert, settings.key)
+                    pem.load_certificate(tls, settings.cert, settings.key)
                 if peer_tls is not None and settings.ca is not None:
-                    peer_tls.load_verify_locations(settings.ca)
+                    pem.load_ca(peer_tls, settings.ca)
             except (OSError, ssl.SSLError) as error:
                 logger.warning("admin.tls: the files have changed, but can't be used: %s", error)
             else:
@@ -231,7 +232,7 @@ class AdminServer:
     def _peer_tls(self) -> ssl.SSLContext | None:
         """How the other nodes' certificates are verified; None: by the system's authorities."""
         ca = self._settings.tls.ca
-        return None if ca is None else ssl.create_default_context(cafile=str(ca))
+        return None if ca is None else pem.client_context(ca)
 
     async def _mark_stale(self, _request: web.Request, response: web.StreamResponse) -> None:
         """Who is cut off, or in no cluster yet, knows only what it holds: others are to be asked, if there are."""

@@ -64,6 +64,7 @@ def status(
     archive: Archived | None = None,
     losing: Sequence[Losing] = (),
     unreadable: str = "",
+    users_error: str = "",
 ) -> Status:
     """All of ``GET /v1/status``, as one node sees it. `quorum`: it is in touch with one. `damaged`, `scrubbed`: see
     `Storage`.
@@ -108,6 +109,7 @@ def status(
         archive=archive,
         losing=list(losing),
         unreadable=unreadable,
+        users_error=users_error,
     )
 
 

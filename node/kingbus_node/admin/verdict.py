@@ -67,6 +67,8 @@ def _troubles(status: Status) -> Iterator[str]:
         yield "make room there, or drop old binlogs: `kingbus binlogs purge --to FILE`"
     if status.unreadable:
         yield f"{status.node} can't read all of the archive: {status.unreadable}"
+    if status.users_error:
+        yield f"{status.node} keeps its previous users until serve.users_file is fixed: {status.users_error}"
     if status.storage.damaged:
         yield f"{status.node} can't mend {status.storage.damaged} damaged files of its log: see its log for the reason"
     if status.certificate_ends is not None and (left := status.certificate_ends - time.time()) < _SOON:

@@ -175,7 +175,7 @@ class Status:
     ``certificate_ends``: when the first certificate ends that this node shows to others, in Unix seconds. ``verdict``:
     of all nodes together. ``protected``: whether the source could be lost without a loss, and ``archive``: the leader
     knows of both, and of ``losing``: readers that are away, and have less than a day to come back. ``unreadable``:
-    why this node can't read binlogs of the archive.
+    why this node can't read binlogs of the archive. ``users_error``: why this node refuses its changed users file.
     """
 
     node: str
@@ -209,6 +209,7 @@ class Status:
     archive: Archived | None = None
     losing: Sequence[Losing] = ()
     unreadable: str = ""
+    users_error: str = ""
 
 
 @dataclass(frozen=True, slots=True)

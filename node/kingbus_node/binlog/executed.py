@@ -13,6 +13,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
+from kingbus_node.util.gtid_text import normalize_gtids
 
 ExecutedSet: TypeAlias = GtidSet | MariadbState
 
@@ -24,6 +25,7 @@ def executed_set(flavor: Flavor) -> ExecutedSet:
 
 def one_gtid(flavor: Flavor, text: str) -> tuple[str, Callable[[ExecutedSet], bool]]:
     """A GTID as it is printed, and whether a set holds it. BinlogError, which says what was expected."""
+    text = normalize_gtids(text)
     try:
         if flavor is Flavor.MARIADB:
             gtid = MariadbGtid.parse(text)

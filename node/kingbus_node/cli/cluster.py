@@ -10,6 +10,7 @@ import click
 
 from kingbus_node.cli.client import ORDER_SECONDS, AdminClient, asks_a_node
 from kingbus_node.cli.output import Format, Report, field, items, output_option, show, tell, text
+from kingbus_node.util.addresses import RAFT_PORT, with_port
 
 MEMBER_COLUMNS = ("member", "address", "role", "durable up to", "connected", "priority", "admin")
 
@@ -119,6 +120,7 @@ def add_members(
     """
     if name and len(addresses) > 1:
         raise click.UsageError("--name is for one node")
+    addresses = [with_port(address, RAFT_PORT) for address in addresses]
     answer: object = client.get("/v1/members") if len(addresses) > 1 else None
     known = {field(member, "address") for member in items(answer)}  # the same order again, when not all were started
     if known.issuperset(addresses):

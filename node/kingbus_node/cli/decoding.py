@@ -40,7 +40,7 @@ Read = Callable[[int], bytes]
 MAX_DECODED: Final = 64 << 20
 """Bytes of an event beyond which it is only named: a bigger one is passed over, not held in memory."""
 
-HEADING: Final = f"{'POSITION':>10}  {'TIME (UTC)':<19}  {'TYPE':<24}  {'SERVER':>10}  {'END':>10}  INFO"
+HEADING: Final = f"{'POSITION':>10}  {'TIME (UTC)':<20}  {'TYPE':<24}  {'SERVER':>10}  {'END':>10}  INFO"
 
 _UNNAMED: Final = re.compile(r"UNKNOWN_COL(\d+)")
 _MAGIC: Final = b"\xfebin"
@@ -79,7 +79,7 @@ class DecodedEvent:
         """For people, under `HEADING`."""
         info = visible(self.info.replace("\n", " ").replace("\t", " "))
         rows = f" [{len(self.rows)} row{'' if len(self.rows) == 1 else 's'}]" if self.rows else ""
-        columns = f"{self.position:>10}  {self._time():<19}  {self.type:<24}  {self.server_id:>10}  {self.end:>10}"
+        columns = f"{self.position:>10}  {self._time():<20}  {self.type:<24}  {self.server_id:>10}  {self.end:>10}"
         return f"{columns}  {info}{rows}".rstrip()
 
     def as_json(self, *, rows: bool) -> dict[str, Json]:
@@ -98,7 +98,7 @@ class DecodedEvent:
 
     def _time(self) -> str:
         moment = datetime.datetime.fromtimestamp(self.timestamp, datetime.UTC)
-        return moment.strftime("%Y-%m-%d %H:%M:%S") if self.timestamp else "-"
+        return moment.strftime("%Y-%m-%d %H:%M:%SZ") if self.timestamp else "-"
 
 
 def events(read: Read, start: int = FIRST_POSITION) -> Iterator[DecodedEvent]:

@@ -8,7 +8,7 @@ import socket
 import tempfile
 import time
 from contextlib import ExitStack
-from datetime import datetime
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from kingbus_node.serve.connections import ReplicaReport
 
 _LOOK: Final = 1.0
+_PORT: Final = 3307
 
 
 @click.command()
@@ -38,7 +39,7 @@ _LOOK: Final = 1.0
     help="A node's configuration, or its section `archive` alone.",
 )
 @click.option(
-    "--listen", default="0.0.0.0:3307", show_default=True, metavar="HOST:PORT", help="Where the server finds it."
+    "--listen", default=f"0.0.0.0:{_PORT}", show_default=True, metavar="HOST:PORT", help="Where the server finds it."
 )
 @click.option("--archive", metavar="NAME", help="Which one, where several clusters have stored theirs in one place.")
 @click.option(
@@ -85,14 +86,16 @@ def restore(
         raise click.UsageError(f"{sql} is there already: --sql names a file that is to be made")
     wanted = None if until is None else moment(until, "--until")
     if wanted is not None:
-        click.echo(f"Up to {datetime.fromtimestamp(wanted).astimezone().isoformat(' ')}", err=True)
+        local = datetime.fromtimestamp(wanted).astimezone()
+        in_utc = f" ({local.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC)" if local.utcoffset() else ""
+        click.echo(f"Up to {local.isoformat(' ')}{in_utc}", err=True)
     end = Until(
         moment=None if wanted is None else round(wanted * 1_000_000),
         gtid=until_gtid or before_gtid or "",
         before=before_gtid is not None,
     )
     try:
-        config, address = load_reading(path), Address.parse(listen)
+        config, address = load_reading(path), Address.parse(listen, _PORT)
         logs.configure("warning", "text")
         if config.archive.url is None:
             raise click.ClickException(f"{path} names no archive.url")

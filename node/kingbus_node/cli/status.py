@@ -30,6 +30,14 @@ from kingbus_node.cli.output import (
     visible,
 )
 from kingbus_node.cli.replicas import add_connected
+from kingbus_node.util.units import parse_duration
+
+
+def _interval(given: str) -> float:
+    interval = parse_duration(given)
+    if interval < 0.1:
+        raise ValueError("expected 100ms or more")
+    return interval
 
 
 @click.command()
@@ -40,9 +48,7 @@ from kingbus_node.cli.replicas import add_connected
     is_flag=True,
     help="The verdict alone. Exit code: 0 healthy, 1 degraded, 2 down, 3 unknown (such as without the right token).",
 )
-@click.option(
-    "--interval", type=click.FloatRange(min=0.1), default=1.0, show_default=True, help="Seconds, with --watch."
-)
+@click.option("--interval", type=_interval, metavar="DURATION", default="1s", show_default=True, help="With --watch.")
 @asks_a_node
 def status(client: AdminClient, form: Format, watch: bool, check: bool, interval: float) -> None:
     """Whether all is well; members, source, GTID sets and connected replicas of the cluster."""

@@ -265,6 +265,9 @@ ORDERS = [
         ("promote", "db3:3306", True, True), 200,
     ),
     ("POST", "/v1/source/readmit", {"server": "db1:3306"}, ("readmit", "db1:3306"), 204),
+    ("POST", "/v1/source/readmit", {"server": "db1"}, ("readmit", "db1:3306"), 204),
+    ("POST", "/v1/source/promote", {"to": "db3"}, ("promote", "db3:3306", False, False), 200),
+    ("POST", "/v1/members", {"address": "n4"}, ("add", "", "n4:7401", "voter", 0), 200),
     ("POST", "/v1/binlogs/purge", {"to": "b.000002"}, ("purge", "b.000002", None), 200),
     ("POST", "/v1/binlogs/purge", {"before": 1.5}, ("purge", None, 1.5), 200),
 ]  # fmt: skip

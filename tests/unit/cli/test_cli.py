@@ -259,7 +259,9 @@ def test_token_and_ca_files_are_read_in_every_encoding(tmp_path: Path, encode) -
     (tmp_path / "node-token").write_text("s€cret")
     (tmp_path / "token").write_bytes(encode("s€cret\n"))
     (tmp_path / "ca").write_bytes(encode((tmp_path / "ca.crt").read_text()))
-    tls = AdminTls(cert=tmp_path / "127.0.0.1/tls.crt", key=tmp_path / "127.0.0.1/tls.key")
+    tls = AdminTls(cert=tmp_path / "127.0.0.1/tls.crt", key=tmp_path / "127.0.0.1/tls.key", ca=tmp_path / "ca")
+    for file in (tls.cert, tls.key):
+        file.write_bytes(encode(file.read_text()))
     with serving(FakeNode(), token_file=tmp_path / "node-token", tls=tls) as server:
         environment = {
             "KINGBUS_ADMIN": f"https://{server.address}",

@@ -93,7 +93,7 @@ def test_prints_effective_settings_and_users_and_writes_nothing(folder):
 def test_result_is_the_same_in_every_encoding(folder, encode):
     expected = check(folder, "-o", "json").stdout
     for file in folder.rglob("*"):
-        if file.is_file() and file.name not in ("credentials", "keys"):
+        if file.is_file():
             file.write_bytes(encode(file.read_text()))
     result = check(folder, "-o", "json")
     assert (result.exit_code, result.stderr, result.stdout) == (0, "", expected)
