@@ -29,7 +29,9 @@ _RUNS_EVENTS: Final = "This server runs the events of the backup: set event_sche
 # A server knows the accounts of a dump only after FLUSH: a GRANT to one of them would stop it.
 # The copy of a replica has its delay, and its list of nodes to go to, where there is no end: hence the first RESET.
 # Outside of stored programs MySQL has no IF. But it quotes a value that a variable can't have.
+# Without a locale the client chooses latin1, which CONCAT_WS cannot mix with the server's utf8mb3 variables.
 _MYSQL: Final = """\
+  SET NAMES utf8mb4;
   SET @end = '{end}';
   SET @allowed = CONCAT_WS(',', @end, '{untold}', @besides, CONCAT(@@server_uuid, ':1-9223372036854775806'));
   SET completion_type = CASE

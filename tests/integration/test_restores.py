@@ -108,7 +108,8 @@ class Accident:
         return Server(self.source.binaries, folder, server_id=77, options=options)
 
     def replay(self, server: Server) -> None:
-        self.type(blocks(PAGE, "## Replay the binlogs")[1].replace("2026-12-15 14:03:07", self.moment), server)
+        recipe = blocks(PAGE, "## Replay the binlogs")[1].replace("2026-12-15 14:03:07", self.moment)
+        self.type(f"export LC_ALL=C\n{recipe}", server)  # as in cron or a container: the client chooses latin1
         assert (table_sums(server), executed(server), status(server)) == (self.then, self.gtids, None)
 
 
