@@ -79,6 +79,9 @@ class ServiceApi:
         try:
             if url.scheme == "https":
                 context = ssl.create_default_context(cafile=self.ca_file)
+                # Python 3.13 sets this flag. It refuses a CA without a key identifier, as old EKS clusters have,
+                # which Kubernetes' own clients accept. The chain and the host name are still verified.
+                context.verify_flags &= ~ssl.VERIFY_X509_STRICT
                 forget_tls_errors()  # of the last connection
                 connection = http.client.HTTPSConnection(url.hostname, url.port, timeout=_TIMEOUT, context=context)
             else:

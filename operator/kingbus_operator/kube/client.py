@@ -70,6 +70,9 @@ async def login(kubeconfig: str | None = None) -> Configuration:
     """
     # To trust the environment, for proxies and ~/.netrc, would take two threads for each request.
     found = Configuration(connection_pool_maxsize=64, client_session_kwargs={"trust_env": False})
+    # Python 3.13's VERIFY_X509_STRICT refuses a CA without a key identifier, as old EKS clusters have, which
+    # Kubernetes' own clients accept. The chain and the host name are still verified.
+    found.disable_strict_ssl_verification = True
     try:
         load_incluster_config(found)
     except ConfigException:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import ssl
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
@@ -27,6 +28,16 @@ _INSTANCE = "app.kubernetes.io/instance"
 _AGAIN = 5.0
 
 
+class _Connection(kopf.ConnectionInfo):
+    """A connection that accepts the same API server certificates as `kube.client.login`."""
+
+    def as_ssl_context(self) -> ssl.SSLContext:
+        """Return kopf's context without the strict X.509 checks of Python 3.13, for which kopf has no setting."""
+        context = super().as_ssl_context()
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        return context
+
+
 def registry_for(queue: Queue, configuration: Configuration) -> kopf.OperatorRegistry:
     """The handlers."""
     registry = kopf.OperatorRegistry()
@@ -35,7 +46,7 @@ def registry_for(queue: Queue, configuration: Configuration) -> kopf.OperatorReg
     async def login(**_: object) -> kopf.ConnectionInfo:
         """As whom we ask ourselves. kopf comes back when a token is not taken any more."""
         scheme, token = (await configuration.get_api_key_with_prefix("BearerToken") or " ").split(" ", 1)
-        return kopf.ConnectionInfo(
+        return _Connection(
             server=configuration.host,
             ca_path=configuration.ssl_ca_cert,
             insecure=not configuration.verify_ssl,
