@@ -2,7 +2,7 @@
 
 As with the leader's Service (`leader_service`) a change carries the Raft term, and holds only if the object is as it
 was when its term was read: whoever is slow can't overwrite what a later leader has written. Names are looked up again
-and again, for a pod that is made anew has another address.
+and again, for a pod that is made anew has another address. While DNS gives no answer the last address stays.
 """
 
 from __future__ import annotations
@@ -21,6 +21,11 @@ from kingbus_node.kube.leader_service import MANAGER, Services, in_term, term_of
 
 logger = logging.getLogger(__name__)
 
+SOURCE_ANNOTATION: Final = "kingbus.io/source"
+"""On the EndpointSlice, ``HOST:PORT=IP``: whose address it holds. A new leader needs that while DNS is down."""
+
+_NO_SUCH_NAME: Final = (socket.EAI_NONAME, socket.EAI_NODATA)
+"""The errors of getaddrinfo that are an answer. All others, such as EAI_AGAIN, say nothing about the name."""
 _LOOK: Final = 0.25
 """Seconds between two looks at which server it is."""
 _AGAIN: Final = 20
@@ -74,14 +79,20 @@ class SourceService:
                 reign = self._reign
             assert reign is not None
             try:
-                now = found(self._where())
+                server = self._where()
+                addresses = resolve(server)
+                now = reign, server, addresses
                 looks += 1
-                if (reign, now) != written or looks % _AGAIN == 0:
-                    if lead_to(self._slices, self._name, now, reign.term):
-                        logger.info(
-                            "applications are led to the source", extra={"service": self._name, "where": str(now)}
+                if now != written or looks % _AGAIN == 0:
+                    details = {"service": self._name, "where": str(server), "addresses": addresses}
+                    if lead_to(self._slices, self._name, server, addresses, reign.term):
+                        logger.info("the source's Service was updated", extra=details)
+                    if addresses is None and now != written:
+                        logger.warning(
+                            "DNS gave no answer for the source; its Service keeps the last known address, if any",
+                            extra=details,
                         )
-                    written = reign, now
+                    written = now
             except ApiError as error:
                 logger.warning(
                     "the source's Service could not be changed; it is tried again",
@@ -94,35 +105,50 @@ class SourceService:
             self._changed.wait_for(lambda: self._closed or self._reign is not reign, _LOOK)
 
 
-def found(server: Address | None) -> tuple[tuple[str, ...], int]:
-    """Where a server is: its addresses, none if it has none, and its port."""
+def resolve(server: Address | None) -> tuple[str, ...] | None:
+    """Return the server's IP addresses: none if its name does not exist, None if DNS gave no answer."""
     if server is None:
-        return (), 3306
+        return ()
     try:
         known = socket.getaddrinfo(server.host, server.port, type=socket.SOCK_STREAM)
-    except OSError:
-        return (), server.port  # its pod is gone
-    return tuple(sorted({str(address[0]) for *_, address in known})), server.port
+    except OSError as error:
+        return () if isinstance(error, socket.gaierror) and error.errno in _NO_SUCH_NAME else None
+    return tuple(sorted({str(address[0]) for *_, address in known}))
 
 
-def lead_to(slices: Services, name: str, where: tuple[Sequence[str], int], term: int) -> bool:
-    """Writes it down, as leader of `term`. False: it was so already, or a later leader was here. ApiError."""
+def lead_to(slices: Services, name: str, server: Address | None, addresses: Sequence[str] | None, term: int) -> bool:
+    """Point the EndpointSlice at `server`, as leader of `term`. Raises ApiError.
+
+    With `addresses` None the slice keeps its address if that is this server's, and is emptied otherwise: it must not
+    lead to a former source. Returns False if nothing had to change, or a later leader has written the slice.
+    """
     live = slices.get(name)
     metadata = live.get("metadata")
     if not isinstance(metadata, dict):
         raise ApiError(0, f"the Kubernetes API gave no EndpointSlice {name}")
     annotations = metadata.get("annotations") or {}
-    addresses = [one for one in where[0] if (":" in one) == (live.get("addressType") == "IPv6")]
-    endpoints = [{"addresses": [one], "conditions": {"ready": True}} for one in addresses[:1]]
-    ports = [{"name": "mysql", "port": where[1], "protocol": "TCP"}]
     if term_of(annotations) > term:
         return False
-    if term_of(annotations) == term and (live.get("endpoints") or []) == endpoints and live.get("ports") == ports:
+    if addresses is None:
+        owner, _, last = str(annotations.get(SOURCE_ANNOTATION)).partition("=")
+        # Nodes of earlier releases change the endpoints and leave the annotation as it is.
+        addresses = [last] if owner == str(server) and live.get("endpoints") == _endpoints([last]) else []
+    chosen = [one for one in addresses if (":" in one) == (live.get("addressType") == "IPv6")][:1]
+    endpoints = _endpoints(chosen)
+    ports = [{"name": "mysql", "port": 3306 if server is None else server.port, "protocol": "TCP"}]
+    source = f"{server}={chosen[0]}" if chosen else ""
+    present = term_of(annotations), annotations.get(SOURCE_ANNOTATION, ""), live.get("endpoints") or []
+    if present == (term, source, endpoints) and live.get("ports") == ports:
         return False
     operations: list[Json] = [
         *in_term(metadata, term),
+        {"op": "add", "path": f"/metadata/annotations/{SOURCE_ANNOTATION.replace('/', '~1')}", "value": source},
         {"op": "add", "path": "/endpoints", "value": endpoints},
         {"op": "add", "path": "/ports", "value": ports},
     ]
     slices.patch(name, operations, MANAGER)
     return True
+
+
+def _endpoints(addresses: Sequence[str]) -> list[Json]:
+    return [{"addresses": [one], "conditions": {"ready": True}} for one in addresses]
