@@ -68,7 +68,7 @@ rules:
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices]
     verbs: [get, create, patch]
-  # Making an EndpointSlice for a Service takes this right where a plugin for it is on, as on OpenShift.
+  # OpenShift requires this right to put a pod's address into an EndpointSlice. The operator passes it on to the nodes.
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices/restricted]
     verbs: [create]
@@ -451,6 +451,8 @@ spec:
       expression: object.spec.?archive.?credentialsSecretRef.?name.orValue('')
     - name: archiveKeys
       expression: object.spec.?archive.?encryption.?keySecretRef.?name.orValue('')
+    - name: archiveTls
+      expression: object.spec.?archive.?tls.?secretRef.?name.orValue('')
     - name: issued
       expression: "object.spec.?access.?tls.?issuerRef.hasValue() ? object.metadata.name + '-certificate' : ''"
     - name: nodeKey
@@ -499,6 +501,11 @@ spec:
         .name(variables.archiveKeys).check('get').allowed()
       messageExpression: >-
         'you may not get Secret ' + variables.archiveKeys + ', and this would show it to you: let somebody do it who may'
+    - expression: >-
+        variables.archiveTls == '' || authorizer.group('').resource('secrets').namespace(request.namespace)
+        .name(variables.archiveTls).check('get').allowed()
+      messageExpression: >-
+        'you may not get Secret ' + variables.archiveTls + ', and this would show it to you: let somebody do it who may'
     - expression: >-
         variables.issued == '' || authorizer.group('').resource('secrets').namespace(request.namespace)
         .name(variables.issued).check('get').allowed()

@@ -638,7 +638,7 @@ def test_where_only_some_of_the_optional_kinds_are_there_the_others_are_not_made
     """PodMonitor without PrometheusRule is what collectors other than Prometheus ask people to install."""
 
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with scene(namespace, body=changed(plain(), "spec.monitoring.labels", {"release": "stack"})) as it:
             await it.admin.apply(MONITORS)
             try:
                 await eventually(lambda: served(it.admin, namespace.name))
@@ -646,6 +646,7 @@ def test_where_only_some_of_the_optional_kinds_are_there_the_others_are_not_made
                 assert (await it.condition("Ready"))["status"] == "True"
                 assert (await it.condition("Progressing"))["reason"] == "Converged"
                 assert dig(await it.get("PodMonitor", "orders"), "metadata", "ownerReferences", 0, "name") == "orders"
+                assert len(await it.admin.list("PodMonitor", namespace.name, {"release": "stack"})) == 1
             finally:
                 name = str(dig(MONITORS, "metadata", "name"))
                 found = await it.admin.get("CustomResourceDefinition", None, name)

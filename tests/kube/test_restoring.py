@@ -32,6 +32,7 @@ def test_it_mounts_all_that_reading_the_archive_needs(
         inputs.names.config: (FILE, yaml.safe_dump(node_config(inputs)).replace("/etc/", f"{tmp_path}/etc/")),
         archive["credentialsSecretRef"]["name"]: ("credentials", ""),
         archive["encryption"]["keySecretRef"]["name"]: ("keys", ""),
+        archive["tls"]["secretRef"]["name"]: ("ca.crt", ""),
     }
     pod = manifest["spec"] if name == "pod" else manifest["spec"]["jobTemplate"]["spec"]["template"]["spec"]
     container = pod.get("initContainers", pod["containers"])[0]
@@ -42,4 +43,6 @@ def test_it_mounts_all_that_reading_the_archive_needs(
             mounts[volume["name"]].mkdir(parents=True)
             (mounts[volume["name"]] / file).write_text(text)
     options = dict(one.split("=") for one in container["args"][1:])
-    assert load_reading(Path(f"{tmp_path}{options['--config']}")).archive.url == archive["url"]
+    settings = load_reading(Path(f"{tmp_path}{options['--config']}")).archive
+    assert settings.url == archive["url"]
+    assert settings.tls.ca.is_file()

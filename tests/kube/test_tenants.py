@@ -99,6 +99,8 @@ def test_who_may_not_read_a_secret_gets_no_cluster_to_show_it(tenant: Configurat
         assert "theirs-admin" in await refusal(api, elsewhere_too), "he would get all of it there"
         secret = {"url": "s3://mine/all", "credentialsSecretRef": {"name": "theirs"}}
         assert "Secret theirs," in await refusal(api, changed(mine, "spec.archive", secret))
+        ca = {"url": "s3://mine/all", "tls": {"secretRef": {"name": "theirs"}}}
+        assert "Secret theirs," in await refusal(api, changed(mine, "spec.archive", ca))
         administrator = {"mode": "Manual", "candidates": [{"host": "mine"}], "adminSecretRef": {"name": "theirs"}}
         assert "Secret theirs," in await refusal(api, changed(mine, "spec.source.failover", administrator))
         certified = changed(mine, "spec.access.tls", {"issuerRef": {"name": "any"}})

@@ -52,6 +52,7 @@ CREATION: list[tuple[str, object, str]] = [
     ("spec.bootstrap", {"archive": {}}, "bootstrap.archive needs spec.archive"),
     ("spec.podLabels", {"kingbus.io/role": "leader"}, "use names of your own"),
     ("spec.podLabels", {"app.kubernetes.io/name": "other"}, "use names of your own"),
+    ("spec.monitoring.labels", {"app.kubernetes.io/instance": "other"}, "let Prometheus select by another label"),
     ("metadata.name", "a" * 41, "metadata.name must be at most 40"),
     ("metadata.name", "1st", "metadata.name must be at most 40"),
     ("spec.source.tls", {"mode": "Sometimes"}, 'supported values: "Disabled", "Preferred"'),
@@ -178,6 +179,7 @@ def test_kubectl_scale_works_and_obeys_the_rules(namespace: Namespace) -> None:
     [
         ("spec.podLabels", {"a": "b"}),
         ("spec.podAnnotations", {"a": "b"}),
+        ("spec.monitoring.labels", {"a": "b"}),
         ("spec.serviceAccountAnnotations", {"a": "b"}),
         ("spec.nodeSelector", {"a": "b"}),
         ("spec.resources", {"requests": {"cpu": "1"}}),

@@ -83,7 +83,8 @@ metrics:
   podMonitor: false
   # A PrometheusRule with the operator's alerts.
   prometheusRule: false
-  # Labels of both, by which your Prometheus finds them.
+  # Labels of both, by which your Prometheus finds them: {release: NAME} for a default kube-prometheus-stack. Each cluster
+  # sets its own in spec.monitoring.labels.
   labels: {}
 
 # Further environment variables and arguments of the operator.

@@ -628,9 +628,29 @@ spec:
                     pattern: ^https?://[^\s@]+$
                     maxLength: 300
                   region:
-                    description: Region of the bucket.
+                    description: 'Region of the bucket. Default: AWS_REGION in the pods'' environment, or else us-east-1.'
                     type: string
                     pattern: ^[a-z0-9-]{1,40}$
+                  tls:
+                    description: 'For a store whose certificate is from a private CA. Default: the public CAs.'
+                    type: object
+                    properties:
+                      secretRef:
+                        description: 'Secret with the key ca.crt: the PEM certificates of the CAs that verify the store. Pods
+                          see no other key of it.'
+                        type: object
+                        properties:
+                          name:
+                            description: Name of the Secret.
+                            type: string
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                            minLength: 1
+                            maxLength: 253
+                        required:
+                        - name
+                    required:
+                    - secretRef
+                    nullable: true
                   credentialsSecretRef:
                     description: 'Secret with the key credentials: a file as the tools of AWS have it, with a section [default].
                       By default the pods'' own role counts, see serviceAccountAnnotations. A changed Secret takes effect
@@ -870,6 +890,20 @@ spec:
                     description: Make a PrometheusRule with the alerts.
                     type: boolean
                     default: true
+                  labels:
+                    description: Labels of both objects, by which your Prometheus selects them. A default kube-prometheus-stack
+                      ignores them without the label release, whose value is the name of its Helm release.
+                    type: object
+                    additionalProperties:
+                      type: string
+                    maxProperties: 64
+                    nullable: true
+                x-kubernetes-validations:
+                - rule: '!has(self.labels) || self.labels.all(k, !k.startsWith(''kingbus.io/'') && !(k in [''app.kubernetes.io/name'',
+                    ''app.kubernetes.io/instance'', ''app.kubernetes.io/component'', ''app.kubernetes.io/part-of'', ''app.kubernetes.io/managed-by'']))'
+                  message: 'monitoring.labels sets a label that belongs to the operator (kingbus.io/*, or name, instance,
+                    component, part-of or managed-by of app.kubernetes.io): let Prometheus select by another label'
+                  fieldPath: .labels
                 default:
                   podMonitor: true
                   prometheusRule: true
@@ -1576,8 +1610,8 @@ spec:
                 type: string
                 format: date-time
               conditions:
-                description: Ready, QuorumHealthy, SourceConnected, Progressing, Degraded; with source.failover Protected,
-                  with archive Archived.
+                description: Ready, QuorumHealthy, SourceConnected, Progressing, Degraded; with source.failover Protected
+                  and SourceRoutable, with archive Archived.
                 type: array
                 maxItems: 16
                 x-kubernetes-list-map-keys:
@@ -1587,7 +1621,8 @@ spec:
                   type: object
                   properties:
                     type:
-                      description: Ready, QuorumHealthy, SourceConnected, Progressing, Degraded, Protected or Archived.
+                      description: Ready, QuorumHealthy, SourceConnected, Progressing, Degraded, Protected, SourceRoutable
+                        or Archived.
                       type: string
                       maxLength: 316
                     status:

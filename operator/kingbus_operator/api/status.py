@@ -14,7 +14,8 @@ class Condition(Model):
 
     type: str = Field(
         max_length=316,
-        description="Ready, QuorumHealthy, SourceConnected, Progressing, Degraded, Protected or Archived.",
+        description="Ready, QuorumHealthy, SourceConnected, Progressing, Degraded, Protected, SourceRoutable or "
+        "Archived.",
     )
     status: Literal["True", "False", "Unknown"] = Field(description="Whether it holds.")
     observed_generation: int | None = Field(
@@ -92,7 +93,7 @@ class Status(Model):
     conditions: list[Condition] | None = Field(
         default=None,
         max_length=16,
-        description="Ready, QuorumHealthy, SourceConnected, Progressing, Degraded; with source.failover Protected, "
-        "with archive Archived.",
+        description="Ready, QuorumHealthy, SourceConnected, Progressing, Degraded; with source.failover Protected "
+        "and SourceRoutable, with archive Archived.",
         json_schema_extra={"x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["type"]},
     )

@@ -533,6 +533,15 @@ class Encryption(Model):
     )
 
 
+class ArchiveTls(Model):
+    """TLS toward the object store."""
+
+    secret_ref: SecretRef = Field(
+        description="Secret with the key ca.crt: the PEM certificates of the CAs that verify the store. Pods see no "
+        "other key of it."
+    )
+
+
 class Archive(Model):
     """Binlogs in object storage."""
 
@@ -557,7 +566,14 @@ class Archive(Model):
         pattern=ADDRESS_PATTERN,
         description="Address of a store that is not Amazon's, such as https://minio.minio:9000.",
     )
-    region: str | None = Field(default=None, pattern=REGION_PATTERN, description="Region of the bucket.")
+    region: str | None = Field(
+        default=None,
+        pattern=REGION_PATTERN,
+        description="Region of the bucket. Default: AWS_REGION in the pods' environment, or else us-east-1.",
+    )
+    tls: ArchiveTls | None = Field(
+        default=None, description="For a store whose certificate is from a private CA. Default: the public CAs."
+    )
     credentials_secret_ref: SecretRef | None = Field(
         default=None,
         description="Secret with the key credentials: a file as the tools of AWS have it, with a section [default]. By "
@@ -653,8 +669,24 @@ class Services(Model):
 class Monitoring(Model):
     """Objects of the Prometheus operator, made when its CRDs are there."""
 
+    RULES = (
+        Rule(
+            "!has(self.labels) || self.labels.all(k, !k.startsWith('kingbus.io/') && !(k in ["
+            "'app.kubernetes.io/name', 'app.kubernetes.io/instance', 'app.kubernetes.io/component', "
+            "'app.kubernetes.io/part-of', 'app.kubernetes.io/managed-by']))",
+            "monitoring.labels sets a label that belongs to the operator (kingbus.io/*, or name, instance, component, "
+            "part-of or managed-by of app.kubernetes.io): let Prometheus select by another label",
+            "labels",
+        ),
+    )
+
     pod_monitor: bool = Field(default=True, description="Make a PodMonitor.")
     prometheus_rule: bool = Field(default=True, description="Make a PrometheusRule with the alerts.")
+    labels: Strings | None = Field(
+        default=None,
+        description="Labels of both objects, by which your Prometheus selects them. A default kube-prometheus-stack "
+        "ignores them without the label release, whose value is the name of its Helm release.",
+    )
 
 
 class PodMetadata(Model):

@@ -151,6 +151,8 @@ def _archive(inputs: Inputs) -> Json:
         made["endpoint"] = archive.endpoint
     if archive.region is not None:
         made["region"] = archive.region
+    if archive.tls is not None:
+        made["tls"] = {"ca": f"{CONFIG_DIR}/archive-tls/ca.crt"}
     if archive.credentials_secret_ref is not None:
         made["credentials_file"] = f"{CONFIG_DIR}/archive/credentials"
     if archive.encryption is not None:

@@ -32,7 +32,7 @@ def pod_monitor(inputs: Inputs) -> Json:
         "selector": {"matchLabels": selector(names.cluster)},
         "podMetricsEndpoints": [endpoint],
     }
-    return manifest(inputs, f"{GROUP}/v1", "PodMonitor", names.cluster, spec=spec)
+    return _selectable(inputs, "PodMonitor", spec)
 
 
 def prometheus_rule(inputs: Inputs) -> Json:
@@ -43,7 +43,16 @@ def prometheus_rule(inputs: Inputs) -> Json:
     groups: list[Json] = document["groups"]
     for group in groups:
         group["name"] = f"{names.namespace}-{names.cluster}-{group['name']}"
-    return manifest(inputs, f"{GROUP}/v1", "PrometheusRule", names.cluster, spec={"groups": groups})
+    return _selectable(inputs, "PrometheusRule", {"groups": groups})
+
+
+def _selectable(inputs: Inputs, kind: str, spec: Json) -> Json:
+    """Build an object with the labels of ``spec.monitoring``, by which a Prometheus selects it."""
+    made = manifest(inputs, f"{GROUP}/v1", kind, inputs.cluster.name, spec=spec)
+    metadata = made["metadata"]
+    assert isinstance(metadata, dict)
+    metadata["labels"] = {**(inputs.cluster.spec.monitoring.labels or {}), **metadata["labels"]}
+    return made
 
 
 @cache

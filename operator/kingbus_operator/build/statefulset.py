@@ -274,6 +274,9 @@ def _volumes(inputs: Inputs) -> list[Json]:
         # Replicas are served without an archive, too; nothing leaves the volumes meanwhile.
         if spec.archive.credentials_secret_ref is not None:
             volumes.append(_secret("archive", spec.archive.credentials_secret_ref.name, optional=True))
+        if spec.archive.tls is not None:
+            # This may be the store's own Secret, with its private key in it.
+            volumes.append(_secret("archive-tls", spec.archive.tls.secret_ref.name, optional=True, only="ca.crt"))
         if spec.archive.encryption is not None:
             volumes.append(_secret("archive-keys", spec.archive.encryption.key_secret_ref.name, optional=True))
     if spec.access.users_secret_ref is not None and spec.access.users:
@@ -294,8 +297,10 @@ def _volumes(inputs: Inputs) -> list[Json]:
     return volumes
 
 
-def _secret(volume: str, name: str, *, optional: bool = False) -> Json:
+def _secret(volume: str, name: str, *, optional: bool = False, only: str | None = None) -> Json:
     source: Json = {"secretName": name, "defaultMode": _SECRET_MODE}
+    if only is not None:
+        source["items"] = [{"key": only, "path": only}]
     return {"name": volume, "secret": source | ({"optional": True} if optional else {})}
 
 

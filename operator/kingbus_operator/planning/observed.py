@@ -176,6 +176,20 @@ class ClaimView:
 
 
 @dataclass(frozen=True, slots=True)
+class SourceServiceView:
+    """The Service through which the spec names the source or a failover candidate."""
+
+    host: str
+    """The server's name, as the spec has it."""
+    namespace: str
+    name: str
+    cluster_ip: bool
+    """Whether the host resolves to the Service's virtual address, and not to the server's own."""
+    ready_only: bool
+    """Whether the Service drops a pod that fails its readiness probe."""
+
+
+@dataclass(frozen=True, slots=True)
 class Observed:
     """All that was seen, at about one time."""
 
@@ -195,6 +209,8 @@ class Observed:
     """What the status says."""
     rewritten: Mapping[ObjectKey, Mapping[str, object]] = field(default_factory=dict)
     """Where objects are not as they were applied because the server changes them: see `differences`."""
+    source_services: Sequence[SourceServiceView] = ()
+    """With failover: the Services of the servers, as far as the operator may read them."""
 
     @property
     def statefulset(self) -> Json | None:

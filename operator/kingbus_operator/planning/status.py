@@ -9,6 +9,7 @@ when ``status`` changes, ``observedGeneration`` says which spec was looked at.
 - **Progressing**: the operator or the cluster is on the way to what the spec says.
 - **Degraded**: something needs a person: a Secret, a stuck pod, a refused source.
 - **Protected**, with ``source.failover``: the source may be lost without a loss.
+- **SourceRoutable**, with ``source.failover``: no Service that names a server keeps failover from working.
 - **Archived**, with ``archive``: all but the last minutes is stored there.
 """
 
@@ -21,7 +22,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from kingbus_operator.api.types import Json
-from kingbus_operator.build.common import ADMIN_PORT, REPLACE_ANNOTATION, selector
+from kingbus_operator.build.common import ADMIN_PORT, REPLACE_ANNOTATION, Names, selector
 from kingbus_operator.planning.actions import Problem, subject
 from kingbus_operator.planning.belonging import needed, own_cluster, strangers
 from kingbus_operator.planning.observed import ClaimView, Desired, Observed, PodView, dig
@@ -90,6 +91,7 @@ def status(desired: Desired, observed: Observed, plan: Plan, present: Json, now:
         until = present.get("lastRecoverableTime") if known is None else f"{known:%Y-%m-%dT%H:%M:%SZ}"
         result["lastRecoverableTime"] = until
     found = _conditions(desired, observed, plan, view, _long_without_leader(observed, present, now))
+    found += _routable(desired, observed)
     found += _archived(desired, view, now)
     result["phase"] = _phase(desired, found)
     result["verdict"] = _verdict(found, view)
@@ -120,7 +122,7 @@ def notes(before: Json, after: Json) -> list[Note]:
         was = old.get(kind, {})
         if (was.get("status"), was.get("reason")) == (condition["status"], condition["reason"]):
             continue
-        calm = not was and condition["reason"] in ("Pending", "NoLeader", "AsExpected", "Converged")
+        calm = not was and condition["reason"] in ("Pending", "NoLeader", "AsExpected", "Converged", "Routable")
         if calm or condition["reason"] == "AwaitingVoters":
             continue  # how every cluster begins
         good = (condition["status"] == "True") == (kind in _GOOD or kind == "Progressing") or kind == "Progressing"
@@ -133,7 +135,7 @@ def notes(before: Json, after: Json) -> list[Note]:
     return told
 
 
-_GOOD = ("Ready", "QuorumHealthy", "SourceConnected", "Protected", "Archived")
+_GOOD = ("Ready", "QuorumHealthy", "SourceConnected", "Protected", "SourceRoutable", "Archived")
 
 
 def _conditions(
@@ -192,6 +194,42 @@ def _protected(desired: Desired, view: Quorum | None) -> Iterator[_Found]:
         yield _Found(
             "Protected", False if state == "unprotected" else None, state.capitalize(), why or "no reason is told"
         )
+
+
+def _routable(desired: Desired, observed: Observed) -> Iterator[_Found]:
+    """Report Services of the source and its candidates that do not work with failover.
+
+    This is not `Degraded`: applications may reach the source another way, and a probe may pass on a fenced server.
+    """
+    if not desired.cluster.spec.source.fails_over:
+        return
+    ours = Names(desired.cluster.name, desired.cluster.namespace).source
+    problems = [
+        Problem(
+            "ClusterIPSource",
+            f"{service.host} resolves to the cluster IP of Service {service.namespace}/{service.name}. Kubernetes does "
+            f"not route from one Service to another, so {ours} cannot reach that server. Name its pod through a "
+            "headless Service (clusterIP: None) instead, as in mysql-0.mysql",
+        )
+        for service in observed.source_services
+        if service.cluster_ip
+    ]
+    problems += [
+        Problem(
+            "NotReadyAddressesNotPublished",
+            f"Service {namespace}/{name} drops pods that are not ready. A fenced server fails a readiness probe that "
+            "logs in, and the cluster then cannot reach it to open it. Run `kubectl patch service "
+            f"""{name} -n {namespace} -p '{{"spec":{{"publishNotReadyAddresses":true}}}}'`""",
+        )
+        for namespace, name in sorted({(one.namespace, one.name) for one in observed.source_services if one.ready_only})
+    ]
+    if problems:
+        yield _Found("SourceRoutable", False, problems[0].reason, "; ".join(problem.message for problem in problems))
+    else:
+        checked = ", ".join(sorted({f"{one.namespace}/{one.name}" for one in observed.source_services}))
+        text = f"the servers' Services work with failover: {checked}"
+        unchecked = "no server is named through a Service that the operator can read"
+        yield _Found("SourceRoutable", True, "Routable", text if checked else unchecked)
 
 
 def _archived(desired: Desired, view: Quorum | None, now: str) -> Iterator[_Found]:

@@ -40,6 +40,7 @@ from kingbus_operator.planning.observed import (
     of_node,
     ordinal_in,
 )
+from kingbus_operator.shell.source_services import source_services
 
 _STUCK = frozenset(
     (
@@ -70,14 +71,17 @@ class Sight:
     """Admin APIs by pod."""
 
 
-async def observe(api: Api, nodes: Nodes, cluster: Cluster, kinds: frozenset[str], now: datetime) -> Sight:
+async def observe(
+    api: Api, nodes: Nodes, cluster: Cluster, kinds: frozenset[str], now: datetime, domain: str = "cluster.local"
+) -> Sight:
     """Looks at everything at once. At claims of any labels: the StatefulSet takes them by name. ApiError."""
     names, labels = Names(cluster.name, cluster.namespace), selector(cluster.name)
     away: dict[str, Problem] = {}
-    bodies, claim_bodies, named, parts = await asyncio.gather(
+    bodies, claim_bodies, named, services, parts = await asyncio.gather(
         api.list("Pod", cluster.namespace, labels),
         api.list("PersistentVolumeClaim", cluster.namespace, prefix=f"data-{cluster.name}-"),
         _named_secrets(api, cluster),
+        source_services(api, cluster, domain),
         asyncio.gather(*(_get(api, cluster.namespace, kind, name, away) for kind, name in _keys(cluster, kinds))),
     )
     objects = {key: body for key, body in parts if body is not None}
@@ -109,6 +113,7 @@ async def observe(api: Api, nodes: Nodes, cluster: Cluster, kinds: frozenset[str
         source_certificate=_has(named, cluster.spec.source.tls.secret_ref, "tls.crt", "tls.key"),
         source_key=_has(named, cluster.spec.source.credentials_secret_ref, "publicKey"),
         cluster_id=cluster.cluster_id,
+        source_services=services,
     )
     return Sight(observed, certificates, token, targets)
 
@@ -328,18 +333,19 @@ async def _named_secrets(api: Api, cluster: Cluster) -> dict[str, dict[str, str]
     return {name: values(body) for name, body in zip(names, bodies, strict=True) if body is not None}
 
 
-def _of_archive(cluster: Cluster) -> tuple[SecretRef | None, SecretRef | None]:
-    """The Secrets of its account and of its keys."""
+def _of_archive(cluster: Cluster) -> tuple[SecretRef | None, SecretRef | None, SecretRef | None]:
+    """Return the Secrets of the archive's credentials, encryption keys and CA."""
     archive = cluster.spec.archive
     if archive is None:
-        return None, None
-    return archive.credentials_secret_ref, archive.encryption.key_secret_ref if archive.encryption is not None else None
+        return None, None, None
+    keys = archive.encryption.key_secret_ref if archive.encryption is not None else None
+    return archive.credentials_secret_ref, keys, archive.tls.secret_ref if archive.tls is not None else None
 
 
 def _secret_problems(cluster: Cluster, named: Mapping[str, Mapping[str, str]], kinds: frozenset[str]) -> list[Problem]:
     """Missing Secrets and keys, each named; values are looked at for being empty only."""
     source, access = cluster.spec.source, cluster.spec.access
-    account, keys = _of_archive(cluster)
+    account, keys, ca = _of_archive(cluster)
     verifies = source.tls.mode in (TlsMode.VERIFY_CA, TlsMode.VERIFY_IDENTITY)
     wanted = (
         ("SourceCredentials", source.credentials_secret_ref, ("username", "password")),
@@ -349,6 +355,7 @@ def _secret_problems(cluster: Cluster, named: Mapping[str, Mapping[str, str]], k
         ("AccessTls", access.tls.secret_ref, ("tls.crt", "tls.key")),
         ("ArchiveCredentials", account, ("credentials",)),
         ("ArchiveEncryption", keys, ("keys",)),
+        ("ArchiveTls", ca, ("ca.crt",)),
     )
     problems = [
         problem

@@ -164,7 +164,8 @@ class Reconciler:
         namespace, name = cluster.namespace, cluster.name
         memory = self._memories.setdefault((namespace, name), _Memory())
         now = self._clock()
-        sight = await observe(self._api, self._nodes, cluster, await self._optional_kinds(now), now)
+        kinds = await self._optional_kinds(now)
+        sight = await observe(self._api, self._nodes, cluster, kinds, now, self._settings.cluster_domain)
         further = cluster.spec.access.tls.dns_names
         hosts = host_names(Names(name, namespace), self._settings.cluster_domain, further)
         certificates = renewed(sight.certificates, f"{name}.{namespace}", hosts, now)

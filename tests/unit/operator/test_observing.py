@@ -75,6 +75,7 @@ def test_the_secrets_of_an_archive_are_looked_at() -> None:
             "url": "s3://binlogs/orders",
             "credentialsSecretRef": {"name": "account"},
             "encryption": {"keySecretRef": {"name": "keys"}},
+            "tls": {"secretRef": {"name": "ca"}},
         }
     )
     cluster = desired().cluster
@@ -84,11 +85,13 @@ def test_the_secrets_of_an_archive_are_looked_at() -> None:
         found = look({("Secret", name): body for name, body in held.items()}, cluster).observed.problems
         return {problem.reason for problem in found if problem.reason.startswith("Archive")}
 
-    assert problems({"keys": secret({"key": "x"})}) == {
+    assert problems({"keys": secret({"key": "x"}), "ca": secret({"tls.crt": "x"})}) == {
         "ArchiveCredentialsSecretMissing",
         "ArchiveEncryptionKeyMissing",
+        "ArchiveTlsKeyMissing",
     }
-    assert not problems({"keys": secret({"keys": "x"}), "account": secret({"credentials": "[default]"})})
+    complete = {"keys": {"keys": "x"}, "account": {"credentials": "[default]"}, "ca": {"ca.crt": "x"}}
+    assert not problems({name: secret(texts) for name, texts in complete.items()})
 
 
 def test_a_claim_tells_whose_volume_it_is() -> None:

@@ -130,6 +130,7 @@ ARCHIVE: Json = {
     "endpoint": "https://minio.minio:9000",
     "region": "eu-central-1",
     "credentialsSecretRef": {"name": "orders-archive"},
+    "tls": {"secretRef": {"name": "orders-archive-ca"}},
     "interval": "1m30s",
     "encryption": {"keySecretRef": {"name": "orders-archive-key"}},
 }
@@ -149,10 +150,18 @@ def test_nodes_know_the_archive_and_have_its_secrets() -> None:
     for file, secret in (
         (archive.credentials_file, "orders-archive"),
         (archive.encryption.key_file, "orders-archive-key"),
+        (archive.tls.ca, "orders-archive-ca"),
     ):
         assert file is not None
         found = names[str(file.parent)]
         assert (found["secretName"], found["optional"]) == (secret, True), "replicas are served without it, too"
+    assert secrets["archive-tls"]["items"] == [{"key": "ca.crt", "path": archive.tls.ca.name}], "and no private key"
+
+
+def test_an_archive_without_region_or_tls_leaves_both_out() -> None:
+    """AWS_REGION counts then, nodes of an earlier release accept the file, and no pod restarts for a new default."""
+    text = dig(made(inputs(archive={"url": "s3://binlogs/orders"}), "ConfigMap", "orders-config"), "data", FILE)
+    assert yaml.safe_load(text)["archive"] == {"url": "s3://binlogs/orders", "interval": "10s", "cache": 1024**3}
 
 
 def test_without_an_archive_nodes_of_an_older_release_are_told_of_none() -> None:
@@ -303,6 +312,15 @@ def test_objects_of_optional_apis_are_made_only_where_they_are() -> None:
     assert {m["kind"] for m in objects(silent)} == plain
     for kind in ("PodMonitor", "PrometheusRule"):
         assert {m["kind"] for m in objects(replace(inputs(), optional_kinds=frozenset((kind,))))} - plain == {kind}
+
+
+def test_monitoring_labels_are_on_both_objects_and_restart_no_pod() -> None:
+    given = replace(inputs(monitoring={"labels": {"release": "prometheus"}}), optional_kinds=frozenset(OPTIONAL))
+    ours = dig(made(given, "StatefulSet"), "metadata", "labels")
+    assert "release" not in ours
+    for kind in ("PodMonitor", "PrometheusRule"):
+        assert dig(made(given, kind), "metadata", "labels") == {**ours, "release": "prometheus"}
+    assert pod_template(given) == pod_template(inputs())
 
 
 def test_alerts_are_those_of_the_deployment_for_this_cluster_alone() -> None:

@@ -29,7 +29,7 @@ cluster, by the garbage collector.
 - apiGroups: [discovery.k8s.io]
   resources: [endpointslices]
   verbs: [get, create, patch]
-# Making an EndpointSlice for a Service takes this right where a plugin for it is on, as on OpenShift.
+# OpenShift requires this right to put a pod's address into an EndpointSlice. The operator passes it on to the nodes.
 - apiGroups: [discovery.k8s.io]
   resources: [endpointslices/restricted]
   verbs: [create]

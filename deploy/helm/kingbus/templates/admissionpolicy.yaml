@@ -96,6 +96,8 @@ spec:
       expression: object.spec.?archive.?credentialsSecretRef.?name.orValue('')
     - name: archiveKeys
       expression: object.spec.?archive.?encryption.?keySecretRef.?name.orValue('')
+    - name: archiveTls
+      expression: object.spec.?archive.?tls.?secretRef.?name.orValue('')
     - name: issued
       expression: "object.spec.?access.?tls.?issuerRef.hasValue() ? object.metadata.name + '-certificate' : ''"
     - name: nodeKey
@@ -109,7 +111,7 @@ spec:
         : object.spec[?key] != oldObject.spec[?key] || (variables.another && key in object.spec))
   # One by one: a single expression may ask for two permissions, not for more.
   validations:
-    {{- range list "credentials" "sourceTls" "sourceAdmin" "users" "accessTls" "archive" "archiveKeys" "issued" "nodeKey" "adminToken" }}
+    {{- range list "credentials" "sourceTls" "sourceAdmin" "users" "accessTls" "archive" "archiveKeys" "archiveTls" "issued" "nodeKey" "adminToken" }}
     - expression: >-
         variables.{{ . }} == '' || authorizer.group('').resource('secrets').namespace(request.namespace)
         .name(variables.{{ . }}).check('get').allowed()

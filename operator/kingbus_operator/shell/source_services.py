@@ -1,0 +1,75 @@
+"""Finds the Services through which the spec names the source and its failover candidates."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from http import HTTPStatus
+from typing import Final
+
+from kingbus_operator.api.types import Cluster
+from kingbus_operator.kube.client import Api, ApiError
+from kingbus_operator.planning.observed import SourceServiceView, dig
+
+_LABEL: Final = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
+_MOST_ALIASES: Final = 3
+"""How many ExternalName Services are followed: they may form a loop."""
+
+
+async def source_services(api: Api, cluster: Cluster, domain: str) -> list[SourceServiceView]:
+    """Return the Service of each server that has one. Without failover no Service matters. Raises ApiError."""
+    source = cluster.spec.source
+    if not source.fails_over:
+        return []
+    hosts = dict.fromkeys(server.host for server in (*source.endpoints, *source.failover.candidates))
+    found = await asyncio.gather(*(_find(api, host, host, cluster.namespace, domain) for host in hosts))
+    return [service for service in found if service is not None]
+
+
+def service_names(host: str, namespace: str, domain: str) -> list[tuple[str, str, bool]]:
+    """List the Services that a host name may mean to a pod in `namespace`, in the order of its DNS search path.
+
+    Each item is the namespace, the name, and whether the host names one pod of the Service. Kubernetes documentation,
+    "DNS for Services and Pods".
+    """
+    host, zone = host.lower(), f".svc.{domain}"
+    searched = [] if host.endswith(".") else [f"{host}.{namespace}{zone}", f"{host}{zone}", f"{host}.{domain}"]
+    found = []
+    for name in (*searched, host.removesuffix(".")):
+        labels = name.removesuffix(zone).split(".")
+        if name.endswith(zone) and len(labels) in (2, 3) and all(map(_LABEL.fullmatch, labels)):
+            found.append((labels[-1], labels[-2], len(labels) == 3))
+    return found
+
+
+async def _find(
+    api: Api, host: str, target: str, namespace: str, domain: str, aliases: int = 0
+) -> SourceServiceView | None:
+    """Return the Service that `target` resolves to. `target` is `host` itself, or the name that it is an alias of."""
+    fallback = None
+    for where, name, names_pod in service_names(target, namespace, domain):
+        try:
+            service = await api.get("Service", where, name)
+        except ApiError as error:
+            if error.status != HTTPStatus.FORBIDDEN:
+                raise
+            continue  # outside of watchNamespaces, or no namespace at all, as in db.example.com
+        if service is None:
+            continue
+        if alias := dig(service, "spec", "externalName"):
+            if names_pod or aliases == _MOST_ALIASES:
+                continue
+            return await _find(api, host, f"{str(alias).removesuffix('.')}.", namespace, domain, aliases + 1)
+        headless = dig(service, "spec", "clusterIP") == "None"
+        found = SourceServiceView(
+            host=host,
+            namespace=where,
+            name=name,
+            cluster_ip=not names_pod and not headless,
+            ready_only=bool(dig(service, "spec", "selector")) and not dig(service, "spec", "publishNotReadyAddresses"),
+        )
+        if headless or not names_pod:
+            return found
+        # Pods rarely have names below a Service with a cluster IP: db.orders more likely means a namespace.
+        fallback = fallback or found
+    return fallback
