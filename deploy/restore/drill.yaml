@@ -21,12 +21,14 @@ spec:
               image: kingbus:0.2.0
               restartPolicy: Always
               args: [restore, --config=/etc/kingbus/config/kingbus.yaml, "--listen=127.0.0.1:3307", --sql=/drill/restore.sql]
+              resources: {requests: {cpu: 100m, memory: 256Mi}}
               securityContext: &restricted {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
               volumeMounts:
                 - {name: drill, mountPath: /drill}
                 - {name: config, mountPath: /etc/kingbus/config, readOnly: true}
                 - {name: archive, mountPath: /etc/kingbus/archive, readOnly: true}
                 - {name: archive-keys, mountPath: /etc/kingbus/archive-keys, readOnly: true}
+                - {name: archive-tls, mountPath: /etc/kingbus/archive-tls, readOnly: true}
             - name: server
               image: &mysql mysql:9  # the source's release
               restartPolicy: Always
@@ -39,6 +41,7 @@ spec:
                 - --mysqlx=OFF
               env:
                 - {name: MYSQL_ALLOW_EMPTY_PASSWORD, value: "yes"}
+              resources: {requests: {cpu: 250m, memory: 1Gi}}
               securityContext: *restricted
               volumeMounts:
                 - {name: data, mountPath: /var/lib/mysql}
@@ -52,13 +55,15 @@ spec:
                 - -euc
                 - |
                   set -o pipefail
-                  sql() { mysql -h 127.0.0.1 -u root --unbuffered "$@"; }
+                  # A container has no locale, and the client would choose latin1.
+                  sql() { mysql -h 127.0.0.1 -u root --default-character-set=utf8mb4 --unbuffered "$@"; }
                   until [ -e /drill/restore.sql ] && sql -e 'DO 1'; do sleep 1; done
                   # Two sessions that stay, because the backup brings the source's passwords. The first to end decides.
                   status() { while echo 'SHOW REPLICA STATUS;'; do sleep 1; done | sql --vertical; }
                   { grep -m1 -E 'Last_SQL_Error: .|Last_IO_Error: .*[Ff]atal' <(status); exit 1; } &
                   { test -s /backup/backup.sql && cat /backup/backup.sql /drill/restore.sql - <<< "$QUERY" | sql; } &
                   wait -n
+              resources: {requests: {cpu: 50m, memory: 64Mi}}
               securityContext: *restricted
               volumeMounts:
                 - {name: drill, mountPath: /drill, readOnly: true}
@@ -70,3 +75,5 @@ spec:
             - {name: config, configMap: {name: orders-config}}
             - {name: archive, secret: {secretName: orders-archive, optional: true}}
             - {name: archive-keys, secret: {secretName: orders-archive-key, optional: true}}
+            - name: archive-tls
+              secret: {secretName: orders-archive-ca, optional: true, items: [{key: ca.crt, path: ca.crt}]}

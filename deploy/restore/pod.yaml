@@ -19,6 +19,7 @@ spec:
         - --sql=/tmp/restore.sql
       env:
         - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+      resources: {requests: {cpu: 100m, memory: 256Mi}}
       readinessProbe:
         exec: {command: [test, -e, /tmp/restore.sql]}
       securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
@@ -27,8 +28,10 @@ spec:
         - {name: config, mountPath: /etc/kingbus/config, readOnly: true}
         - {name: archive, mountPath: /etc/kingbus/archive, readOnly: true}
         - {name: archive-keys, mountPath: /etc/kingbus/archive-keys, readOnly: true}
+        - {name: archive-tls, mountPath: /etc/kingbus/archive-tls, readOnly: true}
   volumes:
     - {name: tmp, emptyDir: {}}
     - {name: config, configMap: {name: orders-config}}
     - {name: archive, secret: {secretName: orders-archive, optional: true}}
     - {name: archive-keys, secret: {secretName: orders-archive-key, optional: true}}
+    - {name: archive-tls, secret: {secretName: orders-archive-ca, optional: true, items: [{key: ca.crt, path: ca.crt}]}}

@@ -1,10 +1,17 @@
-"""The source's pod is lost: an application that writes through the Service `<name>-source` goes on, nothing is lost."""
+"""The source's pod is lost: an application that writes through the Service `<name>-source` goes on, nothing is lost.
+
+The servers have a readiness probe that logs in, which a fenced server fails.
+"""
 
 from __future__ import annotations
 
 import json
 import os
+import re
+import shlex
+import socket
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -21,6 +28,7 @@ SCRIPT = """
 set -e
 [ -d /data/mysql ] || cp -r {template}/. /data/
 touch /data/my.cnf
+while [ -e /data/hold ]; do sleep 0.2; done
 exec {server} --defaults-file=/data/my.cnf --user=root --datadir=/data --socket=/tmp/mysql.sock --port=3306 \\
   --log-bin=binlog --secure-file-priv=NULL \\
   --server-id=$((1 + ${{HOSTNAME##*-}})) --gtid-mode=ON --enforce-gtid-consistency=ON --mysqlx=OFF \\
@@ -35,6 +43,7 @@ class Databases:
     def __init__(self, where: str, binaries: ServerBinaries) -> None:
         self.where = where
         self._client = binaries.server.with_name("mysql")
+        self.probe = [str(self._client), "-h127.0.0.1", f"-u{APPLICATION}", "-e", "SELECT 1"]
         template = next(binaries.folder.glob("template-*"))
         self.key = (template / "public_key.pem").read_text().rstrip("\0")
         options = " ".join(f"--{name}={value}" for name, value in BEGIN_CLOSED[Flavor.MYSQL].items())
@@ -52,6 +61,7 @@ class Databases:
             "image": environment("E2E_IMAGE"),
             "command": ["sh", "-c", script],
             "securityContext": {"runAsUser": 0},
+            "readinessProbe": {"exec": {"command": self.probe}, "periodSeconds": 2, "timeoutSeconds": 10},
             "lifecycle": {"preStop": {"exec": {"command": closing}}},
             "volumeMounts": [
                 {"name": "data", "mountPath": "/data"},
@@ -83,8 +93,19 @@ class Databases:
     def sql(self, number: int, *statements: str) -> str:
         """What a server says, as `mysql -N` prints it. Refused."""
         text = "; ".join(statements)
-        command = (str(self._client), "-h127.0.0.1", "-uroot", "-N", "-e", text)
+        return self.run(number, str(self._client), "-h127.0.0.1", "-uroot", "-N", "-e", text)
+
+    def run(self, number: int, *command: str) -> str:
+        """Run a command in a server's container. Raises Refused."""
         return kubectl("exec", f"mysql-{number}", "-n", self.where, "--", *command)
+
+    def resolves(self, number: int) -> bool:
+        """Return whether the server has a DNS name."""
+        try:
+            # An absolute name: the search path ends outside the cluster, where no DNS may answer.
+            return bool(socket.getaddrinfo(f"{self.host(number)}.cluster.local.", 3306))
+        except socket.gaierror as error:
+            return error.errno != socket.EAI_NONAME
 
     def answers(self, number: int) -> bool:
         try:
@@ -125,6 +146,7 @@ def test_an_application_survives_the_loss_of_the_source_s_pod(stage: Stage, data
     follow = f"CHANGE REPLICATION SOURCE TO {upstream}, SOURCE_SSL = 1, SOURCE_AUTO_POSITION = 1"
     databases.sql(0, "SET GLOBAL read_only = 1", follow, "START REPLICA")
     stage.wait(lambda: stage.condition("Protected").get("status") == "True", "the source to be protected")
+    assert stage.condition("SourceRoutable")["status"] == "True"
 
     with Ledger(3306, APPLICATION, host=f"{stage.name}-source.{stage.where}.svc") as ledger:
         stage.wait(lambda: ledger.progress > 3, "an application to write")
@@ -137,3 +159,32 @@ def test_an_application_survives_the_loss_of_the_source_s_pod(stage: Stage, data
     held = databases.sql(0, f"SELECT list, MAX(entry), COUNT(*) FROM {TABLE} GROUP BY list")
     rows = [tuple(map(int, line.split())) for line in held.splitlines()]
     assert ledger.compared(ledger.known, rows) == []
+
+    restart_behind_a_service_that_hides_fenced_servers(stage, databases)
+
+
+def restart_behind_a_service_that_hides_fenced_servers(stage: Stage, databases: Databases) -> None:
+    """Show that the source stays fenced without `publishNotReadyAddresses`, and follow the condition's advice."""
+    hide = json.dumps({"spec": {"publishNotReadyAddresses": False}})
+    kubectl("patch", "service", "mysql", "-n", databases.where, "-p", hide)
+    databases.run(0, "touch", "/data/hold")  # or the server is back before its name has left the DNS cache
+    with suppress(Refused):  # the client ends with the container
+        databases.sql(0, CLOSE, "SHUTDOWN")
+    stage.wait(lambda: not databases.resolves(0), "the server to lose its name")
+
+    def released() -> bool:
+        with suppress(Refused):
+            databases.run(0, "rm", "-f", "/data/hold")
+        return databases.answers(0)
+
+    stage.wait(released, "the server to start")
+    stage.wait(lambda: stage.condition("SourceRoutable")["status"] == "False", "the Service to be reported")
+    with pytest.raises(Refused, match="offline mode"):
+        databases.run(0, *databases.probe)
+    databases.run(0, f"{databases.probe[0]}admin", "-h127.0.0.1", f"-u{APPLICATION}", "ping")  # the liveness probe
+    assert not databases.resolves(0)
+
+    (advice,) = re.findall(r"`kubectl (.*?)`", str(stage.condition("SourceRoutable")["message"]))
+    kubectl(*shlex.split(advice))
+    kubectl("wait", "-n", databases.where, "--for=condition=Ready", "--timeout=170s", "pod/mysql-0")
+    stage.wait(lambda: databases.sql(0, "SELECT @@read_only").strip() == "0", "the source to take writes")

@@ -1,0 +1,123 @@
+"""Runs the manifests of deploy/restore as pods."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import yaml
+from servers.documents import ROOT
+
+from e2e.world import Stage, environment, items, kubectl, told
+from kingbus_operator.planning.observed import dig
+
+# What the entrypoint of the official image does with MYSQL_ALLOW_EMPTY_PASSWORD, reduced to what the drill needs.
+ENTRYPOINT = """
+test "$MYSQL_ALLOW_EMPTY_PASSWORD"
+server="mysqld --no-defaults --basedir=/opt/mysql --datadir=/var/lib/mysql --secure-file-priv=NULL"
+server="$server --performance-schema=OFF --innodb-use-native-aio=OFF"
+$server "$@" --initialize-insecure
+exec $server "$@"
+"""
+
+
+def manifest(name):
+    """Read a manifest of deploy/restore."""
+    return yaml.safe_load((ROOT / "deploy" / "restore" / f"{name}.yaml").read_text())
+
+
+def run_restore_pod(stage: Stage, until: str) -> None:
+    """Apply pod.yaml with this image and this end."""
+    pod = manifest("pod")
+    (container,) = pod["spec"]["containers"]
+    container["image"] = environment("E2E_IMAGE")
+    container["args"] = [f"--until={until}" if one.startswith("--until=") else one for one in container["args"]]
+    kubectl("apply", "-n", stage.where, "-f", "-", text=json.dumps(pod))
+
+
+def store_backup(stage: Stage, dump: str) -> None:
+    """Create the claim that the drill reads, with the dump on it."""
+    spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+    _claim(stage, "orders-backup", spec)
+    pod = manifest("pod")
+    pod["metadata"]["name"] = "backup"
+    (container,) = pod["spec"]["containers"]
+    del container["args"], container["readinessProbe"]
+    container["image"] = environment("E2E_IMAGE")
+    container["volumeMounts"] = [{"name": "backup", "mountPath": "/backup"}]
+    pod["spec"]["volumes"] = [{"name": "backup", "persistentVolumeClaim": {"claimName": "orders-backup"}}]
+    container["command"] = ["sleep", "infinity"]
+    pod["spec"]["terminationGracePeriodSeconds"] = 1
+    kubectl("apply", "-n", stage.where, "-f", "-", text=json.dumps(pod))
+    kubectl("wait", "-n", stage.where, "--for=condition=Ready", "--timeout=170s", "pod/backup")
+    kubectl("exec", "-i", "-n", stage.where, "backup", "--", "sh", "-c", "cat > /backup/backup.sql", text=dump)
+    kubectl("delete", "pod", "-n", stage.where, "backup")
+
+
+@contextmanager
+def drill(stage: Stage, query: str) -> Iterator[None]:
+    """Apply drill.yaml with these images and this query, and start one job of it."""
+    cron = manifest("drill")
+    cron["spec"]["suspend"] = True
+    pod = cron["spec"]["jobTemplate"]["spec"]["template"]["spec"]
+    (binlogs, server), (client,) = pod["initContainers"], pod["containers"]
+    binlogs["image"] = environment("E2E_IMAGE")
+    server["image"] = client["image"] = "mysql:8.4"
+    client["env"] = [{"name": "QUERY", "value": query}]
+    volume = f"{stage.where}-mysql"
+    try:
+        if environment("KINGBUS_E2E") == "local":
+            _without_registry(stage, volume, pod, server, client)
+        kubectl("apply", "-n", stage.where, "-f", "-", text=json.dumps(cron))
+        kubectl("create", "job", "-n", stage.where, "drill", "--from=cronjob/orders-drill")
+        yield
+    finally:
+        kubectl("delete", "pv", volume, "--ignore-not-found", "--wait=false")
+
+
+def drill_output(stage: Stage) -> str:
+    """Wait for the job to end, assert that it succeeded, and return what its query printed."""
+
+    def outcome():
+        conditions = dig(stage.get("job", "drill"), "status", "conditions") or []
+        return {one["type"] for one in conditions if one["status"] == "True"} & {"Complete", "Failed"}
+
+    ended = stage.wait(outcome, "the drill to end")
+    (pod,) = items("pods", stage.where, "job-name=drill")
+    name = str(dig(pod, "metadata", "name"))
+    assert ended == {"Complete"}, told("logs", name, "-n", stage.where, "--all-containers", "--prefix")
+    return stage.log(name, "-c", "drill")
+
+
+def shell(script: str, stage: Stage, port: int, text: str = "") -> None:
+    """Run documented commands in the stage's namespace, against the server on this port."""
+    client = stage.source.binaries.server.with_name("mysql")
+    prelude = f"""
+        kubectl() {{ command kubectl -n {stage.where} "$@"; }}
+        mysql() {{ shift 2; {client} --no-defaults -h 127.0.0.1 -P {port} -u root "$@"; }}
+    """
+    command = ["bash", "-ec", prelude + script]
+    done = subprocess.run(command, input=text, capture_output=True, text=True, timeout=240, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr + told("logs", "orders-restore", "-n", stage.where)
+
+
+def _without_registry(stage, volume, pod, server, client):
+    """Replace MySQL's image, which the local cluster cannot pull, with ours and a volume of this machine's MySQL."""
+    common = {"accessModes": ["ReadOnlyMany"], "storageClassName": ""}
+    programs = {"path": str(stage.source.binaries.folder / "root"), "type": "Directory"}
+    spec = {**common, "capacity": {"storage": "1Gi"}, "hostPath": programs}
+    stage.apply({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": volume}, "spec": spec})
+    _claim(stage, "mysql", {**common, "volumeName": volume, "resources": {"requests": {"storage": "1Gi"}}})
+    pod["volumes"].append({"name": "mysql", "persistentVolumeClaim": {"claimName": "mysql", "readOnly": True}})
+    for container in (server, client):
+        container["image"] = environment("E2E_IMAGE")
+        container["env"].append({"name": "PATH", "value": "/usr/bin:/bin:/opt/mysql/bin"})
+        container["volumeMounts"].append({"name": "mysql", "mountPath": "/opt/mysql", "readOnly": True})
+    server["command"] = ["sh", "-ec", ENTRYPOINT, "entrypoint"]
+
+
+def _claim(stage, name, spec):
+    metadata = {"name": name, "namespace": stage.where}
+    stage.apply({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec})
