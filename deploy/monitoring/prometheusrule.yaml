@@ -18,7 +18,7 @@ spec:
           labels: {severity: critical}
           annotations:
             summary: 'No node of {{ $labels.job }} answers'
-            description: 'Prometheus can reach none of the nodes: nothing is received, and no replica is served.'
+            description: 'Prometheus can reach none of the nodes: nothing is received, and no replica is served. With failover on, commits on the source hang.'
             runbook: docs/operations.md#kingbusclusterdown
 
         - alert: KingbusNodeDown
@@ -51,7 +51,7 @@ spec:
           labels: {severity: critical}
           annotations:
             summary: '{{ $labels.job }} has no quorum'
-            description: 'No node is in touch with a majority: nothing is committed, and replicas are turned away.'
+            description: 'No node is in touch with a majority: nothing is committed, and replicas are turned away. With failover on, commits on the source hang.'
             runbook: docs/operations.md#kingbusnoquorum
 
         - alert: KingbusNoLeader
@@ -140,6 +140,14 @@ spec:
             summary: 'The source of {{ $labels.job }} does not wait for it any more'
             description: 'Semi-sync was agreed, but the source has gone on without: what it commits now may be lost with it.'
             runbook: docs/operations.md#kingbussemisyncdegraded
+
+        - alert: KingbusSourceCommitsWaiting
+          expr: max by (namespace, job) (kingbus_source_commit_wait_seconds{job=~".*"}) > 10
+          labels: {severity: critical}
+          annotations:
+            summary: 'Commits on the source of {{ $labels.job }} have been hanging for {{ $value | humanizeDuration }}'
+            description: 'They wait for a semi-sync acknowledgement, so applications cannot write. Run `kingbus status` for the cause.'
+            runbook: docs/operations.md#kingbussourcecommitswaiting
 
         - alert: KingbusSourceUnprotected
           expr: max by (namespace, job) (kingbus_source_protected{job=~".*"}) == 0

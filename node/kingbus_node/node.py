@@ -235,7 +235,12 @@ class Node:
         self._fence = Fence(cluster, self._log, config.raft.isolation, barred=lambda: cluster.barred)
         self._undo.callback(self._fence.stop)
         self._leader = LeaderWork(
-            config, self._log, lambda: cluster.cluster_id, cluster.lend, self._metrics.observe_ack
+            config,
+            self._log,
+            lambda: cluster.cluster_id,
+            cluster.lend,
+            self._metrics.observe_ack,
+            lambda: cluster.in_touch,
         )
         floors = ReplicaFloors(cluster, self._replica_floors)
         remembered = RememberedFile(config.node.data_dir / "replicas.json", self._supervisor, self._others_replicas)

@@ -64,7 +64,10 @@ def _troubles(status: Status) -> Iterator[str]:
         yield from _binlogs(status)
     if status.suspended:
         yield f"{status.node} takes nothing more: {status.suspended.partition(': ')[0]}"
-        yield "make room there, or drop old binlogs: `kingbus binlogs purge --to FILE`"
+        yield (
+            "make room there, or drop old binlogs: "
+            "`kingbus binlogs purge --to FILE` (with an archive, add --keep-archived)"
+        )
     if status.unreadable:
         yield f"{status.node} can't read all of the archive: {status.unreadable}"
     if status.users_error:

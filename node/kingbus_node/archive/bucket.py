@@ -208,7 +208,7 @@ def _store_of(settings: ArchiveSettings) -> S3Store | LocalStore:
     config: S3Config = {"region": region, "checksum_algorithm": "sha256"}
     file = settings.credentials_file
     if file is not None:
-        _credentials(file)
+        read_credentials(file)
     if (endpoint := _endpoint(settings, os.environ)) is not None:
         _check_endpoint(endpoint, "archive.endpoint" if settings.endpoint else "the S3 endpoint in the environment")
         # The client prefers the second key, and fills it from AWS_ENDPOINT_URL_S3 unless it is set here.
@@ -221,7 +221,7 @@ def _store_of(settings: ArchiveSettings) -> S3Store | LocalStore:
             url.netloc,
             prefix=prefix or None,
             config=config,
-            credential_provider=None if file is None else lambda: _credentials(file),
+            credential_provider=None if file is None else lambda: read_credentials(file),
             client_options=options,
             retry_config={"max_retries": 2, "retry_timeout": timedelta(seconds=60)},
         )
@@ -259,7 +259,7 @@ def read_ca(path: Path) -> bytes:
     return pem
 
 
-def _credentials(path: Path) -> S3Credential:
+def read_credentials(path: Path) -> S3Credential:
     """Read an AWS credentials file. Raises BucketError.
 
     The credentials expire at once, so that the client reads the file again for each request.

@@ -126,10 +126,10 @@ def _check_tls(config: Config, found: Findings) -> None:
 
 def _check_archive(archive: ArchiveSettings, found: Findings) -> None:
     if archive.credentials_file is not None:
-        from kingbus_node.archive.bucket import BucketError, _credentials
+        from kingbus_node.archive.bucket import BucketError, read_credentials
 
         with found.checking("archive.credentials_file", BucketError):
-            _credentials(archive.credentials_file)
+            read_credentials(archive.credentials_file)
     if archive.encryption.key_file is not None:
         from kingbus_node.archive.parcel import Keys, ParcelError
 

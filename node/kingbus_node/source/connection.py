@@ -410,7 +410,7 @@ class SourceConnection:
         """
         try:
             with self._client.cursor() as cursor:
-                cursor.execute("; ".join(statements).encode(errors="surrogateescape"))  # type: ignore[arg-type]
+                cursor.execute("; ".join(statements).encode(errors="surrogateescape"))  # type: ignore[call-overload]
                 while cursor.nextset():
                     pass
         except pymysql.err.MySQLError as error:

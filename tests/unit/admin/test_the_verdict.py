@@ -23,7 +23,7 @@ WELL = replace(STATUS, members=THREE)
 FOLLOWS = replace(WELL, node="node-2", role="follower", source=Source(None, "stopped", None, False, None, None, None))
 REFUSED = Source("db:3306", "refused", "it has purged what comes next", False, None, None, None)
 OTHER = ". Is another server the source now? `kingbus source switch HOST:PORT`"
-ROOM = "make room there, or drop old binlogs: `kingbus binlogs purge --to FILE`"
+ROOM = "make room there, or drop old binlogs: `kingbus binlogs purge --to FILE` (with an archive, add --keep-archived)"
 CASES: list[tuple[Status, str, str]] = [
     (WELL, "healthy", "all is well"),
     (FOLLOWS, "healthy", "all is well"),
