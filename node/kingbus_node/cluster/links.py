@@ -161,6 +161,7 @@ class Lane:
                 forget_tls_errors()
                 raise
             if count == 0:
+                forget_tls_errors()  # OpenSSL answers an unexpected end with an alert, which can hit a broken pipe
                 raise LinkError("the peer closed the connection")
             got += count
             self.received_bytes += count

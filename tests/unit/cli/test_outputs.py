@@ -138,6 +138,14 @@ def test_no_word_is_broken_where_the_terminal_is_narrow(name: str, columns: str,
     assert not [word for word in left if "…" not in word]
 
 
+def test_a_retried_promotion_exits_0_and_says_that_nothing_changed(url, orders, monkeypatch):
+    finished = replace(orders.promote(None, lossy=False, rehearse=False), already_done=True)
+    monkeypatch.setattr(FakeOrders, "promote", lambda *_, **__: finished)
+    code, out, err = run(url, "source", "promote")
+    assert (code, "db3:3306, after db1:3306" in out) == (0, True)
+    assert err == "Nothing was changed: db3:3306 has replaced db1:3306 already. To switch again, name the server.\n"
+
+
 def test_a_span_in_which_nothing_was_written_is_told_with_what_came_next(
     url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -11,7 +11,11 @@ from pathlib import Path
 import pytest
 from clusters.certificates import Authority
 
+from kingbus_node.cluster import links
 from kingbus_node.cluster.links import Lane
+from kingbus_node.source import link
+from kingbus_node.source.errors import Disconnected
+from kingbus_node.util.wakeup import Wakeup
 
 
 def _pair(server: ssl.SSLContext, client: ssl.SSLContext) -> tuple[Lane, ssl.SSLSocket]:
@@ -41,3 +45,19 @@ def test_a_broken_connection_leaves_the_others_of_its_thread_alone(tmp_path: Pat
             broken.flush()
 
         assert list(healthy.receive()) == [], "it waits"
+
+
+@pytest.mark.parametrize("module", [links, link], ids=["peer", "source"])
+def test_the_end_of_a_connection_clears_the_error_queue_of_its_thread(module, monkeypatch):
+    """The Raft thread reads both kinds. Only some builds of OpenSSL show the fault itself."""
+    cleared = []
+    monkeypatch.setattr(module, "forget_tls_errors", lambda: cleared.append(True))
+    ours, theirs = socket.socketpair()
+    theirs.close()
+    receive = {
+        links: lambda: list(Lane(ours, buffer=4096, limit=4096).receive()),
+        link: lambda: link.DumpSocket(ours, Wakeup()).receive_into(memoryview(bytearray(8))),
+    }[module]
+    with ours, pytest.raises((links.LinkError, Disconnected), match="closed the connection"):
+        receive()
+    assert cleared
