@@ -75,7 +75,7 @@ tests:
         eval_time: 13m
         exp_alerts: [{exp_labels: {severity: critical, job: orders}, exp_annotations: {
           summary: No node of orders answers,
-          description: 'Prometheus can reach none of the nodes: nothing is received, and no replica is served.',
+          description: 'Prometheus can reach none of the nodes: nothing is received, and no replica is served. With failover on, commits on the source hang.',
           runbook: docs/operations.md#kingbusclusterdown}}]
     promql_expr_test:
       - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})

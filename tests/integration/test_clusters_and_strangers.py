@@ -328,7 +328,7 @@ def test_a_renewed_certificate_is_taken_although_it_could_not_be_read_at_once(
     before = tls.server()
     authority.issue("node", ["127.0.0.1"])
 
-    def refused(*_: object) -> None:
+    def refused(*_: object, **__: object) -> None:
         raise OSError(errno.EMFILE, "Too many open files")
 
     with monkeypatch.context() as patch:
