@@ -19,6 +19,7 @@ from kingbus_node.cluster.reign import Reign
 from kingbus_node.config import Config, ConfigError
 from kingbus_node.leader.by_leader import undecided
 from kingbus_node.leader.keeper import PurgeUnfinishedError
+from kingbus_node.leader.promotion import FACT_OPENED
 from kingbus_node.leader.reading import LeaderWork
 from kingbus_node.raft.errors import (
     ChangeRefusedError,
@@ -124,11 +125,12 @@ class Switching:
     def _refuse_bypassing_failover(self, changes: Mapping[str, Json]) -> None:
         """With failover on, only a promotion may change the server: it fences the old source first.
 
-        Two switches remain. One to the current source recovers from a restore or a purge there. One to the configured
-        endpoints follows a configuration that no longer names the current source.
+        Three switches remain. One to the current source recovers from a restore or a purge there. One to the configured
+        endpoints follows a configuration that no longer names the current source. And after a bootstrap from the
+        archive, no server is read or routed to until an administrator has said which one is the source.
         """
         configured, facts = self._config.source, self._log.state.facts
-        if configured.failover.mode == "off":
+        if configured.failover.mode == "off" or (facts.get(FACT_OPENED) is False and settings.is_stopped(facts)):
             return
         current = settings.first_endpoint(self._config, facts)
         switched = settings.switched(self._config, facts, changes)
