@@ -68,8 +68,8 @@ def _number(value: object) -> float:
 
 
 def test_what_the_release_before_took_is_taken_or_the_list_of_changes_says_so() -> None:
-    warning = changes().partition("**What is new**")[0]
-    assert warning.startswith("**Before you upgrade**")
+    warning = changes().partition("### Added")[0]
+    assert warning.startswith("### Before you upgrade")
     fields = {path.rpartition(".")[2] for path in narrowed(spec(RELEASED), spec(definition()))}
     unsaid = {name for name in fields if f"`{name}`" not in warning}
     assert unsaid == set(), "take it back, or name it in CHANGELOG.md under **Before you upgrade**"
