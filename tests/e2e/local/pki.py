@@ -20,10 +20,7 @@ _AGE = timedelta(days=30)
 
 @dataclass(frozen=True, slots=True)
 class Authority:
-    """A CA that writes what it issues into `folder`.
-
-    Like that of an old EKS cluster it uses no key identifiers, so the image's Python must not verify it strictly.
-    """
+    """A CA that writes what it issues into `folder`."""
 
     folder: Path
     _key: ec.EllipticCurvePrivateKey
@@ -37,7 +34,8 @@ class Authority:
         usage = x509.KeyUsage(True, False, False, False, False, True, True, False, False)
         builder = made._builder(made._name, key.public_key())
         builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-        builder = builder.add_extension(usage, critical=True)
+        own = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
+        builder = builder.add_extension(usage, critical=True).add_extension(own, critical=False)
         (folder / "ca.crt").write_bytes(_pem(builder.sign(key, hashes.SHA256())))
         signer = rsa.generate_private_key(public_exponent=65537, key_size=2048)
         (folder / "sa.key").write_bytes(_private(signer))
@@ -51,8 +49,9 @@ class Authority:
         parts = [x509.NameAttribute(NameOID.ORGANIZATION_NAME, group)] if group else []
         subject = x509.Name([*parts, x509.NameAttribute(NameOID.COMMON_NAME, name)])
         uses = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH])
+        issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key())
         builder = self._builder(subject, key.public_key())
-        builder = builder.add_extension(uses, critical=False)
+        builder = builder.add_extension(uses, critical=False).add_extension(issuer, critical=False)
         if hosts:
             names = x509.SubjectAlternativeName([_general_name(host) for host in hosts])
             builder = builder.add_extension(names, critical=False)
