@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
 import socket
 import subprocess
 import urllib.error
 import urllib.request
+import weakref
 from pathlib import Path
 
 from tools import from_conda
@@ -24,12 +26,14 @@ def program() -> Path:
 
 
 def _two_ports() -> ReservedPort:
-    """A port, of which that 10,000 further on is free as well: its parts speak with each other there."""
+    """Reserve a port and the one 10,000 above it, which SeaweedFS uses for gRPC."""
     while True:
         port = ReservedPort()
         with contextlib.suppress(OSError), socket.socket() as probe:
             probe.bind(("127.0.0.1", port.number + 10_000))
             if port.number < 22_000:  # that is below the range of outgoing connections, too
+                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # see `ReservedPort`
+                weakref.finalize(port, os.close, probe.detach())
                 return port
 
 
