@@ -14,6 +14,7 @@ import click
 
 from kingbus_node import __version__
 from kingbus_node.cli.client import says_which_node
+from kingbus_node.cli.config_option import config_option
 from kingbus_node.cli.examples import add_examples
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.util.startup import limit_blas_threads, loading_modules
@@ -75,14 +76,7 @@ def main(**_node: object) -> None:
 
 
 @main.command()
-@click.option(
-    "--config",
-    "path",
-    required=True,
-    metavar="FILE",
-    type=click.Path(dir_okay=False, path_type=Path),
-    help="The YAML file described in docs/configuration.md.",
-)
+@config_option()
 def node(path: Path) -> None:
     """Run one node in the foreground.
 

@@ -9,6 +9,7 @@ from pathlib import Path
 import click
 
 from kingbus_node.cli.client import AdminClient, asks_a_node
+from kingbus_node.cli.config_option import config_option
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.output import Format, Report, field, output_option, seconds, show, size, text
 
@@ -71,14 +72,7 @@ def _of_a_bucket(command: Callable[..., None]) -> Callable[..., None]:
     command = click.option(
         "--archive", "name", metavar="NAME", help="Which one, where several clusters have stored theirs there."
     )(command)
-    return click.option(
-        "--config",
-        "path",
-        required=True,
-        metavar="FILE",
-        type=click.Path(dir_okay=False, path_type=Path),
-        help="A node's configuration: where the archive is.",
-    )(command)
+    return config_option("A node's configuration: where the archive is.")(command)
 
 
 @archive.command("verify")

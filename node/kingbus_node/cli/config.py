@@ -7,6 +7,7 @@ from pathlib import Path
 
 import click
 
+from kingbus_node.cli.config_option import config_option
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.output import Format, Report, field, items, output_option, show, text, visible
 
@@ -17,14 +18,7 @@ def config() -> None:
 
 
 @config.command()
-@click.option(
-    "--config",
-    "path",
-    required=True,
-    metavar="FILE",
-    type=click.Path(dir_okay=False, path_type=Path),
-    help="The YAML file described in docs/configuration.md.",
-)
+@config_option()
 @output_option
 def check(path: Path, form: Format) -> None:
     """Check the configuration and every file that it names, and print the effective settings without secrets.

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from kingbus_node.cli.config_option import config_option
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.moments import moment
 
@@ -30,14 +31,7 @@ _PORT: Final = 3307
 @click.option("--until", metavar="TIME", help="End after what was committed by then: 2026-12-15 14:03:07, 14:03, 2h.")
 @click.option("--until-gtid", metavar="GTID", help="End after this transaction.")
 @click.option("--before-gtid", metavar="GTID", help="End before this transaction: the DROP TABLE, say.")
-@click.option(
-    "--config",
-    "path",
-    required=True,
-    metavar="FILE",
-    type=click.Path(dir_okay=False, path_type=Path),
-    help="A node's configuration, or its section `archive` alone.",
-)
+@config_option("A node's configuration, or its section `archive` alone.")
 @click.option(
     "--listen", default=f"0.0.0.0:{_PORT}", show_default=True, metavar="HOST:PORT", help="Where the server finds it."
 )
