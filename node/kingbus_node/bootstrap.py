@@ -78,7 +78,7 @@ class Bootstrap:
         shutil.rmtree(self._folder, ignore_errors=True)
 
     def begin(self, order: Birth, wait: float | None = None) -> Founded:
-        """What has come of an order, which is given again as long as that says ``fetching``. ``Declined``.
+        """Return the state of the bootstrap; call again while it says ``fetching``. Raises Declined.
 
         `wait`: seconds after which to answer with the progress instead.
         """

@@ -211,7 +211,7 @@ class Restore:
         return state
 
     def _begin(self, log: Log) -> None:
-        """What is served begins with the oldest source file of this history whose start can be read."""
+        """Start serving at the oldest source file of this history whose start can be read."""
         log.look_elsewhere(self._shelf)
         state = log.state
         first = history_of(state) or 1

@@ -28,7 +28,7 @@ from kingbus_node.util.tokens import TokenError, TokenFile
 
 @dataclass(slots=True)
 class Findings:
-    """What the files hold. Nothing in it is secret."""
+    """The problems, warnings and users found in the files, without secrets."""
 
     problems: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)

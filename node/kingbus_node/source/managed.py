@@ -162,7 +162,7 @@ class Look:
     backup: str = ""
     """Why a running backup keeps this replica from stopping replication; empty if none does."""
     old_plugin: bool = False
-    """It is a MySQL with the plugin rpl_semi_sync_master, whose variables have the old names."""
+    """True for MySQL's plugin rpl_semi_sync_master, whose variables have the old names."""
     unproven_boot: int | None = None
     """When it started (Unix seconds), if it is a MySQL that shows no sign of reading option files. Started with
     ``--no-defaults``, it ignores what ``SET PERSIST`` has stored. Nothing tells that from an empty my.cnf.

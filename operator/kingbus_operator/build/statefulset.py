@@ -36,7 +36,7 @@ CONTAINER = "kingbus"
 
 _GRACE_SECONDS = 60
 _REQUESTS: Json = {"requests": {"cpu": "100m", "memory": "256Mi"}}
-"""Of a node with little to do, and some room: docs/performance.md has what was measured."""
+"""Enough for a lightly loaded node, with some headroom. docs/performance.md has the measurements."""
 _ANNOTATIONS = {"cluster-autoscaler.kubernetes.io/safe-to-evict": "true"}
 """The autoscaler would else keep a machine for ever for what is in an emptyDir; the budget holds for it, too."""
 _SECRET_MODE = 0o440
