@@ -162,7 +162,7 @@ def test_no_question_of_a_peer_ends_a_thread(
     assert node.cluster.reign().wait_committed(node.cluster.reign().propose(entries), soon())
     asking.answer(node.cluster, "echo", lambda asked: asked)
     keeper = RetentionKeeper(node.log, node.cluster, RetentionPolicy(), source_clock=lambda: None)
-    ByLeader(node.cluster, "order", 10.0, [keeper.purge])
+    ByLeader(node.cluster, "order", 10.0, {"purge": keeper.purge})
     with visit(node) as connection:
         first = greeting(node, purpose=Purpose.STREAM, link=0, info={"stream": kind}, sender=member)
         connection.sendall(hello.encode(first))
@@ -179,7 +179,7 @@ def test_who_is_no_member_gets_no_log_and_purges_nothing(lab: Lab) -> None:
     node = lab.begin_cluster(3)[0]
     lab.write("known to all")
     keeper = RetentionKeeper(node.log, node.cluster, RetentionPolicy(), source_clock=lambda: None)
-    ByLeader(node.cluster, "order", 10.0, [keeper.purge])
+    ByLeader(node.cluster, "order", 10.0, {"purge": keeper.purge})
     for kind in ("segments", "order"):
         answer = say(node, greeting(node, purpose=Purpose.STREAM, link=0, info={"stream": kind}))
         assert isinstance(answer, Refusal), kind

@@ -42,7 +42,7 @@ class Kitchen:
     refusal: Exception | None = None
 
     def __post_init__(self) -> None:
-        self.order = ByLeader(self.node.cluster, STREAM, 60.0, [self.bake, self.stir])
+        self.order = ByLeader(self.node.cluster, STREAM, 60.0, {"bake": self.bake, "stir": self.stir})
 
     def bake(self, what: list[str], hot: bool = True) -> Baked:
         self.node.cluster.reign()
@@ -147,13 +147,13 @@ def test_a_leader_with_a_token_takes_no_orders_from_a_node_with_another_or_none(
     """Else whoever finds one such node gives orders to the cluster."""
     leader, follower, third = kitchens
     for kitchen, proof in ((leader, "one"), (follower, ""), (third, "another")):
-        kitchen.order = ByLeader(kitchen.node.cluster, STREAM, 60.0, [kitchen.bake], partial(str, proof))
+        kitchen.order = ByLeader(kitchen.node.cluster, STREAM, 60.0, {"bake": kitchen.bake}, partial(str, proof))
     for kitchen in (follower, third):
         with pytest.raises(Declined, match="admin token is different or missing") as declined:
             kitchen.order(kitchen.bake, ["bread"])
         assert declined.value.status == HTTPStatus.FORBIDDEN
     assert leader.told == []
-    follower.order = ByLeader(follower.node.cluster, STREAM, 60.0, [follower.bake], lambda: "one")
+    follower.order = ByLeader(follower.node.cluster, STREAM, 60.0, {"bake": follower.bake}, lambda: "one")
     assert follower.order(follower.bake, ["bread"]).by == leader.node.name
 
 
@@ -186,7 +186,7 @@ def test_a_node_without_threads_left_asks_nobody_and_lives_on(
 
 def test_a_leader_of_an_older_release_is_to_be_asked_directly(kitchens: list[Kitchen]) -> None:
     _, follower, _ = kitchens
-    stranger = ByLeader(follower.node.cluster, "unheard-of", 10.0, [follower.bake])
+    stranger = ByLeader(follower.node.cluster, "unheard-of", 10.0, {"bake": follower.bake})
     with pytest.raises(Declined, match=r"send it there directly: .* serves no streams") as declined:
         stranger(follower.bake, ["bread"])
     assert not declined.value.later

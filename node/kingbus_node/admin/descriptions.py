@@ -1,4 +1,4 @@
-"""The description of every response field, for the OpenAPI document and docs/http.md.
+"""The schema names, and the description of every response field, for the OpenAPI document and docs/http.md.
 
 Request fields are described in `admin.bodies`. A test fails if a field has no description.
 """
@@ -7,6 +7,30 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Any, Final
+
+from pydantic.json_schema import GenerateJsonSchema
+
+from kingbus_node.admin import bodies, views
+from kingbus_node.leader.away import Losing
+from kingbus_node.leader.promotion import Promoted
+
+_PUBLISHED_NAMES: Final = {
+    bodies.Birth.__name__: "Birth",
+    bodies.MendOrder.__name__: "MendOrder",
+    bodies.PurgeOrder.__name__: "PurgeOrder",
+    bodies.Readmission.__name__: "Readmission",
+    views.Archived.__name__: "Archived",
+    views.Copying.__name__: "Copying",
+    views.Found.__name__: "Found",
+    views.Founded.__name__: "Founded",
+    views.Mended.__name__: "Mended",
+    views.Moment.__name__: "Moment",
+    views.Purged.__name__: "Purged",
+    views.Verdict.__name__: "Verdict",
+    Losing.__name__: "Losing",
+    Promoted.__name__: "Promoted",
+}
+"""The schemas whose names differ from their classes'. Generated clients use the names, so they never change."""
 
 SCHEMAS: Final[Mapping[str, str]] = {
     "Candidate": "A server that is configured as a possible next source.",
@@ -281,9 +305,18 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
 }
 
 
+class SchemaGenerator(GenerateJsonSchema):
+    """A generator of JSON schemas that refer to each other by their published names."""
+
+    def normalize_name(self, name: str) -> str:
+        return _PUBLISHED_NAMES.get(name) or super().normalize_name(name)
+
+
 def describe(schema: dict[str, Any]) -> None:
-    """Add the descriptions to the generated JSON schema of a response type, in place."""
+    """Add the published name and the descriptions to a generated JSON schema, in place."""
     title = schema.get("title", "")
+    if title in _PUBLISHED_NAMES:
+        title = schema["title"] = _PUBLISHED_NAMES[title]
     if title in SCHEMAS:
         schema["description"] = SCHEMAS[title]
     for name, description in FIELDS.get(title, {}).items():

@@ -103,9 +103,9 @@ def document(routes: Sequence[Route], *, secured: bool) -> dict[str, object]:
 
 @functools.cache
 def _generated(kind: type) -> Mapping[str, object]:
-    from kingbus_node.admin.descriptions import describe
+    from kingbus_node.admin.descriptions import SchemaGenerator, describe
 
-    schema = adapter(kind).json_schema(ref_template=REFERENCE)
+    schema = adapter(kind).json_schema(ref_template=REFERENCE, schema_generator=SchemaGenerator)
     for part in (schema, *schema.get("$defs", {}).values()):
         describe(part)
     return schema

@@ -20,7 +20,7 @@ import os
 import struct
 import sys
 from collections.abc import Iterator, Sequence
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
@@ -71,7 +71,7 @@ class KeysError(ParcelError):
 
 @dataclass(frozen=True, slots=True)
 class About:
-    """The metadata of an archive object. The field names are part of the stored format."""
+    """The metadata of an archive object."""
 
     first: int  # index of the first entry
     last: int  # index of the last entry
@@ -174,8 +174,18 @@ def name_of(archive: str, first: int) -> str:
 
 def pack(about: About, entries: bytes | bytearray, keys: Keys, name: str) -> bytes:
     """Return the bytes of an archive object."""
-    told = asdict(about) | {"files": [[*asdict(one).values()] for one in about.files]}
-    del told["length"]
+    told = {
+        "first": about.first,
+        "last": about.last,
+        "size": about.size,
+        "previous_term": about.previous_term,
+        "times": about.times,
+        "snapshot": about.snapshot,
+        "files": [one.to_row() for one in about.files],
+        "cancelled": about.cancelled,
+        "number": about.number,
+        "offset": about.offset,
+    }
     parts = [
         keys.seal(zstd.compress(data, options=_OPTIONS), f"{name}/{part}")
         for part, data in (("about", json.dumps(told, separators=(",", ":")).encode()), ("entries", entries))
@@ -212,10 +222,19 @@ def read_about(data: bytes, layout: Layout, keys: Keys, name: str) -> About:
     text = _inflated(keys.open(data[HEAD_SIZE : layout.about_end], layout.key, name, "about"), _MAX_ABOUT, name)
     try:
         told = json.loads(text)
-        files = [FileInfo(*one) for one in told.pop("files")]
-        times = [(int(index), int(at)) for index, at in told["times"]]
-        told = {name: told[name] for name in told.keys() & About.__dataclass_fields__}  # ignore newer releases' fields
-        return About(**{**told, "files": files, "times": times, "length": layout.end})
+        return About(
+            first=told["first"],
+            last=told["last"],
+            size=told["size"],
+            previous_term=told["previous_term"],
+            times=[(int(index), int(at)) for index, at in told["times"]],
+            snapshot=told["snapshot"],
+            files=[FileInfo(*row) for row in told["files"]],
+            cancelled=told.get("cancelled", False),
+            number=told.get("number", 0),
+            offset=told.get("offset", 0),
+            length=layout.end,
+        )
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
         raise ParcelError(f"{name} has invalid metadata: {error!r}") from error
 

@@ -15,7 +15,6 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import astuple
 from itertools import islice
 from typing import Final
 
@@ -221,7 +220,7 @@ class Archiving:
             known = CatalogueReader(self._log.directory)
             file = known.starting_from(index, known.first_id, known.last_id) if isinstance(index, int) else None
             if file is not None and file.start_index == index:
-                return [astuple(one) for one in known.range(file.id - _FILES, file.id - 1)][::-1]
+                return [one.to_row() for one in known.range(file.id - _FILES, file.id - 1)][::-1]
         return None
 
     def _check_current(self) -> None:

@@ -15,7 +15,7 @@ import contextlib
 import hmac
 import logging
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from http import HTTPStatus
 from typing import Final, ParamSpec, TypeVar, get_type_hints
 
@@ -55,17 +55,18 @@ class ByLeader:
         cluster: Cluster,
         stream: str,
         seconds: float,
-        orders: Iterable[Callable[..., object]],
+        orders: Mapping[str, Callable[..., object]],
         proof: Callable[[], str] = lambda: "",
     ) -> None:
-        """Register `orders` on the RPC stream `stream`, with a timeout of `seconds` for forwarded commands. `proof`
+        """Register `orders` by their RPC names on the stream `stream`, with a timeout of `seconds`. `proof`
         returns proof of this node's admin token; a leader that has a token rejects any other proof.
         """
         self._cluster = cluster
         self._stream = stream
         self._seconds = seconds
         self._proof = proof
-        self._orders = {_name(order): order for order in orders}
+        self._orders = orders
+        self._names = {order: name for name, order in orders.items()}
         self._answers: dict[str, type[object]] = {
             name: get_type_hints(order)["return"] for name, order in self._orders.items()
         }
@@ -73,9 +74,9 @@ class ByLeader:
 
     def __call__(self, order: Callable[P, T], *arguments: P.args, **options: P.kwargs) -> T:
         """Run `order` on the leader. Raises LeaderlessError, or Declined if it is rejected or the leader is lost."""
-        name = _name(order)
-        if name not in self._orders:
-            raise LookupError(f"the command {name} is not registered for forwarding")
+        name = self._names.get(order)
+        if name is None:
+            raise LookupError(f"the command {order!r} is not registered for forwarding")
         if not self._cluster.is_leader:
             return self._pass_on(name, arguments, options)  # type: ignore[return-value] # validated at run time
         with leading():
@@ -185,7 +186,3 @@ def undecided(why: str) -> Declined:
 
 def _lost(why: str) -> Declined:
     return undecided(f"the leader was lost while it ran the command: {why}")
-
-
-def _name(order: Callable[..., object]) -> str:
-    return order.__name__.strip("_")

@@ -69,20 +69,24 @@ class Orders:
         self._failover = failover
         token = config.admin.token_file
         self._token = None if token is None else TokenFile(token)
-        looks = [self._source, self._primary]
-        self._look_by_leader = ByLeader(cluster, "look", _LOOK_SECONDS, looks, self._proof)
-        self._purge_by_leader = ByLeader(cluster, "sql-purge", _ORDER_SECONDS, [self._purge])
-        self._by_leader = ByLeader(
-            cluster,
-            "order",
-            _ORDER_SECONDS,
-            [
-                *(self._set_source, self._stop_source, self._start_source, self._switch_source),
-                *(self._promote, self._readmit),
-                *(self._add_member, self._remove_member, self._transfer, self._purge, self._free_disk),
-            ],
-            self._proof,
-        )
+        # The peer protocol includes these names, the order of the arguments, and the fields of the results.
+        queries = {"source": self._source, "primary": self._primary}
+        commands: dict[str, Callable[..., object]] = {
+            "set_source": self._set_source,
+            "stop_source": self._stop_source,
+            "start_source": self._start_source,
+            "switch_source": self._switch_source,
+            "promote": self._promote,
+            "readmit": self._readmit,
+            "add_member": self._add_member,
+            "remove_member": self._remove_member,
+            "transfer": self._transfer,
+            "purge": self._purge,
+            "free_disk": self._free_disk,
+        }
+        self._look_by_leader = ByLeader(cluster, "look", _LOOK_SECONDS, queries, self._proof)
+        self._purge_by_leader = ByLeader(cluster, "sql-purge", _ORDER_SECONDS, {"purge": self._purge})
+        self._by_leader = ByLeader(cluster, "order", _ORDER_SECONDS, commands, self._proof)
 
     def _proof(self) -> str:
         """Return proof that this node knows the admin token, but not the token: the link may be unencrypted."""

@@ -59,6 +59,10 @@ class FileInfo:
         """The number of bytes stored: less than `end_pos` if the source skipped some."""
         return self.end_pos - self.left_out
 
+    def to_row(self) -> list[int | str]:
+        """Return the fields as archive objects and RPCs carry them. ``FileInfo(*row)`` must reverse this."""
+        return [self.id, self.name, self.source_name, self.start_index, self.end_pos, self.closed, self.left_out]
+
     def encode(self) -> bytes:
         """Return the 512-byte record."""
         name, source_name = self.name.encode(), self.source_name.encode()

@@ -1,0 +1,95 @@
+"""Names that look private, but that other releases, stored data or generated clients depend on.
+
+A rename tool changes both ends at once, so other tests would pass while upgrades break. Add names here; remove none.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import importlib.util
+import json
+from pathlib import Path
+
+import pytest
+from unit.admin.fakes import FakeNode, FakeOrders
+
+from kingbus_node.admin.http import AdminServer
+from kingbus_node.admin.metrics import Metrics
+from kingbus_node.admin.openapi import document
+from kingbus_node.archive import parcel
+from kingbus_node.config import AdminSettings
+from kingbus_node.serve.connections import ReplicaReport
+from kingbus_node.serve.sql.view import PurgeOutcome
+from kingbus_node.store.catalogue import FileInfo
+from kingbus_node.store.verify import Damage, Report
+
+SCHEMAS = Path(__file__).parent / "data" / "openapi-schemas.txt"
+
+
+def schema_fields(value):
+    """Yield the title and the field names of every object in an OpenAPI document."""
+    if isinstance(value, dict):
+        if "properties" in value and "title" in value:
+            yield value["title"], set(value["properties"])
+        value = list(value.values())
+    for inner in value if isinstance(value, list) else ():
+        yield from schema_fields(inner)
+
+
+def test_openapi_schemas_keep_their_names_and_fields():
+    server = AdminServer(AdminSettings(), "node-1", FakeNode(), FakeOrders(), Metrics("1"))
+    openapi = document(server.routes(), secured=True)
+    served = dict(schema_fields(openapi))
+    pinned = {name: set(fields) for name, *fields in map(str.split, SCHEMAS.read_text().splitlines())}
+    assert served.keys() == pinned.keys()
+    assert {name: fields - served[name] for name, fields in pinned.items() if fields - served[name]} == {}
+    components = openapi["components"]["schemas"]
+    assert all(schema.get("title", name) == name for name, schema in components.items())
+
+
+@pytest.mark.parametrize(
+    ("kind", "fields"),
+    [
+        (PurgeOutcome, "oldest purged held readers"),
+        (Report, "segments entries transactions bytes gaps damages"),
+        (Damage, "file offset entry problem"),
+        (
+            ReplicaReport,
+            (
+                "connection_id server_id uuid host port user version registered report_host report_port file position "
+                "index timestamp gtid_sent sent_bytes started sent_before semi_sync acks acked_file acked_position "
+                "once by_gtid last_seen error forgotten current_index"
+            ),
+        ),
+    ],
+    ids=["purge", "verify", "corruption", "replica"],
+)
+def test_dataclasses_that_become_json_keep_their_fields(kind, fields):
+    assert {field.name for field in dataclasses.fields(kind)} >= set(fields.split())
+
+
+def test_archive_object_keeps_its_stored_keys():
+    file = FileInfo(id=1, name="a.1", source_name="b.1", start_index=2, end_pos=300, closed=True, left_out=4)
+    about = parcel.About(5, 6, 7, 8, [(5, 1000)], {"a": 1}, [file], cancelled=True, number=9, offset=10)
+    keys = parcel.Keys()
+    data = parcel.pack(about, b"", keys, "name")
+    layout = parcel.layout_of(data, "name")
+    assert json.loads(parcel.zstd.decompress(data[parcel.HEAD_SIZE : layout.about_end])) == {
+        "first": 5,
+        "last": 6,
+        "size": 7,
+        "previous_term": 8,
+        "times": [[5, 1000]],
+        "snapshot": {"a": 1},
+        "files": [[1, "a.1", "b.1", 2, 300, True, 4]],
+        "cancelled": True,
+        "number": 9,
+        "offset": 10,
+    }
+    assert parcel.read_about(data, layout, keys, "name") == dataclasses.replace(about, length=len(data))
+
+
+@pytest.mark.parametrize("module", ["kube.prestop", "cli.__main__"])
+def test_modules_that_are_started_by_name_stay(module):
+    """Every StatefulSet names the preStop hook, and its operator may be of another release."""
+    assert importlib.util.find_spec(f"kingbus_node.{module}") is not None
