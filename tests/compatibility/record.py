@@ -21,6 +21,7 @@ from servers.chain import Chain
 from servers.fixtures import Pool
 from servers.running import own_pool
 from servers.workload import Workload
+from support.paths import ROOT
 
 from compatibility.observe import MYSQL, binlog_digests, call, local_status, query, verify_log
 from compatibility.recording import (
@@ -105,7 +106,7 @@ def record(pool: Pool) -> Manifest:
 def pack(directory: Path) -> None:
     """Write the tarball. Raises RuntimeError if a file names this machine or one of its paths."""
     host_name = json.dumps(socket.gethostname())  # quoted, or a short name would match random bytes
-    private = [host_name, str(directory), str(Path.home()), str(Path(__file__).parents[2])]
+    private = [host_name, str(directory), str(Path.home()), str(ROOT)]
     files = [*_files(directory, "node-*/data/**/*"), *_files(directory, "archive-*/**/*")]
     # The certificates in keys/ hold the host name. A node makes new ones when it starts.
     files = [file for file in files if file.parent.name != "keys"]

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from servers.fixtures import Pool
 from servers.processes import children
+from support.paths import ROOT
 from tools import cache_folder
 
 from kingbus_node.demo.cluster_process import ClusterProcess
@@ -23,7 +24,6 @@ from kingbus_node.demo.waiting import wait_until
 RELEASE_COMMIT = "531b6517ced73562a5d618c73cd399ea0c357f1e"
 RELEASE = RELEASE_COMMIT[:7]
 
-_REPOSITORY = Path(__file__).parents[2]
 _MARKER_FILE = Path("kingbus_node/__init__.py")
 # The version number does not tell the two trees apart. This is the only change to the released code: a process that
 # imports it keeps one of its files open, which /proc shows.
@@ -50,7 +50,7 @@ def released_code() -> Path:
     with locked(target.with_suffix(".lock")):
         if target.is_dir():
             return target
-        command = ["git", "-C", str(_REPOSITORY), "archive", f"{RELEASE_COMMIT}:node"]
+        command = ["git", "-C", str(ROOT), "archive", f"{RELEASE_COMMIT}:node"]
         export = subprocess.run(command, capture_output=True, check=False)
         if export.returncode:
             raise RuntimeError(

@@ -7,14 +7,13 @@ import subprocess
 import sys
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from pathlib import Path
 
 import pytest
 import yaml
 from manifests import containers, find, grants, mapping, mappings, metadata, pod_spec, strings, violations
+from support.paths import ROOT
 from tools import helm
 
-ROOT = Path(__file__).parents[2]
 CHART = ROOT / "deploy" / "helm" / "kingbus"
 EVERYTHING = (
     "watchNamespaces={shop,test}", "metrics.podMonitor=true", "metrics.prometheusRule=true", "metrics.labels.release=x",

@@ -22,6 +22,7 @@ from servers.account import credentials
 from servers.fixtures import Pool
 from servers.repeating import repeating
 from servers.workload import Workload
+from support.paths import ROOT
 from tools import helm
 
 from e2e.local.cluster import Cluster, folder
@@ -32,8 +33,8 @@ from kingbus_node.demo.waiting import wait_until
 from kingbus_operator.api.types import Json
 from kingbus_operator.planning.observed import dig, number
 
-CHART = Path(__file__).parents[2] / "deploy" / "helm" / "kingbus"
-DOCUMENT = Path(__file__).parents[2] / "docs" / "kubernetes.md"
+CHART = ROOT / "deploy" / "helm" / "kingbus"
+DOCUMENT = ROOT / "docs" / "kubernetes.md"
 SYSTEM = "kingbus-system"
 READER, PASSWORD = "reader", "reading"
 T = TypeVar("T")

@@ -16,12 +16,12 @@ from pathlib import Path
 import pytest
 from clusters.lab import contents, notes, until
 from clusters.together import belong_together
+from support.paths import TESTS
 
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
 
-TESTS = Path(__file__).parents[1]
 ROUNDS = 3
 """Of each kind. ``KINGBUS_KILL_ROUNDS`` asks for more."""
 

@@ -18,6 +18,7 @@ from pathlib import Path
 import pytest
 import yaml
 from servers.fixtures import Pool
+from support.paths import ROOT
 
 from kingbus_node.demo.compare import differences
 from kingbus_node.demo.instance import Server
@@ -25,7 +26,6 @@ from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
-ROOT = Path(__file__).parents[2]
 COMPOSE = ROOT / "deploy" / "compose"
 NODES = ("node-1", "node-2", "node-3")
 

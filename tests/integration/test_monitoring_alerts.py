@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 import yaml
+from support.paths import ROOT
 from tools.prometheus import promtool
 
-ROOT = Path(__file__).parents[2]
 MONITORING = ROOT / "deploy" / "monitoring"
 
 

@@ -10,13 +10,13 @@ import json
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass
-from pathlib import Path
 
 import pytest
 import yaml
 from servers.ensemble import Ensemble
 from servers.fixtures import Pool
 from servers.semi_sync import OPTIONS
+from support.paths import ROOT
 from tools import prometheus
 
 from kingbus_node.cluster.certificates import (
@@ -27,7 +27,7 @@ from kingbus_node.cluster.certificates import (
 from kingbus_node.demo.servers import Flavor
 from kingbus_node.demo.waiting import wait_until
 
-MONITORING = Path(__file__).parents[2] / "deploy" / "monitoring"
+MONITORING = ROOT / "deploy" / "monitoring"
 SETTINGS = {"raft": {"election_timeout": "4s"}}  # no election but when a leader is lost, on a busy machine
 SLOWNESS = {
     "KingbusCommitSlow": ("kingbus_raft_commit_seconds", 0.5),

@@ -13,12 +13,13 @@ from pathlib import Path
 
 import pytest
 from clusters.lab import Lab, Node, note, notes, soon, until
+from support.paths import TESTS
 
 from kingbus_node.raft.configuration import Configuration
 from kingbus_node.raft.errors import ChangeRefusedError, RaftError, RestoredError
 from kingbus_node.store.entry import Kind
 
-OLD_DATA = Path(__file__).parents[1] / "clusters" / "data" / "release-0.1.0.tar.xz"
+OLD_DATA = TESTS / "support" / "clusters" / "data" / "release-0.1.0.tar.xz"
 """Logs that nodes of release 0.1.0 have left: of one, and of three that founded a cluster together."""
 
 

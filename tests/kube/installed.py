@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import functools
-from pathlib import Path
 
 import yaml
 from kubernetes.aio.client import Configuration
+from support.paths import ROOT
 
 from kingbus_operator.api import KIND
 from kingbus_operator.api.types import Json
@@ -16,7 +16,7 @@ from kingbus_operator.planning.observed import dig
 from kube.cluster import ControlPlane
 from kube.world import until_allowed
 
-MANIFESTS = Path(__file__).parents[2] / "deploy" / "kustomize"
+MANIFESTS = ROOT / "deploy" / "kustomize"
 NAMESPACE = "kingbus-system"
 _KINDS = {
     "Namespace": "v1/namespaces",

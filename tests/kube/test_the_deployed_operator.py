@@ -24,6 +24,7 @@ import pytest
 import yaml
 from kubernetes.aio.client import Configuration
 from manifests import containers, find, mapping, mappings, metadata, pod_spec
+from support.paths import ROOT
 
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.waiting import wait_until
@@ -34,7 +35,7 @@ from kube.cluster import ControlPlane, kubeconfig
 from kube.installed import until_operator
 from kube.world import Namespace, plain
 
-KUSTOMIZE = Path(__file__).parents[2] / "deploy" / "kustomize"
+KUSTOMIZE = ROOT / "deploy" / "kustomize"
 MONITORING = KUSTOMIZE.parent / "monitoring"
 SYSTEM = "kingbus-system"
 PATHS = {

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
-from typing import Final
 
-ROOT: Final = Path(__file__).parents[2]
+from support.paths import ROOT
 
 
 def statements(document: str, heading: str) -> list[list[str]]:

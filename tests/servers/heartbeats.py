@@ -23,6 +23,8 @@ from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
 
+from support.paths import TESTS
+
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.options import ClusterOptions
@@ -148,7 +150,7 @@ def readers(port: int, count: int, *, greedy: bool) -> Iterator[None]:
     """
     flags = ["--greedy"] * greedy
     command = [sys.executable, "-m", "servers.heartbeats", "--read", str(port), str(count), *flags]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, cwd=_TESTS) as process:
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, cwd=TESTS) as process:
         assert process.stdin is not None
         assert process.stdout is not None
         try:
@@ -158,9 +160,6 @@ def readers(port: int, count: int, *, greedy: bool) -> Iterator[None]:
         finally:
             process.stdin.close()
             process.wait(60)
-
-
-_TESTS = Path(__file__).parents[1]
 
 
 def _read(port: int, count: int, *, greedy: bool) -> None:

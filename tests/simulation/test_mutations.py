@@ -6,6 +6,7 @@ import re
 from pathlib import Path
 
 import pytest
+from support.paths import ROOT
 
 import kingbus_node.raft
 from kingbus_node import fence
@@ -17,7 +18,7 @@ from .mutations import MUTATIONS, SAFETY, Mutation
 from .plots import PLOTS
 from .story import Story
 
-DECISION = Path(__file__).parents[2] / "docs" / "decisions" / "0010-own-raft-core.md"
+DECISION = ROOT / "docs" / "decisions" / "0010-own-raft-core.md"
 RAFT = Path(kingbus_node.raft.__file__).parent
 _NAMED = re.compile(r"``(?P<mutation>[a-z-]+)``, (?:seed|plot) (?P<story>[a-z0-9-]+)")
 

@@ -5,16 +5,14 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
+from support.paths import ROOT
 
 from .__main__ import play
 from .plots import PLOTS
 from .story import Story
 from .world import Rules
-
-ROOT = Path(__file__).parents[2]
 
 
 @pytest.mark.timeout(1800)

@@ -20,11 +20,12 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
+from support.paths import TESTS
+
 from kingbus_node.demo.node_process import Place
 
 from .router import DEVICE, Line
 
-_TESTS = Path(__file__).parents[1]
 _NETWORKS = 512
 _TRIES = 100
 
@@ -162,8 +163,8 @@ class Sites:
         arguments = [f"{name}={namespaces[name]}={self.places[name].address}" for name in self._names]
         self._router = subprocess.Popen(
             [sys.executable, "-m", "sites.router", *arguments],
-            stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env={**os.environ, "PYTHONPATH": str(_TESTS)},
-            cwd=_TESTS,
+            stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env={**os.environ, "PYTHONPATH": str(TESTS)},
+            cwd=TESTS,
         )  # fmt: skip
         self._undo.callback(self._stop_router)
         self._hear("ready")

@@ -21,11 +21,12 @@ import tomllib
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+from support.paths import ROOT
+
 from kingbus_node.demo.packages import PackageError, system_mirrors, unpack
 from kingbus_node.demo.servers import locked
 from tools import ToolMissing, cache_folder
 
-ROOT = Path(__file__).resolve().parents[2]
 VERSION = str(tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"])
 NAME = f"localhost/kingbus:{VERSION}"
 USER = 10001

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from pathlib import Path
 from typing import Any
 
 import golden
+from support.paths import ROOT
 from unit.admin.fakes import FakeNode, FakeOrders
 
 from kingbus_node.admin.descriptions import FIELDS, SCHEMAS
@@ -16,7 +16,7 @@ from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.openapi import Route, document
 from kingbus_node.config import AdminSettings
 
-DOCS = Path(__file__).parents[3] / "docs"
+DOCS = ROOT / "docs"
 
 INTRODUCTION = """\
 # The admin API

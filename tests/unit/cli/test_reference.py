@@ -5,14 +5,14 @@ from __future__ import annotations
 import inspect
 import shlex
 from collections.abc import Iterator
-from pathlib import Path
 
 import click
 import golden
+from support.paths import ROOT
 
 from kingbus_node.cli import main
 
-DOCS = Path(__file__).parents[3] / "docs"
+DOCS = ROOT / "docs"
 
 INTRODUCTION = """\
 # The command line

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 import yaml
+from support.paths import ROOT
 
 from kingbus_node.config import Address, Config, ConfigError, host_name, load, parse, parse_duration, parse_size
 
@@ -384,7 +385,7 @@ def test_every_key_of_the_promised_file_has_a_field() -> None:
 
 
 def test_every_key_is_in_the_documentation() -> None:
-    text = (Path(__file__).parents[3] / "docs" / "configuration.md").read_text()
+    text = (ROOT / "docs" / "configuration.md").read_text()
     missing = [key for key in sorted(keys(parse(SMALLEST, BASE, {}).model_dump())) if f"`{key}`" not in text]
     assert missing == []
 

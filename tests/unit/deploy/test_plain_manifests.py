@@ -7,10 +7,10 @@ import re
 import subprocess
 import sys
 import tomllib
-from pathlib import Path
 
 import yaml
 from manifests import Object, containers, find, grants, mapping, mappings, pod_spec, strings, violations
+from support.paths import ROOT
 
 from kingbus_node import __version__
 from kingbus_operator.api.types import Cluster
@@ -19,7 +19,6 @@ from kingbus_operator.build.common import Certificates, Inputs
 from kingbus_operator.build.objects import objects
 from kingbus_operator.kube.resources import OPTIONAL, RESOURCES
 
-ROOT = Path(__file__).parents[3]
 KUSTOMIZE = ROOT / "deploy" / "kustomize"
 CHART = ROOT / "deploy" / "helm" / "kingbus"
 

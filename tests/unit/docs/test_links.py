@@ -6,8 +6,8 @@ import re
 from pathlib import Path
 
 import pytest
+from support.paths import ROOT
 
-ROOT = Path(__file__).parents[3]
 PAGES = sorted(page for page in ROOT.glob("**/*.md") if not {".venv", "node_modules"} & {*page.parts})
 _LINK = re.compile(r"\[(?P<text>[^\]]*)\]\((?P<to>(?!https?:|mailto:)[^)\s]*)\)")
 

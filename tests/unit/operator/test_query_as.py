@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 import yaml
+from support.paths import ROOT
 from unit.operator.test_observing import look, secret
 from unit.operator.test_the_builders import inputs, made
 from unit.operator.world import desired
@@ -21,7 +21,6 @@ from kingbus_operator.planning.observed import dig
 from kingbus_operator.planning.plan import plan
 from kingbus_operator.shell.observe import values
 
-ROOT = Path(__file__).parents[3]
 READER = {"name": "reader"}
 
 

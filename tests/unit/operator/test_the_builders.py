@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 import yaml
+from support.paths import ROOT
 from unit.operator.world import desired
 
 from kingbus_node.config import Config, parse
@@ -22,8 +23,6 @@ from kingbus_operator.build.statefulset import pod_template, template_version
 from kingbus_operator.kube.resources import OPTIONAL
 from kingbus_operator.planning.difference import differences, stamped
 from kingbus_operator.planning.observed import dig
-
-ROOT = Path(__file__).parents[3]
 
 
 def inputs(**changes: object) -> Inputs:

@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 import yaml
 from pydantic import ValidationError
+from support.paths import ROOT
 
 from kingbus_operator.api.crd import definition, text
 from kingbus_operator.api.types import Cluster, Json, Spec, StartFrom
-
-ROOT = Path(__file__).parents[3]
 
 
 def _nodes(schema: object, path: str = "") -> Iterator[tuple[str, Json]]:

@@ -1,0 +1,1 @@
+"""Helpers that tests, stress runs and benchmarks share."""
