@@ -51,20 +51,16 @@ from kingbus_node.fence import Fence
 from kingbus_node.kube.leader_service import LeaderService
 from kingbus_node.kube.own_cluster import own_cluster
 from kingbus_node.kube.source_service import SourceService
-from kingbus_node.leader.away import away
 from kingbus_node.leader.failover import Failover
-from kingbus_node.leader.floors import ReplicaFloors
-from kingbus_node.leader.keeper import (
-    NO_ARCHIVE,
-    RetentionKeeper,
-    policy_of,
-)
 from kingbus_node.leader.orders import Orders
 from kingbus_node.leader.promotion import is_primary
 from kingbus_node.leader.reading import LeaderWork
-from kingbus_node.leader.room import Room
 from kingbus_node.leader.switching import Switching
 from kingbus_node.raft.errors import ConsensusError, RestoredError
+from kingbus_node.retention.connected_replicas import ReplicaFloors
+from kingbus_node.retention.controller import NO_ARCHIVE, RetentionKeeper, policy_of
+from kingbus_node.retention.disconnected_replicas import away
+from kingbus_node.retention.disk_budget import Room
 from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.serve.passthrough.route import Route, UnavailableError, current_route
 from kingbus_node.serve.remembered import RememberedFile

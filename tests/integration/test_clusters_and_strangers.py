@@ -40,10 +40,10 @@ from kingbus_node.cluster.tls import (
     PeerTlsError,
 )
 from kingbus_node.leader.by_leader import ByLeader
-from kingbus_node.leader.keeper import RetentionKeeper
-from kingbus_node.leader.retention import RetentionPolicy
 from kingbus_node.raft.errors import ChangeRefusedError
 from kingbus_node.raft.messages import TimeoutNow
+from kingbus_node.retention.controller import RetentionKeeper
+from kingbus_node.retention.policy import RetentionPolicy
 
 PEER = "10.255.255.1:7401"
 

@@ -16,19 +16,11 @@ from unit.store.samples import Source
 
 from kingbus_node.cluster.hello import Hello
 from kingbus_node.config import AdminSettings
-from kingbus_node.leader import floors
-from kingbus_node.leader.floors import (
-    EVERYTHING,
-    ReplicaFloors,
-)
-from kingbus_node.leader.keeper import (
-    RetentionKeeper,
-)
 from kingbus_node.leader.orders import Orders
-from kingbus_node.leader.retention import (
-    NOTHING,
-    RetentionPolicy,
-)
+from kingbus_node.retention import connected_replicas
+from kingbus_node.retention.connected_replicas import EVERYTHING, ReplicaFloors
+from kingbus_node.retention.controller import RetentionKeeper
+from kingbus_node.retention.policy import NOTHING, RetentionPolicy
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.store.reader import LogReader
 from kingbus_node.util.declined import Declined
@@ -149,7 +141,7 @@ def test_what_a_replica_of_any_node_needs_stays(lab: Lab) -> None:
 
 def test_a_node_that_does_not_answer_counts_as_needing_everything(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     released = threading.Event()
-    monkeypatch.setattr(floors, "_SECONDS", 1.0)
+    monkeypatch.setattr(connected_replicas, "_SECONDS", 1.0)
     story = Keepers(lab)
     leader = lab.leader()
     follower = next(node for node in story.nodes if node is not leader)
@@ -157,7 +149,7 @@ def test_a_node_that_does_not_answer_counts_as_needing_everything(lab: Lab, monk
     def hang(_connection: socket.socket, _peer: Hello) -> None:
         released.wait(60)
 
-    follower.cluster.serve_streams(floors.STREAM, hang)
+    follower.cluster.serve_streams(connected_replicas.STREAM, hang)
     try:
         assert EVERYTHING in ReplicaFloors(leader.cluster, list)()
         assert story.keepers[leader.name].run_once().cut is None

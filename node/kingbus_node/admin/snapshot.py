@@ -30,9 +30,9 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.roster import MemberStatus
 from kingbus_node.config import Address, Config
-from kingbus_node.leader.away import Losing
 from kingbus_node.leader.protection import Protection
 from kingbus_node.leader.source_view import Source, source_view
+from kingbus_node.retention.disconnected_replicas import Losing
 from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.serve.supervisor import Supervisor
 from kingbus_node.source.reader import SourceState, SourceStatus

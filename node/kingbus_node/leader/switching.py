@@ -16,7 +16,6 @@ from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.reign import Reign
 from kingbus_node.config import Config, ConfigError
 from kingbus_node.leader.by_leader import undecided
-from kingbus_node.leader.keeper import PurgeUnfinishedError
 from kingbus_node.leader.promotion import FACT_OPENED
 from kingbus_node.leader.reading import LeaderWork
 from kingbus_node.raft.errors import (
@@ -27,6 +26,7 @@ from kingbus_node.raft.errors import (
     DeadlineError,
     NotLeaderError,
 )
+from kingbus_node.retention.controller import PurgeUnfinishedError
 from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.source import settings
 from kingbus_node.source.checks import OWN_REPLICA, Replica

@@ -8,8 +8,8 @@ from contextlib import closing
 import pytest
 from unit.leader.test_keeper import Node
 
-from kingbus_node.leader.retention import RetentionPolicy
 from kingbus_node.raft.errors import ChangeRefusedError
+from kingbus_node.retention.policy import RetentionPolicy
 
 
 @pytest.fixture

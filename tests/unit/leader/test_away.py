@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from kingbus_node.leader.away import Away, Losing, away, losing
-from kingbus_node.leader.retention import RetentionPolicy, SegmentUse
+from kingbus_node.retention.disconnected_replicas import Away, Losing, away, losing
+from kingbus_node.retention.policy import RetentionPolicy, SegmentUse
 from kingbus_node.serve.connections import ReplicaReport
 
 HOUR = 3600.0

@@ -17,19 +17,12 @@ from unit.store.samples import UUID, Source, append, executed, started, write
 
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.config import Retention, StorageSettings
-from kingbus_node.leader import keeper as keeper_module
-from kingbus_node.leader.away import Away
-from kingbus_node.leader.keeper import (
-    PurgeUnfinishedError,
-    RetentionKeeper,
-    policy_of,
-)
-from kingbus_node.leader.purging import Purger
-from kingbus_node.leader.retention import (
-    Decision,
-    RetentionPolicy,
-)
 from kingbus_node.raft.errors import NotLeaderError
+from kingbus_node.retention import controller as keeper_module
+from kingbus_node.retention.controller import PurgeUnfinishedError, RetentionKeeper, policy_of
+from kingbus_node.retention.disconnected_replicas import Away
+from kingbus_node.retention.planner import Purger
+from kingbus_node.retention.policy import Decision, RetentionPolicy
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.store.entry import Entry
 from kingbus_node.store.errors import PurgedError, UnknownLogError
@@ -394,7 +387,7 @@ def test_the_policy_is_the_configurations() -> None:
 
 
 def test_who_has_left_any_node_is_waited_for_and_not_for_ever(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kingbus_node.leader.away.MARGIN", 8000)
+    monkeypatch.setattr("kingbus_node.retention.disconnected_replicas.MARGIN", 8000)
     known: list[Away] = []
     theirs = Away("x", "cdc", node.start_of(7) + 2, 10.0)
     policy = RetentionPolicy(max_bytes=1, keep_for_replicas_for=60.0)

@@ -10,10 +10,7 @@ import pytest
 from unit.store.samples import started, write
 from unit.store.test_recovery import no_space
 
-from kingbus_node.leader.purging import (
-    PurgePlan,
-    Purger,
-)
+from kingbus_node.retention.planner import PurgePlan, Purger
 from kingbus_node.store import catalogue as catalogue_module
 
 

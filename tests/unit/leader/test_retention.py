@@ -6,13 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kingbus_node.leader.retention import (
-    NOTHING,
-    Decision,
-    RetentionPolicy,
-    SegmentUse,
-    decide,
-)
+from kingbus_node.retention.policy import NOTHING, Decision, RetentionPolicy, SegmentUse, decide
 
 DAY = 86400.0
 

@@ -22,7 +22,7 @@ from hypothesis import strategies as st
 from unit.store.kills import ends_before_kill
 from unit.store.samples import CANCEL, NOOP, Source, append, examples, executed, started, write
 
-from kingbus_node.leader.purging import Purger
+from kingbus_node.retention.planner import Purger
 from kingbus_node.store import active as active_module
 from kingbus_node.store import catalogue as catalogue_module
 from kingbus_node.store import commits as commits_module

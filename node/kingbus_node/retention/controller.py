@@ -25,20 +25,10 @@ from typing import Final
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.reign import Reign
 from kingbus_node.config import StorageSettings
-from kingbus_node.leader import away
-from kingbus_node.leader.purging import (
-    NothingGoes,
-    PurgePlan,
-    Purger,
-)
-from kingbus_node.leader.retention import (
-    NOTHING,
-    Decision,
-    RetentionPolicy,
-    SegmentUse,
-    decide,
-)
 from kingbus_node.raft.errors import ChangeRefusedError, ConsensusError
+from kingbus_node.retention import disconnected_replicas
+from kingbus_node.retention.planner import NothingGoes, PurgePlan, Purger
+from kingbus_node.retention.policy import NOTHING, Decision, RetentionPolicy, SegmentUse, decide
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.store.catalogue import CatalogueReader, FileInfo
 from kingbus_node.store.errors import StoreError
@@ -101,7 +91,7 @@ class RetentionKeeper:
         purged: Callable[[], int] = _enough_room,
         archived: Callable[[], int | None] = _no_archive,
         on_hole: Callable[[str], None] = logger.error,
-        readers_away: Callable[[], Sequence[away.Away]] = tuple,
+        readers_away: Callable[[], Sequence[disconnected_replicas.Away]] = tuple,
         ask_for_readers: Callable[[], object] = _nobody,
         room: Callable[[], int | None] = lambda: None,
         in_archive: Callable[[int], bool] = lambda _: True,
@@ -131,7 +121,7 @@ class RetentionKeeper:
         self._ask_for_readers = ask_for_readers
         self._room = room
         self._in_archive = in_archive
-        self.losing: list[away.Losing] = []
+        self.losing: list[disconnected_replicas.Losing] = []
         """On the leader: the disconnected readers whose binlogs will be purged soon."""
         self._known = time.monotonic()  # when the archive's progress was last known
         self._interval = interval
@@ -164,7 +154,7 @@ class RetentionKeeper:
             segments, free_bytes = self._purger.survey(now), self._space.free_bytes()
             self._watch(segments)
             archived = self._archived()
-            self.losing = away.losing(self._away(), segments, policy) if archived == NO_ARCHIVE else []
+            self.losing = disconnected_replicas.losing(self._away(), segments, policy) if archived == NO_ARCHIVE else []
             if archived is not None:
                 self._known = time.monotonic()
             if archived == NO_ARCHIVE:  # local knowledge first: no RPCs while a reader holds the purge back
@@ -195,7 +185,7 @@ class RetentionKeeper:
 
     def _sparing(self, segments: Sequence[SegmentUse], free_bytes: int, connected: Sequence[int]) -> Decision:
         """Decide what to purge without an archive, sparing the `connected` positions and disconnected readers."""
-        absent = away.floors(self._away(), segments, self._policy)
+        absent = disconnected_replicas.floors(self._away(), segments, self._policy)
         if absent and decide(segments, self._policy, free_bytes, absent).held is not None:
             absent = [max(*absent, self._needed(segments, free_bytes))]
         return decide(segments, self._policy, free_bytes, [*connected, *absent])

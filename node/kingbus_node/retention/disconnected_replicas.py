@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus_node.leader.retention import RetentionPolicy, SegmentUse
+from kingbus_node.retention.policy import RetentionPolicy, SegmentUse
 from kingbus_node.serve.connections import ReplicaReport
 
 MARGIN: Final = 64 << 20

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus_node.leader.retention import SegmentUse
+from kingbus_node.retention.policy import SegmentUse
 from kingbus_node.store.catalogue import CatalogueReader, FileInfo
 from kingbus_node.store.entry import Entry
 from kingbus_node.store.errors import CorruptLogError, StoreError, UnknownLogError

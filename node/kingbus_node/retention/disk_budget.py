@@ -11,7 +11,7 @@ from typing import Final
 
 from kingbus_node.cluster import asking
 from kingbus_node.cluster.cluster import Cluster
-from kingbus_node.leader.keeper import TIGHT
+from kingbus_node.retention.controller import TIGHT
 from kingbus_node.store.log import Log
 
 _STREAM: Final = "room"

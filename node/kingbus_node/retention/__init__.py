@@ -1,0 +1,1 @@
+"""Retention: decides which binlogs may be purged, and purges them."""
