@@ -1,7 +1,7 @@
 """A source whose connections are cut inside transactions, and the reader that each leader has of it.
 
 The source has an endless row of transactions, each of one or more parts, which are an entry each. The reader does in
-short what `kingbus_node.leader.reading` does, by the real `Reign`: it begins when that begins its work, cancels what an
+short what `kingbus_node.ingest.manager` does, by the real `Reign`: it begins when that begins its work, cancels what an
 earlier one left open, goes on behind the last whole transaction of the committed log, and ends with its reign. What
 comes of it is checked by the ledger: whole transactions, each once, in the source's order.
 """
@@ -87,7 +87,7 @@ class Source:
 
 
 class Reader:
-    """Of one reign. The rules of `kingbus_node.leader.reading` are methods, so that a mutation can break one."""
+    """Of one reign. The rules of `kingbus_node.ingest.manager` are methods, so that a mutation can break one."""
 
     def __init__(self, source: Source, node: Node, reign: Reign) -> None:
         self.source = source

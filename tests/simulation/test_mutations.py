@@ -11,7 +11,7 @@ from support.paths import ROOT
 import kingbus_node.raft
 from kingbus_node import fence
 from kingbus_node.cluster import reign
-from kingbus_node.leader import reading as leader
+from kingbus_node.ingest import manager as leader
 
 from .checks import ViolationError
 from .mutations import MUTATIONS, SAFETY, Mutation

@@ -21,7 +21,7 @@ from prometheus_client.registry import Collector
 
 from kingbus_node.admin.verdict import judge
 from kingbus_node.admin.views import Counters, Health, Node, Replica, Status
-from kingbus_node.leader.source_view import StateName
+from kingbus_node.ingest.status import StateName
 from kingbus_node.serve.latency import BUCKETS, LatencyHistogram
 
 CONTENT_TYPE = CONTENT_TYPE_PLAIN_0_0_4

@@ -28,6 +28,8 @@ from typing import Final
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.reign import Reign
 from kingbus_node.config import Address, Config, ConfigError, SourceSettings
+from kingbus_node.ingest.manager import LeaderWork
+from kingbus_node.ingest.switch import Switching, explained
 from kingbus_node.leader.dry_run import planned_steps
 from kingbus_node.leader.minding import Minding
 from kingbus_node.leader.promoting import Progress, Promoting, blocked
@@ -43,10 +45,8 @@ from kingbus_node.leader.promotion import (
     is_primary,
 )
 from kingbus_node.leader.protection import COMMITS_WAIT, FACT_LACK, NOT_YET, WAS_PROTECTED, Protection, listed, troubles
-from kingbus_node.leader.reading import LeaderWork
 from kingbus_node.leader.rejoin import rejoin
 from kingbus_node.leader.servers import WRITTEN, Servers
-from kingbus_node.leader.switching import Switching, explained
 from kingbus_node.leader.watching import Seen
 from kingbus_node.raft.errors import ConsensusError, DeadlineError, NotLeaderError, UndecidedError
 from kingbus_node.source.commit_monitor import STALLED

@@ -18,10 +18,10 @@ from kingbus_node.cluster import asking
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.reign import Reign
 from kingbus_node.config import Address
+from kingbus_node.ingest.manager import LeaderWork
 from kingbus_node.leader.promoting import Progress, Promoting
 from kingbus_node.leader.promotion import FACT_NEXT, FACT_OPENED, FACT_PROTECTED, Promotion, events_of
 from kingbus_node.leader.protection import FACT_LACK, listed, why_open
-from kingbus_node.leader.reading import LeaderWork
 from kingbus_node.leader.servers import Servers
 from kingbus_node.source.errors import Refused, SourceError
 from kingbus_node.source.managed import Door, Look

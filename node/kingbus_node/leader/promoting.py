@@ -14,6 +14,8 @@ from typing import Final
 
 from kingbus_node.cluster.reign import Reign
 from kingbus_node.config import Address
+from kingbus_node.ingest.manager import LeaderWork
+from kingbus_node.ingest.switch import Switching, explained
 from kingbus_node.leader.promotion import (
     FACT_EVENTS,
     FACT_FINISHED,
@@ -27,10 +29,8 @@ from kingbus_node.leader.promotion import (
     events_of,
 )
 from kingbus_node.leader.protection import listed, why_not_replica
-from kingbus_node.leader.reading import LeaderWork
 from kingbus_node.leader.rejoin import rejoin
 from kingbus_node.leader.servers import Servers
-from kingbus_node.leader.switching import Switching, explained
 from kingbus_node.source.connection import QueryError
 from kingbus_node.source.errors import Disconnected, SourceError
 from kingbus_node.source.managed import COMMITS, LOCKED, Door, ManagedServer

@@ -13,6 +13,7 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.reign import Reign
 from kingbus_node.config import Address, Config, SourceSettings
+from kingbus_node.ingest.manager import LeaderWork
 from kingbus_node.leader.promotion import FACT_PROMOTION, FACT_PROTECTED, FACT_UPSTREAM, Promotion
 from kingbus_node.leader.protection import (
     FACT_BEGIN_CLOSED,
@@ -25,7 +26,6 @@ from kingbus_node.leader.protection import (
     listed,
     troubles_of_candidate,
 )
-from kingbus_node.leader.reading import LeaderWork
 from kingbus_node.leader.watching import Seen, Watching
 from kingbus_node.raft.errors import DeadlineError
 from kingbus_node.source.managed import FILTERED, Look, ManagedServer, Upstream

@@ -43,10 +43,10 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.scan import COMPLETE, OFFSET_MASK, Bools, Events, Ints, format_checksum, packet_lengths
 from kingbus_node.binlog.transactions import TransactionTracker
 from kingbus_node.source.checks import SourceFacts
+from kingbus_node.source.entry_builder import Batch, FrameEvents, Pile, Piles, Tally
 from kingbus_node.source.errors import Diverged, StreamError
 from kingbus_node.source.framing import Frame, Framer
 from kingbus_node.source.names import comes_after, served_name
-from kingbus_node.source.piles import Batch, FrameEvents, Pile, Piles, Tally
 from kingbus_node.source.resume import Plan, came_again, sent_again
 from kingbus_node.source.scalar import ScalarParser
 from kingbus_node.store.entry import MAX_NAME, WHOLE, Entry, Flag, Kind, Meta, SourceFile

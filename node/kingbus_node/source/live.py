@@ -15,10 +15,10 @@ from contextlib import AbstractContextManager
 from typing import TypeAlias
 
 from kingbus_node.source.batch import Batcher
+from kingbus_node.source.entry_builder import Batch
 from kingbus_node.source.framing import Framer
 from kingbus_node.source.link import DumpSocket
-from kingbus_node.source.outbox import Outbox
-from kingbus_node.source.piles import Batch
+from kingbus_node.source.proposal_queue import Outbox
 from kingbus_node.source.scalar import SCALAR_BYTES
 from kingbus_node.store.entry import Entry
 

@@ -49,6 +49,7 @@ from kingbus_node.source.checks import (
 )
 from kingbus_node.source.compression import UNCOMPRESSED
 from kingbus_node.source.connection import QueryError, SourceConnection
+from kingbus_node.source.entry_builder import Tally
 from kingbus_node.source.errors import (
     Disconnected,
     Diverged,
@@ -60,12 +61,11 @@ from kingbus_node.source.errors import (
     StreamError,
 )
 from kingbus_node.source.framing import Buffers, Framer
-from kingbus_node.source.likeness import refuse_unlike
+from kingbus_node.source.gtid_reuse import refuse_unlike
 from kingbus_node.source.link import DumpSocket
 from kingbus_node.source.live import Lender, LiveIngest
 from kingbus_node.source.names import following
-from kingbus_node.source.outbox import Outbox, Proposer
-from kingbus_node.source.piles import Tally
+from kingbus_node.source.proposal_queue import Outbox, Proposer
 from kingbus_node.source.refusals import meaning_of
 from kingbus_node.source.requests import semi_sync_ack
 from kingbus_node.source.resume import (

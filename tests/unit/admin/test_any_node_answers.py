@@ -19,7 +19,7 @@ from kingbus_node.admin.http import AdminServer
 from kingbus_node.admin.peers import cut_off
 from kingbus_node.admin.views import Binlog, Member, Replica, Role, Verdict
 from kingbus_node.config import AdminTls
-from kingbus_node.leader.source_view import Source
+from kingbus_node.ingest.status import Source
 
 NAMES = ("node-1", "node-2", "node-3")
 

@@ -9,7 +9,7 @@ from unit.admin.fakes import REPLICA, STATUS, FakeNode
 
 from kingbus_node.admin.metrics import Metrics, snapshot
 from kingbus_node.admin.views import Copying, Counters
-from kingbus_node.leader.source_view import Source
+from kingbus_node.ingest.status import Source
 from kingbus_node.serve.latency import LatencyHistogram
 
 PROMISED = [

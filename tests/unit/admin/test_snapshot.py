@@ -13,7 +13,7 @@ from kingbus_node.admin.snapshot import (
 )
 from kingbus_node.admin.views import Binlog
 from kingbus_node.config import Address
-from kingbus_node.leader.source_view import source_view
+from kingbus_node.ingest.status import source_view
 from kingbus_node.source.reader import SourceState, SourceStatus
 from kingbus_node.store.state import FACT_SETTINGS, LogState
 

@@ -10,7 +10,7 @@ import pytest
 from servers.documents import ROOT
 from unit.serve.fakes import FakeNeighbours, FakeView
 
-from kingbus_node.leader import variable_refresh
+from kingbus_node.ingest import variable_refresh
 from kingbus_node.serve.facts import SessionFacts
 from kingbus_node.serve.sql import answers, expressions, statements, variable_tables
 from kingbus_node.serve.sql.lexer import Dialect

@@ -21,15 +21,15 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster.reign import ReignListener
 from kingbus_node.config import Address, Config
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.leader import reading as leader
-from kingbus_node.leader.reading import LeaderWork
+from kingbus_node.ingest import manager as leader
+from kingbus_node.ingest.manager import LeaderWork
+from kingbus_node.ingest.source_probe import Witness
 from kingbus_node.raft.errors import (
     ConsensusError,
     NotLeaderError,
 )
 from kingbus_node.source.reader import SourceReader, SourceState
 from kingbus_node.source.settings import Switch, changed, seed, stopped, switched
-from kingbus_node.source.witness import Witness
 from kingbus_node.store.entry import Entry, Flag, Json, Kind, Meta
 from kingbus_node.store.state import FACT_CLUSTER_UUID, FACT_SETTINGS
 

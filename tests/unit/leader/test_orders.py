@@ -18,12 +18,13 @@ from kingbus_node.binlog.constants import ChecksumAlgorithm, Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.cluster.roster import MemberKind
 from kingbus_node.config import Address, Config, SourceSettings, parse
-from kingbus_node.leader import switching as module
+from kingbus_node.ingest import switch as module
+from kingbus_node.ingest.preflight import Survey
+from kingbus_node.ingest.switch import Switching
 from kingbus_node.leader.by_leader import LeaderlessError
 from kingbus_node.leader.facts import Facts
 from kingbus_node.leader.failover import Failover
 from kingbus_node.leader.orders import Orders
-from kingbus_node.leader.switching import Switching
 from kingbus_node.raft.errors import ChangeRefusedError, NotLeaderError
 from kingbus_node.serve.connections import ConnectionTable
 from kingbus_node.serve.sql.view import PurgeOutcome
@@ -32,7 +33,6 @@ from kingbus_node.source.errors import Disconnected
 from kingbus_node.source.errors import Refused as SourceRefused
 from kingbus_node.source.reader import SourceState, SourceStatus
 from kingbus_node.source.settings import Switch, seed
-from kingbus_node.source.survey import Survey
 from kingbus_node.store.entry import Entry, Kind
 from kingbus_node.store.errors import UnknownLogError
 from kingbus_node.store.state import FACT_SETTINGS, LogState

@@ -10,8 +10,8 @@ import pytest
 
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.errors import NoRoomError, NotLeaderError
-from kingbus_node.source.outbox import DEPTH, INLINE, Outbox
-from kingbus_node.source.piles import Batch
+from kingbus_node.source.entry_builder import Batch
+from kingbus_node.source.proposal_queue import DEPTH, INLINE, Outbox
 from kingbus_node.store.entry import Entry, Kind
 
 PATIENCE = 60.0

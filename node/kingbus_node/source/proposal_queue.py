@@ -20,7 +20,7 @@ from typing import Final, Protocol, Self
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import commit_time
 from kingbus_node.binlog.scan import EVENT_AT
-from kingbus_node.source.piles import Batch
+from kingbus_node.source.entry_builder import Batch
 from kingbus_node.store.entry import Entry, Flag
 
 INLINE: Final = 256 << 10

@@ -15,9 +15,10 @@ from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.reign import Reign
 from kingbus_node.config import Config, ConfigError
+from kingbus_node.ingest.manager import LeaderWork
+from kingbus_node.ingest.preflight import LogEnd, Survey, reused, survey
 from kingbus_node.leader.by_leader import undecided
 from kingbus_node.leader.promotion import FACT_OPENED
-from kingbus_node.leader.reading import LeaderWork
 from kingbus_node.raft.errors import (
     ChangeRefusedError,
     ConsensusClosedError,
@@ -34,7 +35,6 @@ from kingbus_node.source.errors import Disconnected, SourceError
 from kingbus_node.source.errors import Refused as SourceRefused
 from kingbus_node.source.managed import LateError
 from kingbus_node.source.resume import ReadableLog, forgotten, known_identity, never_logged
-from kingbus_node.source.survey import LogEnd, Survey, reused, survey
 from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import UnknownLogError
 from kingbus_node.store.state import FACT_CLUSTER_UUID, FACT_SETTINGS, LogState

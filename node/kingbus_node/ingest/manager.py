@@ -32,9 +32,10 @@ from typing import Final
 from kingbus_node.cluster.feed import Feed
 from kingbus_node.cluster.reign import Reign
 from kingbus_node.config import Config, ConfigError, SourceSettings
+from kingbus_node.ingest.source_probe import Witness
+from kingbus_node.ingest.variable_refresh import VariableRefresher
 from kingbus_node.leader.facts import Facts
 from kingbus_node.leader.promotion import FACT_PROMOTION, FACT_PROTECTED
-from kingbus_node.leader.variable_refresh import VariableRefresher
 from kingbus_node.raft.errors import (
     ConsensusClosedError,
     ConsensusError,
@@ -57,7 +58,6 @@ from kingbus_node.source.settings import (
     seed,
 )
 from kingbus_node.source.variables import row_logging_warnings
-from kingbus_node.source.witness import Witness
 from kingbus_node.store.entry import Entry, Json, Kind
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.store.state import FACT_CLUSTER_UUID, FACT_SETTINGS, FACT_UNTOLD

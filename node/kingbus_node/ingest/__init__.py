@@ -1,0 +1,1 @@
+"""Ingest: the leader replicates from the source, or switches to another source."""
