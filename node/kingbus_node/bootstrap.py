@@ -33,8 +33,8 @@ from kingbus_node.archive.parcels import Parcels
 from kingbus_node.archive.shelf import unpack
 from kingbus_node.cluster.cluster import CLAIM_SECONDS, Cluster
 from kingbus_node.config import Config
+from kingbus_node.failover.state import FACT_OPENED, FACT_PROMOTION, FACT_PROTECTED
 from kingbus_node.ingest.switch import PATIENCE, explained
-from kingbus_node.leader.promotion import FACT_OPENED, FACT_PROMOTION, FACT_PROTECTED
 from kingbus_node.raft.configuration import Configuration, Member
 from kingbus_node.source import settings
 from kingbus_node.store.entry import Entry, Flag, Json, Kind, Meta, parse, prepare

@@ -47,15 +47,15 @@ from kingbus_node.cluster import asking
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.options import ClusterOptions, PeerTlsError
 from kingbus_node.config import Address, Config, ConfigError, load
+from kingbus_node.failover.controller import Failover
+from kingbus_node.failover.state import is_primary
 from kingbus_node.fence import Fence
 from kingbus_node.ingest.manager import LeaderWork
 from kingbus_node.ingest.switch import Switching
 from kingbus_node.kube.leader_service import LeaderService
 from kingbus_node.kube.own_cluster import own_cluster
 from kingbus_node.kube.source_service import SourceService
-from kingbus_node.leader.failover import Failover
 from kingbus_node.leader.orders import Orders
-from kingbus_node.leader.promotion import is_primary
 from kingbus_node.raft.errors import ConsensusError, RestoredError
 from kingbus_node.retention.connected_replicas import ReplicaFloors
 from kingbus_node.retention.controller import NO_ARCHIVE, RetentionKeeper, policy_of

@@ -17,7 +17,7 @@ from kingbus_node.demo.instance import Server, connect
 from kingbus_node.demo.managed import ADMINISTRATOR, ADMINISTRATORS_PASSWORD, APPLICATION, accounts
 from kingbus_node.demo.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.servers import Flavor
-from kingbus_node.source.managed import Door, ManagedServer
+from kingbus_node.failover.managed import Door, ManagedServer
 
 
 def managed(server: Server, folder: Path) -> ManagedServer:

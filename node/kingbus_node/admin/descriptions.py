@@ -11,7 +11,7 @@ from typing import Any, Final
 from pydantic.json_schema import GenerateJsonSchema
 
 from kingbus_node.admin import bodies, views
-from kingbus_node.leader.promotion import Promoted
+from kingbus_node.failover.state import Promoted
 from kingbus_node.retention.disconnected_replicas import Losing
 
 _PUBLISHED_NAMES: Final = {

@@ -50,10 +50,10 @@ from kingbus_node.admin.views import (
     Status,
 )
 from kingbus_node.config import Address, AdminSettings
+from kingbus_node.failover.state import Primary, Promoted
 from kingbus_node.ingest.status import SourceDetails
 from kingbus_node.leader.by_leader import LeaderlessError
 from kingbus_node.leader.orders import Orders
-from kingbus_node.leader.promotion import Primary, Promoted
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.store.errors import LaterError, StoreError
 from kingbus_node.util import pem

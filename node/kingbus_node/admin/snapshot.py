@@ -30,8 +30,8 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.roster import MemberStatus
 from kingbus_node.config import Address, Config
+from kingbus_node.failover.protection import Protection
 from kingbus_node.ingest.status import Source, source_view
-from kingbus_node.leader.protection import Protection
 from kingbus_node.retention.disconnected_replicas import Losing
 from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.serve.supervisor import Supervisor

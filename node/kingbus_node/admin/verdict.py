@@ -12,7 +12,7 @@ from typing import Final
 
 from kingbus_node.admin.findings import Finding, findings_of, merge, summarize
 from kingbus_node.admin.views import Health, Member, Status, Verdict
-from kingbus_node.leader.protection import COMMITS_WAIT, NOT_YET, WAS_PROTECTED
+from kingbus_node.failover.protection import COMMITS_WAIT, NOT_YET, WAS_PROTECTED
 from kingbus_node.raft.errors import NO_ROOM
 from kingbus_node.source.commit_monitor import STALLED
 from kingbus_node.store.entry import Json

@@ -15,8 +15,8 @@ from typing import Literal, Protocol
 
 from kingbus_node.admin.bodies import Birth
 from kingbus_node.admin.findings import Finding
+from kingbus_node.failover.protection import Protection
 from kingbus_node.ingest.status import Source
-from kingbus_node.leader.protection import Protection
 from kingbus_node.retention.disconnected_replicas import Losing
 from kingbus_node.serve.latency import LatencyHistogram
 from kingbus_node.store.entry import Json

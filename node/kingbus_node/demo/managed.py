@@ -12,7 +12,7 @@ from kingbus_node.demo.instance import REPLICATION_USER, Options, Server
 from kingbus_node.demo.replication import Upstream, replicate
 from kingbus_node.demo.servers import Flavor, ServerBinaries
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.source.managed import CLOSED, SERVERS, definer_privilege
+from kingbus_node.failover.managed import CLOSED, SERVERS, definer_privilege
 
 __all__ = [
     "ADMINISTRATOR",

@@ -32,10 +32,10 @@ from typing import Final
 from kingbus_node.cluster.feed import Feed
 from kingbus_node.cluster.reign import Reign
 from kingbus_node.config import Config, ConfigError, SourceSettings
+from kingbus_node.failover.state import FACT_PROMOTION, FACT_PROTECTED
 from kingbus_node.ingest.source_probe import Witness
 from kingbus_node.ingest.variable_refresh import VariableRefresher
 from kingbus_node.leader.facts import Facts
-from kingbus_node.leader.promotion import FACT_PROMOTION, FACT_PROTECTED
 from kingbus_node.raft.errors import (
     ConsensusClosedError,
     ConsensusError,

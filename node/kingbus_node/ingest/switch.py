@@ -15,10 +15,11 @@ from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.reign import Reign
 from kingbus_node.config import Config, ConfigError
+from kingbus_node.failover.managed import LateError
+from kingbus_node.failover.state import FACT_OPENED
 from kingbus_node.ingest.manager import LeaderWork
 from kingbus_node.ingest.preflight import LogEnd, Survey, reused, survey
 from kingbus_node.leader.by_leader import undecided
-from kingbus_node.leader.promotion import FACT_OPENED
 from kingbus_node.raft.errors import (
     ChangeRefusedError,
     ConsensusClosedError,
@@ -33,7 +34,6 @@ from kingbus_node.source import settings
 from kingbus_node.source.checks import OWN_REPLICA, Replica
 from kingbus_node.source.errors import Disconnected, SourceError
 from kingbus_node.source.errors import Refused as SourceRefused
-from kingbus_node.source.managed import LateError
 from kingbus_node.source.resume import ReadableLog, forgotten, known_identity, never_logged
 from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import UnknownLogError

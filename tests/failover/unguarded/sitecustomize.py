@@ -21,7 +21,7 @@ from types import ModuleType
 
 WHAT, PAUSE = os.environ.get("FAILOVER_UNGUARDED", ""), os.environ.get("FAILOVER_PAUSE", "")
 PAUSE_AT = os.environ.get("FAILOVER_PAUSE_AT", "read_only = 0")
-MODULES = "kingbus_node.source.managed", "kingbus_node.source.connection", "kingbus_node.leader.minding"
+MODULES = "kingbus_node.failover.managed", "kingbus_node.source.connection", "kingbus_node.failover.reconciler"
 
 
 class Changed(MetaPathFinder):

@@ -23,9 +23,9 @@ from kingbus_node.admin.views import (
 )
 from kingbus_node.cluster.cluster import Born
 from kingbus_node.cluster.roster import MemberKind
+from kingbus_node.failover.protection import Candidate, Protection
+from kingbus_node.failover.state import Primary, Promoted, Step
 from kingbus_node.ingest.status import Source, SourceDetails, SourceSettings
-from kingbus_node.leader.promotion import Primary, Promoted, Step
-from kingbus_node.leader.protection import Candidate, Protection
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.store.entry import Json
 from kingbus_node.util.declined import Declined

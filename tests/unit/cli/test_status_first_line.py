@@ -11,7 +11,7 @@ from unit.admin.test_any_node_answers import trio
 from unit.cli.test_outputs import run
 
 from kingbus_node.cli.status import report
-from kingbus_node.leader.protection import WAS_PROTECTED, Protection
+from kingbus_node.failover.protection import WAS_PROTECTED, Protection
 
 NO_KEY = (
     "db:3306 asks for the password: copy its public_key.pem (in its data directory; or see SHOW STATUS) and name the "

@@ -4,9 +4,9 @@ import pytest
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.source.blockers import long_writes
+from kingbus_node.failover.blockers import long_writes
+from kingbus_node.failover.managed import SERVERS, Door, Look, Script, definer_privilege
 from kingbus_node.source.gtid_owned import parse_gtid_owned
-from kingbus_node.source.managed import SERVERS, Door, Look, Script, definer_privilege
 
 A = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
 B = "082d8abb-ffc3-11f1-9b29-02fc00000001"

@@ -1,5 +1,5 @@
 """The steps of a promotion: make the old source read-only, switch to the candidate and make it writable, then make the
-old source a replica. `leader.failover` has the rules.
+old source a replica. `controller.controller` has the rules.
 """
 
 from __future__ import annotations
@@ -14,9 +14,10 @@ from typing import Final
 
 from kingbus_node.cluster.reign import Reign
 from kingbus_node.config import Address
-from kingbus_node.ingest.manager import LeaderWork
-from kingbus_node.ingest.switch import Switching, explained
-from kingbus_node.leader.promotion import (
+from kingbus_node.failover.managed import COMMITS, LOCKED, Door, ManagedServer
+from kingbus_node.failover.protection import listed, why_not_replica
+from kingbus_node.failover.rejoin import rejoin
+from kingbus_node.failover.state import (
     FACT_EVENTS,
     FACT_FINISHED,
     FACT_NEXT,
@@ -28,12 +29,11 @@ from kingbus_node.leader.promotion import (
     Step,
     events_of,
 )
-from kingbus_node.leader.protection import listed, why_not_replica
-from kingbus_node.leader.rejoin import rejoin
-from kingbus_node.leader.servers import Servers
+from kingbus_node.failover.topology import Servers
+from kingbus_node.ingest.manager import LeaderWork
+from kingbus_node.ingest.switch import Switching, explained
 from kingbus_node.source.connection import QueryError
 from kingbus_node.source.errors import Disconnected, SourceError
-from kingbus_node.source.managed import COMMITS, LOCKED, Door, ManagedServer
 from kingbus_node.source.reader import SourceState
 from kingbus_node.store.entry import Json
 from kingbus_node.util.declined import Declined

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus_node.config import Config
-from kingbus_node.leader.protection import Candidate, Protection
+from kingbus_node.failover.managed import Look
+from kingbus_node.failover.protection import Candidate, Protection
 from kingbus_node.source import settings
-from kingbus_node.source.managed import Look
 from kingbus_node.store.entry import Json
 
 FACT_PROMOTION: Final = "promotion"

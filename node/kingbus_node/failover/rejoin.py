@@ -6,11 +6,11 @@ from http import HTTPStatus
 
 from kingbus_node.cluster.reign import Reign
 from kingbus_node.config import Address
-from kingbus_node.leader.protection import why_not_replica
-from kingbus_node.leader.servers import Servers
+from kingbus_node.failover.managed import LOCKED, Look, ManagedServer, Upstream
+from kingbus_node.failover.protection import why_not_replica
+from kingbus_node.failover.topology import Servers
 from kingbus_node.serve.users import clear_password
 from kingbus_node.source.connection import QueryError
-from kingbus_node.source.managed import LOCKED, Look, ManagedServer, Upstream
 from kingbus_node.source.resume import known_identity
 from kingbus_node.util.declined import Declined
 

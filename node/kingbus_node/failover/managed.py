@@ -25,7 +25,7 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet, parse_uuid
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.config import Address, SourceSettings
-from kingbus_node.source import blockers
+from kingbus_node.failover import blockers
 from kingbus_node.source.checks import flavor_of, version_number
 from kingbus_node.source.connection import Opened, QueryError, SourceConnection, read_user
 from kingbus_node.source.errors import Disconnected, Refused, SourceError

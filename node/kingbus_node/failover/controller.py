@@ -28,12 +28,22 @@ from typing import Final
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.reign import Reign
 from kingbus_node.config import Address, Config, ConfigError, SourceSettings
-from kingbus_node.ingest.manager import LeaderWork
-from kingbus_node.ingest.switch import Switching, explained
-from kingbus_node.leader.dry_run import planned_steps
-from kingbus_node.leader.minding import Minding
-from kingbus_node.leader.promoting import Progress, Promoting, blocked
-from kingbus_node.leader.promotion import (
+from kingbus_node.failover.dry_run import planned_steps
+from kingbus_node.failover.managed import Door, LateError
+from kingbus_node.failover.monitor import Seen
+from kingbus_node.failover.promotion import Progress, Promoting, blocked
+from kingbus_node.failover.protection import (
+    COMMITS_WAIT,
+    FACT_LACK,
+    NOT_YET,
+    WAS_PROTECTED,
+    Protection,
+    listed,
+    troubles,
+)
+from kingbus_node.failover.reconciler import Minding
+from kingbus_node.failover.rejoin import rejoin
+from kingbus_node.failover.state import (
     FACT_FINISHED,
     FACT_OPENED,
     FACT_PROMOTION,
@@ -44,14 +54,12 @@ from kingbus_node.leader.promotion import (
     Promotion,
     is_primary,
 )
-from kingbus_node.leader.protection import COMMITS_WAIT, FACT_LACK, NOT_YET, WAS_PROTECTED, Protection, listed, troubles
-from kingbus_node.leader.rejoin import rejoin
-from kingbus_node.leader.servers import WRITTEN, Servers
-from kingbus_node.leader.watching import Seen
+from kingbus_node.failover.topology import WRITTEN, Servers
+from kingbus_node.ingest.manager import LeaderWork
+from kingbus_node.ingest.switch import Switching, explained
 from kingbus_node.raft.errors import ConsensusError, DeadlineError, NotLeaderError, UndecidedError
 from kingbus_node.source.commit_monitor import STALLED
 from kingbus_node.source.errors import SourceError
-from kingbus_node.source.managed import Door, LateError
 from kingbus_node.source.resume import ReadableLog
 from kingbus_node.source.settings import is_stopped
 from kingbus_node.store.entry import Json

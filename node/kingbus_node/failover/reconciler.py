@@ -1,4 +1,4 @@
-"""Reconciles the managed servers while no promotion is running. `leader.failover` has the rules.
+"""Reconciles the managed servers while no promotion is running. `failover.controller` has the rules.
 Enforces each server's access mode, saves short-lived observations in the cluster metadata, and starts an automatic
 failover when no node can reach the source. That also applies to a new source that is not writable yet.
 """
@@ -18,13 +18,13 @@ from kingbus_node.cluster import asking
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.reign import Reign
 from kingbus_node.config import Address
+from kingbus_node.failover.managed import Door, Look
+from kingbus_node.failover.promotion import Progress, Promoting
+from kingbus_node.failover.protection import FACT_LACK, listed, why_open
+from kingbus_node.failover.state import FACT_NEXT, FACT_OPENED, FACT_PROTECTED, Promotion, events_of
+from kingbus_node.failover.topology import Servers
 from kingbus_node.ingest.manager import LeaderWork
-from kingbus_node.leader.promoting import Progress, Promoting
-from kingbus_node.leader.promotion import FACT_NEXT, FACT_OPENED, FACT_PROTECTED, Promotion, events_of
-from kingbus_node.leader.protection import FACT_LACK, listed, why_open
-from kingbus_node.leader.servers import Servers
 from kingbus_node.source.errors import Refused, SourceError
-from kingbus_node.source.managed import Door, Look
 from kingbus_node.source.reader import SourceState
 from kingbus_node.source.resume import known_identity
 from kingbus_node.source.settings import accepted_missing, is_stopped

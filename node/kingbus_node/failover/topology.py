@@ -13,9 +13,9 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.reign import Reign
 from kingbus_node.config import Address, Config, SourceSettings
-from kingbus_node.ingest.manager import LeaderWork
-from kingbus_node.leader.promotion import FACT_PROMOTION, FACT_PROTECTED, FACT_UPSTREAM, Promotion
-from kingbus_node.leader.protection import (
+from kingbus_node.failover.managed import FILTERED, Look, ManagedServer, Upstream
+from kingbus_node.failover.monitor import Seen, Watching
+from kingbus_node.failover.protection import (
     FACT_BEGIN_CLOSED,
     FACT_BOOTS,
     FACT_SERVER_IDS,
@@ -26,9 +26,9 @@ from kingbus_node.leader.protection import (
     listed,
     troubles_of_candidate,
 )
-from kingbus_node.leader.watching import Seen, Watching
+from kingbus_node.failover.state import FACT_PROMOTION, FACT_PROTECTED, FACT_UPSTREAM, Promotion
+from kingbus_node.ingest.manager import LeaderWork
 from kingbus_node.raft.errors import DeadlineError
-from kingbus_node.source.managed import FILTERED, Look, ManagedServer, Upstream
 from kingbus_node.source.reader import SourceState
 from kingbus_node.source.resume import ReadableLog, known_identity, never_logged
 from kingbus_node.source.settings import first_endpoint, managed

@@ -1,0 +1,1 @@
+"""Switchover and failover: promotes another database server to be the source."""
