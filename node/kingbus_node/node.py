@@ -87,8 +87,8 @@ from kingbus_node.util.service import tell_service_manager
 if TYPE_CHECKING:  # only a node with an archive imports these
     from kingbus_node.archive.archive import Archive
     from kingbus_node.archive.existing import ExistingArchives
-    from kingbus_node.bootstrap import Bootstrap
     from kingbus_node.leader.archiving import Archiving
+    from kingbus_node.restore.bootstrap import Bootstrap
 
 logger = logging.getLogger(__name__)
 
@@ -266,8 +266,8 @@ class Node:
         )
         if self._archive is not None:
             from kingbus_node.archive.existing import ExistingArchives
-            from kingbus_node.bootstrap import Bootstrap
             from kingbus_node.leader.archiving import Archiving
+            from kingbus_node.restore.bootstrap import Bootstrap
 
             self._bootstrap = Bootstrap(config, self._log, cluster)
             self._existing = ExistingArchives(config.archive, lambda: cluster.is_new)

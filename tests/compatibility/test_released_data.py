@@ -15,7 +15,6 @@ from compatibility.observe import MYSQL, TIMEOUT, binlog_digests, call, has_copi
 from compatibility.recording import ARCHIVES, SOURCE_PORT, UTC, Manifest, archive_settings, extract, recorded_nodes
 from compatibility.versions import Version, cluster_of
 from kingbus_node.archive.checking import walk
-from kingbus_node.archive.choosing import parcels_of
 from kingbus_node.config import load_reading
 from kingbus_node.demo.compare import table_sums
 from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER
@@ -23,6 +22,7 @@ from kingbus_node.demo.node_process import NodeProcess
 from kingbus_node.demo.replication import Upstream, caught_up, executed, replicate, status
 from kingbus_node.demo.servers import locked
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.restore.select_archive import parcels_of
 
 
 @dataclass(frozen=True, slots=True)

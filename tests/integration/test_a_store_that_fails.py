@@ -27,7 +27,6 @@ from servers.restores import wait_applied
 from servers.workload import Workload
 
 from kingbus_node.archive.bucket import Bucket, BucketError
-from kingbus_node.archive.choosing import parcels_of
 from kingbus_node.archive.parcel import name_of
 from kingbus_node.config import ArchiveSettings
 from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, connect
@@ -35,6 +34,7 @@ from kingbus_node.demo.node_process import NodeProcess
 from kingbus_node.demo.replication import FilePosition, Upstream, executed, replicate, status
 from kingbus_node.demo.servers import Flavor
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.restore.select_archive import parcels_of
 
 CHECKSUMS = ["SET @source_binlog_checksum = 'CRC32'"]
 

@@ -24,7 +24,6 @@ from bench.promotion import commits
 from unit.store.samples import Source, write
 
 from kingbus_node.archive import writing
-from kingbus_node.archive.choosing import parcels_of
 from kingbus_node.config import ArchiveSettings
 from kingbus_node.demo.compare import differences
 from kingbus_node.demo.instance import Server, text
@@ -34,6 +33,7 @@ from kingbus_node.demo.node_process import NodeProcess, Settings
 from kingbus_node.demo.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.servers import Flavor
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.restore.select_archive import parcels_of
 from kingbus_node.store.log import Log
 from kingbus_node.store.watermark import Watermark
 from servers import semi_sync

@@ -21,7 +21,7 @@ from kingbus_node.cli.moments import moment
 
 if TYPE_CHECKING:
     from kingbus_node.config import Address, ServeSettings
-    from kingbus_node.restore import Restore
+    from kingbus_node.restore.server import Restore
     from kingbus_node.serve.connections import ReplicaReport
 
 _LOOK: Final = 1.0
@@ -73,9 +73,9 @@ def restore(
     cache_dir = cache_dir or folder
     with needs_node_extra():
         from kingbus_node import logs
-        from kingbus_node.archive.choosing import parcels_of
         from kingbus_node.config import Address, ConfigError, load_reading
-        from kingbus_node.restore import Restore, Until
+        from kingbus_node.restore.select_archive import parcels_of
+        from kingbus_node.restore.server import Restore, Until
         from kingbus_node.serve.tls import TlsError
         from kingbus_node.serve.users import UsersError
         from kingbus_node.store.errors import StoreError
@@ -143,7 +143,7 @@ def _publish(path: Path, text: str) -> None:
 
 def _serve(found: Restore, serve: ServeSettings, address: Address, place: Path, *, once: bool) -> str:
     """Start serving, with the node's users and certificate if they are readable here. Return the SQL for the server."""
-    from kingbus_node.restore_sql import statements
+    from kingbus_node.restore.script import statements
     from kingbus_node.serve.settings import ServeOptions
     from kingbus_node.serve.users import replication_user
 

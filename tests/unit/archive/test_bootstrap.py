@@ -14,21 +14,21 @@ import pytest
 from unit.archive.test_archive import parcels_in, stored, writer_of
 from unit.store.samples import NOOP, executed, started, write
 
-from kingbus_node import bootstrap
 from kingbus_node.admin.bodies import Birth
 from kingbus_node.archive import writing
 from kingbus_node.archive.bucket import Bucket, ColdObjectError
-from kingbus_node.archive.choosing import parcels_of
-from kingbus_node.archive.ending import RestoreError
 from kingbus_node.archive.existing import ExistingArchives
 from kingbus_node.archive.parcel import Keys
 from kingbus_node.archive.parcels import Part
-from kingbus_node.bootstrap import Bootstrap
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.options import ClusterOptions
 from kingbus_node.config import Address, ArchiveSettings, Config, parse
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.configuration import Configuration, Member
+from kingbus_node.restore import bootstrap
+from kingbus_node.restore.bootstrap import Bootstrap
+from kingbus_node.restore.select_archive import parcels_of
+from kingbus_node.restore.target import RestoreError
 from kingbus_node.source.settings import is_stopped
 from kingbus_node.store.entry import Entry, Json, Kind, Meta
 from kingbus_node.store.log import Log

@@ -9,12 +9,12 @@ from unit.archive.test_restore import MINUTE, archived, expected, served
 
 from kingbus_node.archive.bucket import Bucket, ColdObjectError
 from kingbus_node.archive.checking import Check
-from kingbus_node.archive.choosing import parcels_of
-from kingbus_node.archive.ending import RestoreError, Until
 from kingbus_node.archive.timeline import file_start, oldest_file_object
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.restore import Restore
-from kingbus_node.restore_sql import statements
+from kingbus_node.restore.script import statements
+from kingbus_node.restore.select_archive import parcels_of
+from kingbus_node.restore.server import Restore
+from kingbus_node.restore.target import RestoreError, Until
 from kingbus_node.store.errors import StoreError
 
 OBJECTS = 9

@@ -19,8 +19,6 @@ from unit.store.samples import CANCEL, NOOP, examples, write
 
 from kingbus_node.archive.bucket import Bucket
 from kingbus_node.archive.checking import Check, when
-from kingbus_node.archive.choosing import parcels_of
-from kingbus_node.archive.ending import Finder, RestoreError, Until
 from kingbus_node.archive.parcel import About, Keys
 from kingbus_node.archive.parcels import Parcels, Part
 from kingbus_node.archive.writing import Moments, Writer
@@ -29,7 +27,9 @@ from kingbus_node.binlog.constants import EventType, Flavor
 from kingbus_node.binlog.scan import Events
 from kingbus_node.binlog.transactions import TransactionTracker
 from kingbus_node.config import ArchiveSettings
-from kingbus_node.restore import Restore
+from kingbus_node.restore.select_archive import parcels_of
+from kingbus_node.restore.server import Restore
+from kingbus_node.restore.target import Finder, RestoreError, Until
 from kingbus_node.source.settings import accepted_missing
 from kingbus_node.store.entry import WHOLE, Entry, Flag, Kind, Meta, SourceFile
 from kingbus_node.store.log import Log

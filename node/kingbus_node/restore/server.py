@@ -18,12 +18,12 @@ from typing import Final
 
 from kingbus_node.archive.bucket import ColdObjectError
 from kingbus_node.archive.checking import folded, history_of, noted, when
-from kingbus_node.archive.ending import End, Finder, RestoreError, Until
 from kingbus_node.archive.parcel import About, ParcelError, headers_in
 from kingbus_node.archive.parcels import Parcels, unlisted
 from kingbus_node.archive.shelf import Shelf, unpack
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
+from kingbus_node.restore.target import End, Finder, RestoreError, Until
 from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.serve.dump.mysql_start import FACT_WRITERS, writers
 from kingbus_node.serve.settings import ServeOptions

@@ -27,7 +27,6 @@ from typing import Final
 
 from kingbus_node.admin.bodies import Birth
 from kingbus_node.admin.views import Founded
-from kingbus_node.archive.choosing import parcels_of
 from kingbus_node.archive.parcel import About, ParcelError, headers_in
 from kingbus_node.archive.parcels import Parcels
 from kingbus_node.archive.shelf import unpack
@@ -36,6 +35,7 @@ from kingbus_node.config import Config
 from kingbus_node.failover.state import FACT_OPENED, FACT_PROMOTION, FACT_PROTECTED
 from kingbus_node.ingest.switch import PATIENCE, explained
 from kingbus_node.raft.configuration import Configuration, Member
+from kingbus_node.restore.select_archive import parcels_of
 from kingbus_node.source import settings
 from kingbus_node.store.entry import Entry, Flag, Json, Kind, Meta, parse, prepare
 from kingbus_node.store.errors import StoreError

@@ -7,12 +7,12 @@ from typing import NamedTuple
 
 from kingbus_node.archive.bucket import Bucket, ColdObjectError
 from kingbus_node.archive.checking import folded, when
-from kingbus_node.archive.ending import RestoreError
 from kingbus_node.archive.parcel import About, Keys, ParcelError
 from kingbus_node.archive.parcels import Parcels, Part
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.config import ArchiveSettings
+from kingbus_node.restore.target import RestoreError
 from kingbus_node.store.state import FACT_ARCHIVE, LogState
 
 

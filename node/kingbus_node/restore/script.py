@@ -11,7 +11,7 @@ from typing import Final
 
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
-from kingbus_node.restore import Restore
+from kingbus_node.restore.server import Restore
 from kingbus_node.serve.dump.mysql_start import writers
 from kingbus_node.source.resume import never_logged
 from kingbus_node.source.settings import accepted_missing, given_up
