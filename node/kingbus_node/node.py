@@ -85,9 +85,9 @@ from kingbus_node.util.limits import allow_all_descriptors
 from kingbus_node.util.service import tell_service_manager
 
 if TYPE_CHECKING:  # only a node with an archive imports these
-    from kingbus_node.archive.archive import Archive
+    from kingbus_node.archive.client import Archive
+    from kingbus_node.archive.controller import Archiving
     from kingbus_node.archive.existing import ExistingArchives
-    from kingbus_node.leader.archiving import Archiving
     from kingbus_node.restore.bootstrap import Bootstrap
 
 logger = logging.getLogger(__name__)
@@ -265,8 +265,8 @@ class Node:
             in_archive=lambda index: self._archive is not None and self._archive.oldest(index) == index,
         )
         if self._archive is not None:
+            from kingbus_node.archive.controller import Archiving
             from kingbus_node.archive.existing import ExistingArchives
-            from kingbus_node.leader.archiving import Archiving
             from kingbus_node.restore.bootstrap import Bootstrap
 
             self._bootstrap = Bootstrap(config, self._log, cluster)
@@ -423,7 +423,7 @@ class Node:
     def _archive_of(config: Config) -> Archive | None:
         if config.archive.url is None:
             return None
-        from kingbus_node.archive.archive import Archive
+        from kingbus_node.archive.client import Archive
 
         log, least = config.node.data_dir / "log", config.storage.min_free_bytes
         return Archive(log, config.archive, least, config.log.level, config.log.format)

@@ -16,7 +16,7 @@ from unit.admin.fakes import FakeNode, FakeOrders
 from kingbus_node.admin.http import AdminServer
 from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.openapi import document
-from kingbus_node.archive import parcel
+from kingbus_node.archive import format as archive_format
 from kingbus_node.config import AdminSettings
 from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.serve.sql.view import PurgeOutcome
@@ -70,11 +70,11 @@ def test_dataclasses_that_become_json_keep_their_fields(kind, fields):
 
 def test_archive_object_keeps_its_stored_keys():
     file = FileInfo(id=1, name="a.1", source_name="b.1", start_index=2, end_pos=300, closed=True, left_out=4)
-    about = parcel.About(5, 6, 7, 8, [(5, 1000)], {"a": 1}, [file], cancelled=True, number=9, offset=10)
-    keys = parcel.Keys()
-    data = parcel.pack(about, b"", keys, "name")
-    layout = parcel.layout_of(data, "name")
-    assert json.loads(parcel.zstd.decompress(data[parcel.HEAD_SIZE : layout.about_end])) == {
+    about = archive_format.About(5, 6, 7, 8, [(5, 1000)], {"a": 1}, [file], cancelled=True, number=9, offset=10)
+    keys = archive_format.Keys()
+    data = archive_format.pack(about, b"", keys, "name")
+    layout = archive_format.layout_of(data, "name")
+    assert json.loads(archive_format.zstd.decompress(data[archive_format.HEAD_SIZE : layout.about_end])) == {
         "first": 5,
         "last": 6,
         "size": 7,
@@ -86,7 +86,7 @@ def test_archive_object_keeps_its_stored_keys():
         "number": 9,
         "offset": 10,
     }
-    assert parcel.read_about(data, layout, keys, "name") == dataclasses.replace(about, length=len(data))
+    assert archive_format.read_about(data, layout, keys, "name") == dataclasses.replace(about, length=len(data))
 
 
 @pytest.mark.parametrize("module", ["kube.prestop", "cli.__main__"])

@@ -14,7 +14,7 @@ from tools import cache_folder
 from compatibility.observe import MYSQL, TIMEOUT, binlog_digests, call, has_copied_log, local_status, query, verify_log
 from compatibility.recording import ARCHIVES, SOURCE_PORT, UTC, Manifest, archive_settings, extract, recorded_nodes
 from compatibility.versions import Version, cluster_of
-from kingbus_node.archive.checking import walk
+from kingbus_node.archive.verify import walk
 from kingbus_node.config import load_reading
 from kingbus_node.demo.compare import table_sums
 from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER

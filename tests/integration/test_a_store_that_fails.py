@@ -27,7 +27,7 @@ from servers.restores import wait_applied
 from servers.workload import Workload
 
 from kingbus_node.archive.bucket import Bucket, BucketError
-from kingbus_node.archive.parcel import name_of
+from kingbus_node.archive.format import name_of
 from kingbus_node.config import ArchiveSettings
 from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, connect
 from kingbus_node.demo.node_process import NodeProcess

@@ -23,7 +23,7 @@ from bench.figures import settle
 from bench.promotion import commits
 from unit.store.samples import Source, write
 
-from kingbus_node.archive import writing
+from kingbus_node.archive import uploader
 from kingbus_node.config import ArchiveSettings
 from kingbus_node.demo.compare import differences
 from kingbus_node.demo.instance import Server, text
@@ -248,8 +248,8 @@ def files(pool: Pool, _store: ObjectStore, say: Say) -> None:
         for _ in range(_FILES // 1000):
             write(log, *(made.file() for _ in range(1000)), term=log.state.term)
         parcels = parcels_of(ArchiveSettings.model_validate(archive))
-        writer = writing.Writer(log.directory, watermark, parcels, writing.Moments(watermark), 0)
-        with mock.patch.object(writing, "MOST", 1), mock.patch.object(os, "fsync", id):
+        writer = uploader.Writer(log.directory, watermark, parcels, uploader.Moments(watermark), 0)
+        with mock.patch.object(uploader, "MOST", 1), mock.patch.object(os, "fsync", id):
             while writer.step():
                 pass
         log.make_room(log.last_index)

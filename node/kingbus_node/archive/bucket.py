@@ -76,7 +76,7 @@ class NoObjectError(StoreError):
 
 
 class Bucket:
-    """The objects under the prefix of ``archive.url``. Thread-safe; nothing is cached."""
+    """The objects under the prefix of ``client.url``. Thread-safe; nothing is cached."""
 
     def __init__(self, settings: ArchiveSettings) -> None:
         """Create the client without contacting the store. Raises BucketError for invalid settings."""
@@ -246,7 +246,7 @@ def _check_endpoint(endpoint: str, origin: str) -> None:
 
 
 def read_ca(path: Path) -> bytes:
-    """Return the PEM certificates in ``archive.tls.ca``. Raises BucketError."""
+    """Return the PEM certificates in ``client.tls.ca``. Raises BucketError."""
     from cryptography import x509  # slow to import
 
     try:

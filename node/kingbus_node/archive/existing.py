@@ -1,4 +1,4 @@
-"""Watches for archives that earlier clusters left at ``archive.url``, while this node has no cluster."""
+"""Watches for archives that earlier clusters left at ``client.url``, while this node has no cluster."""
 
 from __future__ import annotations
 

@@ -6,9 +6,9 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from kingbus_node.archive.bucket import ColdObjectError
-from kingbus_node.archive.checking import folded
-from kingbus_node.archive.parcel import About, ParcelError, headers_in
-from kingbus_node.archive.parcels import Parcels
+from kingbus_node.archive.catalog import Parcels
+from kingbus_node.archive.format import About, ParcelError, headers_in
+from kingbus_node.archive.verify import folded
 from kingbus_node.binlog.constants import HEADER_LENGTH
 from kingbus_node.binlog.event import EventHeader
 from kingbus_node.binlog.scan import EVENT_AT

@@ -135,7 +135,7 @@ def _check_archive(archive: ArchiveSettings, found: Findings) -> None:
         with found.checking("archive.credentials_file", BucketError):
             read_credentials(archive.credentials_file)
     if archive.encryption.key_file is not None:
-        from kingbus_node.archive.parcel import Keys, ParcelError
+        from kingbus_node.archive.format import Keys, ParcelError
 
         with found.checking("archive.encryption.key_file", ParcelError, OSError):
             Keys.read(archive.encryption.key_file)

@@ -27,9 +27,9 @@ from typing import Final
 
 from kingbus_node.admin.bodies import Birth
 from kingbus_node.admin.views import Founded
-from kingbus_node.archive.parcel import About, ParcelError, headers_in
-from kingbus_node.archive.parcels import Parcels
-from kingbus_node.archive.shelf import unpack
+from kingbus_node.archive.cache import unpack
+from kingbus_node.archive.catalog import Parcels
+from kingbus_node.archive.format import About, ParcelError, headers_in
 from kingbus_node.cluster.cluster import CLAIM_SECONDS, Cluster
 from kingbus_node.config import Config
 from kingbus_node.failover.state import FACT_OPENED, FACT_PROMOTION, FACT_PROTECTED

@@ -6,9 +6,9 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from kingbus_node.archive.bucket import Bucket, ColdObjectError
-from kingbus_node.archive.checking import folded, when
-from kingbus_node.archive.parcel import About, Keys, ParcelError
-from kingbus_node.archive.parcels import Parcels, Part
+from kingbus_node.archive.catalog import Parcels, Part
+from kingbus_node.archive.format import About, Keys, ParcelError
+from kingbus_node.archive.verify import folded, when
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.config import ArchiveSettings

@@ -17,10 +17,10 @@ from pathlib import Path
 from typing import Final
 
 from kingbus_node.archive.bucket import ColdObjectError
-from kingbus_node.archive.checking import folded, history_of, noted, when
-from kingbus_node.archive.parcel import About, ParcelError, headers_in
-from kingbus_node.archive.parcels import Parcels, unlisted
-from kingbus_node.archive.shelf import Shelf, unpack
+from kingbus_node.archive.cache import Shelf, unpack
+from kingbus_node.archive.catalog import Parcels, unlisted
+from kingbus_node.archive.format import About, ParcelError, headers_in
+from kingbus_node.archive.verify import folded, history_of, noted, when
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.restore.target import End, Finder, RestoreError, Until

@@ -17,9 +17,9 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from kingbus_node.archive.bucket import ColdObjectError
-from kingbus_node.archive.checking import break_in, given_up_in, history_of, walk, when
-from kingbus_node.archive.parcel import About, ParcelError
-from kingbus_node.archive.parcels import Parcels
+from kingbus_node.archive.catalog import Parcels
+from kingbus_node.archive.format import About, ParcelError
+from kingbus_node.archive.verify import break_in, given_up_in, history_of, walk, when
 from kingbus_node.binlog.constants import GTID_EVENTS, ChecksumAlgorithm, EventType, Flavor
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import Gtid, gtid_in

@@ -42,7 +42,7 @@ FACT_ACCEPTED_PURGED = "accepted_purged"
 FACT_ANEW = "anew"
 FACT_GIVEN_UP = "given_up"  # MySQL GTIDs that a log reset discarded
 FACT_UNTOLD = "untold"  # the current source's unlogged GTIDs: see `ingest.source_probe.Witness.untold`
-# {"cluster", "parts", "foreign"}: the cluster that writes to the newest of these `archive.parcels.Part`s, and the URL
+# {"cluster", "parts", "foreign"}: the cluster that writes to the newest of these `archive.catalog.Part`s, and the URL
 # at which another history was found. Nothing is ever stored at that URL again.
 FACT_ARCHIVE = "archive"
 FACT_CLUSTER_UUID = "cluster_uuid"  # the server_uuid that the cluster presents to replicas and to the source

@@ -1,7 +1,7 @@
 """The control channel between the core process and a child: JSON messages over a packet-oriented Unix socket.
 
 A message of any size is split into packets, each prefixed with a byte that says whether more follow. The channel
-carries no secrets and is not reachable from the network. `archive.process` defines its own messages.
+carries no secrets and is not reachable from the network. `archive.worker` defines its own messages.
 
 Core to a serve process: ``accept`` (with a connected socket), ``evict`` (a replica has reconnected elsewhere),
 ``kill``, ``serving`` (``reason``: why not, or null), ``answer`` (to an ``ask``), ``stop``.

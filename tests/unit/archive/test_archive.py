@@ -18,13 +18,13 @@ from unit.store.samples import examples, executed, started, write
 from unit.store.stories import check_block, plans, told
 from unit.store.test_reader import within
 
-from kingbus_node.archive import writing
+from kingbus_node.archive import uploader
 from kingbus_node.archive.bucket import Bucket
-from kingbus_node.archive.parcel import Keys, ParcelError
-from kingbus_node.archive.parcels import Parcels, Part, Sizes
-from kingbus_node.archive.process import Archivist, Task
-from kingbus_node.archive.shelf import Shelf
-from kingbus_node.archive.writing import ForeignError, GapError, Moments, Writer
+from kingbus_node.archive.cache import Shelf
+from kingbus_node.archive.catalog import Parcels, Part, Sizes
+from kingbus_node.archive.format import Keys, ParcelError
+from kingbus_node.archive.uploader import ForeignError, GapError, Moments, Writer
+from kingbus_node.archive.worker import Archivist, Task
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.config import ArchiveSettings, Encryption
 from kingbus_node.store.errors import LaterError
@@ -70,7 +70,7 @@ def test_what_is_in_the_archive_alone_is_read_as_if_it_were_here(
     plan: list[tuple[str, int]], segment_bytes: int, most: int, data: st.DataObject
 ) -> None:
     with told(plan, segment_bytes) as (directory, story), pytest.MonkeyPatch.context() as patch:
-        patch.setattr(writing, "MOST", most)
+        patch.setattr(uploader, "MOST", most)
         parcels = parcels_in(directory / "bucket")
         assert stored(directory, parcels) == story.log.visible_index
         story.log.make_room(data.draw(st.integers(1, story.log.last_index)))

@@ -15,11 +15,11 @@ from unit.archive.test_archive import parcels_in, stored, writer_of
 from unit.store.samples import NOOP, executed, started, write
 
 from kingbus_node.admin.bodies import Birth
-from kingbus_node.archive import writing
+from kingbus_node.archive import uploader
 from kingbus_node.archive.bucket import Bucket, ColdObjectError
+from kingbus_node.archive.catalog import Part
 from kingbus_node.archive.existing import ExistingArchives
-from kingbus_node.archive.parcel import Keys
-from kingbus_node.archive.parcels import Part
+from kingbus_node.archive.format import Keys
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.options import ClusterOptions
 from kingbus_node.config import Address, ArchiveSettings, Config, parse
@@ -71,7 +71,7 @@ class Lost:
 
 @pytest.fixture
 def lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Lost]:
-    monkeypatch.setattr(writing, "MOST", 1000)
+    monkeypatch.setattr(uploader, "MOST", 1000)
     monkeypatch.setattr(bootstrap, "CLAIM_SECONDS", 0)
     monkeypatch.setattr(bootstrap, "_SETTLED", 0)
     made = Lost(tmp_path)
@@ -96,7 +96,7 @@ def test_it_has_the_whole_transactions_and_none_of_the_members(lost: Lost) -> No
 
 
 def test_the_new_cluster_may_be_lost_after_its_first_parcel(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(writing, "MOST", 1 << 20)
+    monkeypatch.setattr(uploader, "MOST", 1 << 20)
     with lost.node() as (node, log, _):
         node.begin(ORDER)
         fact = log.state.facts["archive"]

@@ -8,8 +8,8 @@ import pytest
 from unit.archive.test_restore import MINUTE, archived, expected, served
 
 from kingbus_node.archive.bucket import Bucket, ColdObjectError
-from kingbus_node.archive.checking import Check
 from kingbus_node.archive.timeline import file_start, oldest_file_object
+from kingbus_node.archive.verify import Check
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.restore.script import statements
 from kingbus_node.restore.select_archive import parcels_of

@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kingbus_node.archive import names
-from kingbus_node.archive.names import Names
+from kingbus_node.archive import listing
+from kingbus_node.archive.listing import Names
 
 
 class Listed:
@@ -28,7 +28,7 @@ def test_what_is_found_is_there_now_whatever_was_seen_before(looks: list[tuple[s
     bucket: Any = Listed([], 3)
     found = Names(bucket, "a")
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(names, "PAGE", bucket.page)
+        patch.setattr(listing, "PAGE", bucket.page)
         for firsts, index in looks:
             bucket.firsts = sorted(firsts)
             assert found.up_to(index) == max((first for first in firsts if first <= index), default=None)

@@ -18,10 +18,10 @@ from hypothesis import strategies as st
 from unit.store.samples import CANCEL, NOOP, examples, write
 
 from kingbus_node.archive.bucket import Bucket
-from kingbus_node.archive.checking import Check, when
-from kingbus_node.archive.parcel import About, Keys
-from kingbus_node.archive.parcels import Parcels, Part
-from kingbus_node.archive.writing import Moments, Writer
+from kingbus_node.archive.catalog import Parcels, Part
+from kingbus_node.archive.format import About, Keys
+from kingbus_node.archive.uploader import Moments, Writer
+from kingbus_node.archive.verify import Check, when
 from kingbus_node.binlog.build import make_event, packetize
 from kingbus_node.binlog.constants import EventType, Flavor
 from kingbus_node.binlog.scan import Events

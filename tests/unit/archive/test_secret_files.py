@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kingbus_node.archive.bucket import BucketError, read_credentials
-from kingbus_node.archive.parcel import Keys, ParcelError
+from kingbus_node.archive.format import Keys, ParcelError
 
 KEY = bytes(range(32))
 saved_as = pytest.mark.parametrize(

@@ -17,9 +17,9 @@ from pathlib import Path
 from typing import Final
 
 from kingbus_node.archive.bucket import BucketError
-from kingbus_node.archive.parcel import About, ParcelError
-from kingbus_node.archive.parcels import Parcels
-from kingbus_node.archive.writing import MOST
+from kingbus_node.archive.catalog import Parcels
+from kingbus_node.archive.format import About, ParcelError
+from kingbus_node.archive.uploader import MOST
 from kingbus_node.store.durable import FileHandle, write_at
 from kingbus_node.store.errors import CorruptLogError, LaterError, StoreError
 from kingbus_node.store.recovery import verify_entries

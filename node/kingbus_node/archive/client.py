@@ -16,9 +16,9 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final, Literal
 
-from kingbus_node.archive.parcels import Part
-from kingbus_node.archive.process import FOLDER, Task
+from kingbus_node.archive.catalog import Part
 from kingbus_node.archive.timeline import FileStart
+from kingbus_node.archive.worker import FOLDER, Task
 from kingbus_node.config import ArchiveSettings
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.errors import LaterError
@@ -158,7 +158,7 @@ class Archive:
             with theirs:
                 task = replace(self._task, control_fd=theirs.fileno())
                 process = subprocess.Popen(
-                    [sys.executable, "-m", "kingbus_node.archive.process"],
+                    [sys.executable, "-m", "kingbus_node.archive.worker"],
                     stdin=subprocess.PIPE,
                     pass_fds=(theirs.fileno(),),
                 )

@@ -1,6 +1,6 @@
 """The archive process. All object store traffic runs here, so that it never delays a semi-sync acknowledgement.
 
-Started as ``python -m kingbus_node.archive.process`` with `Task` as JSON on standard input. Its main thread serves the
+Started as ``python -m kingbus_node.archive.worker`` with `Task` as JSON on standard input. Its main thread serves the
 core process, and exits with it. Core to process: ``parts`` (see `Parcels`; ``writes`` is true on the leader) and
 ``ask`` (fetch, forget, oldest, files, start). Process to core: ``state`` and ``answer``.
 """
@@ -23,12 +23,12 @@ from typing import Final, Literal
 
 from kingbus_node import logs
 from kingbus_node.archive.bucket import Bucket, BucketError, ColdObjectError
+from kingbus_node.archive.cache import Shelf
+from kingbus_node.archive.catalog import Parcels, Part
 from kingbus_node.archive.existing import archive_names
-from kingbus_node.archive.parcel import Keys, ParcelError
-from kingbus_node.archive.parcels import Parcels, Part
-from kingbus_node.archive.shelf import Shelf
+from kingbus_node.archive.format import Keys, ParcelError
 from kingbus_node.archive.timeline import file_start, oldest_file_object
-from kingbus_node.archive.writing import CHECK, ForeignError, GapError, Moments, Writer
+from kingbus_node.archive.uploader import CHECK, ForeignError, GapError, Moments, Writer
 from kingbus_node.config import ArchiveSettings
 from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import CorruptLogError, LaterError, StoreError
@@ -36,7 +36,7 @@ from kingbus_node.store.watermark import Watermark
 from kingbus_node.util.backoff import Backoff
 from kingbus_node.util.control import ControlClosedError, ControlSocket, Message, number_of, text_of
 
-logger = logging.getLogger("kingbus_node.archive.process")
+logger = logging.getLogger("kingbus_node.archive.worker")
 
 FOLDER: Final = "archived"
 """The cache of downloaded objects, inside the log's directory."""

@@ -12,8 +12,8 @@ from datetime import datetime
 from typing import NamedTuple
 
 from kingbus_node.archive.bucket import ColdObjectError
-from kingbus_node.archive.parcel import About, ParcelError, headers_in
-from kingbus_node.archive.parcels import Parcels
+from kingbus_node.archive.catalog import Parcels
+from kingbus_node.archive.format import About, ParcelError, headers_in
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.store.entry import HEADER_SIZE, Flag, Kind, Meta, parse_header

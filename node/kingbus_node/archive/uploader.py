@@ -17,8 +17,8 @@ from pathlib import Path
 from typing import Final
 
 from kingbus_node.archive.bucket import NoObjectError
-from kingbus_node.archive.parcel import HEAD_SIZE, About, ParcelError, headers_in, layout_of, name_of, pack
-from kingbus_node.archive.parcels import Parcels
+from kingbus_node.archive.catalog import Parcels
+from kingbus_node.archive.format import HEAD_SIZE, About, ParcelError, headers_in, layout_of, name_of, pack
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.durable import read_at
 from kingbus_node.store.entry import HEADER_SIZE, Flag, Header, Kind, Meta, parse_header
@@ -34,7 +34,7 @@ logger = logging.getLogger(__name__)
 MOST: Final = 16 << 20
 """The most bytes of entries in one object, unless a single entry is larger."""
 CHECK: Final = 60
-"""Interval between checks for deleted objects, in multiples of ``archive.interval``."""
+"""Interval between checks for deleted objects, in multiples of ``client.interval``."""
 _PATIENCE: Final = 30.0
 _LOOK: Final = 0.05
 _NOTED: Final = 1 << 17

@@ -17,8 +17,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from kingbus_node.archive.bucket import Bucket, ColdObjectError, NoObjectError
-from kingbus_node.archive.names import Names
-from kingbus_node.archive.parcel import (
+from kingbus_node.archive.format import (
     HEAD_SIZE,
     About,
     Keys,
@@ -28,6 +27,7 @@ from kingbus_node.archive.parcel import (
     read_about,
     read_entries,
 )
+from kingbus_node.archive.listing import Names
 from kingbus_node.store.catalogue import CatalogueReader, FileInfo
 from kingbus_node.store.entry import Json
 from kingbus_node.store.state import LogState

@@ -18,9 +18,9 @@ from collections.abc import Callable, Iterable, Mapping
 from itertools import islice
 from typing import Final
 
-from kingbus_node.archive.archive import Archive
-from kingbus_node.archive.parcels import Part, unlisted
-from kingbus_node.archive.writing import CHECK
+from kingbus_node.archive.catalog import Part, unlisted
+from kingbus_node.archive.client import Archive
+from kingbus_node.archive.uploader import CHECK
 from kingbus_node.cluster import asking
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.leader.facts import Facts
