@@ -24,8 +24,8 @@ from bench.ingest import fetch, source_settings
 from bench.store import make_entry
 
 from kingbus_node.cluster.cluster import Cluster
+from kingbus_node.cluster.leader_term import Reign
 from kingbus_node.cluster.options import ClusterOptions
-from kingbus_node.cluster.reign import Reign
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.store.entry import WHOLE, Entry, Flag, Kind, Meta, SourceFile
 from kingbus_node.store.log import Log

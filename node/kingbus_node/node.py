@@ -43,7 +43,7 @@ from kingbus_node.admin.views import (
     Verdict,
 )
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.cluster import asking
+from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.options import ClusterOptions, PeerTlsError
 from kingbus_node.config import Address, Config, ConfigError, load
@@ -279,10 +279,10 @@ class Node:
             self._archiving = Archiving(self._log, cluster, facts, self._archive, purge, interval, source)
             self._undo.callback(self._archiving.stop)
             self._archiving.start()
-        asking.answer(cluster, _SOURCE_STATUS, lambda _: snapshot.told_to_followers(self._source_status_here()))
-        asking.answer(cluster, _ASK_SOURCE, self._ask_source_here)
-        asking.answer(cluster, _VERDICT, self._verdict_here)
-        asking.answer(cluster, _FIRST_ENTRY, lambda _: self._log.first_index)
+        rpc.answer(cluster, _SOURCE_STATUS, lambda _: snapshot.told_to_followers(self._source_status_here()))
+        rpc.answer(cluster, _ASK_SOURCE, self._ask_source_here)
+        rpc.answer(cluster, _VERDICT, self._verdict_here)
+        rpc.answer(cluster, _FIRST_ENTRY, lambda _: self._log.first_index)
         switching = Switching(config, self._log, cluster, self._leader, self._supervisor.replicas)
         self._failover = Failover(config, self._log, cluster, self._leader, switching)
         self._orders = Orders(
@@ -290,7 +290,7 @@ class Node:
         )
         self._admin = AdminServer(config.admin, config.node.name, self, self._orders, self._metrics)
         self._undo.callback(self._admin.stop)
-        asking.answer(cluster, _REPLICAS, lambda _: remembered.shared())
+        rpc.answer(cluster, _REPLICAS, lambda _: remembered.shared())
         self._undo.callback(remembered.stop)
         self._undo.callback(self._supervisor.stop)
         self._undo.callback(self._hand_over)
@@ -547,8 +547,8 @@ class Node:
     def leaders_verdict(self) -> Verdict | None:
         """See `views.Node.leaders_verdict`."""
         try:
-            told = asking.ask_leader(self._cluster, _VERDICT, WITH_FINDINGS, _SOURCE_STATUS_SECONDS)
-        except asking.UnansweredError as error:
+            told = rpc.ask_leader(self._cluster, _VERDICT, WITH_FINDINGS, _SOURCE_STATUS_SECONDS)
+        except rpc.UnansweredError as error:
             logger.debug("cannot get the health status from the leader: %s", error)
             return None
         return from_rpc(told)
@@ -557,8 +557,8 @@ class Node:
         """Yield the replica records of the other reachable nodes."""
         for member in self._cluster.members():
             if member.reachable and member.address != self._cluster.address:
-                with contextlib.suppress(asking.UnansweredError):
-                    yield asking.ask(self._cluster, member, _REPLICAS, None, _SOURCE_STATUS_SECONDS)
+                with contextlib.suppress(rpc.UnansweredError):
+                    yield rpc.ask(self._cluster, member, _REPLICAS, None, _SOURCE_STATUS_SECONDS)
 
     def _verdict_here(self, request: object) -> list[Json]:
         return to_rpc(judge(self.status()), request)
@@ -643,8 +643,8 @@ class Node:
             return 0
         self._level_again = time.monotonic() + _LEVEL_SECONDS
         try:
-            first = asking.ask_leader(self._cluster, _FIRST_ENTRY, None, _SOURCE_STATUS_SECONDS)
-        except asking.UnansweredError as error:
+            first = rpc.ask_leader(self._cluster, _FIRST_ENTRY, None, _SOURCE_STATUS_SECONDS)
+        except rpc.UnansweredError as error:
             logger.debug("cannot get the first log index from the leader: %s", error)
             return 0
         return first if isinstance(first, int) else 0
@@ -672,8 +672,8 @@ class Node:
         if self._cluster.is_leader:
             return self._leader.ask_source(what, seconds)
         try:
-            told = asking.ask_leader(self._cluster, _ASK_SOURCE, [what, seconds], seconds)
-        except asking.UnansweredError as error:
+            told = rpc.ask_leader(self._cluster, _ASK_SOURCE, [what, seconds], seconds)
+        except rpc.UnansweredError as error:
             logger.debug("cannot query the source through the leader: %s", error)
             return None
         return told if isinstance(told, int) else None
@@ -691,8 +691,8 @@ class Node:
         if self._cluster.is_leader:
             return here
         try:
-            told = asking.ask_leader(self._cluster, _SOURCE_STATUS, None, _SOURCE_STATUS_SECONDS)
-        except asking.UnansweredError as error:
+            told = rpc.ask_leader(self._cluster, _SOURCE_STATUS, None, _SOURCE_STATUS_SECONDS)
+        except rpc.UnansweredError as error:
             return snapshot.source_unknown(here, str(error))
         return snapshot.told_by_leader(here, told)
 

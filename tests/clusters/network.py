@@ -13,7 +13,7 @@ import queue
 import socket
 import threading
 
-from kingbus_node.cluster import hello
+from kingbus_node.cluster.transport import hello
 
 ANYBODY = "anybody"
 _PIECE = 64 << 10

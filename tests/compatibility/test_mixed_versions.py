@@ -13,9 +13,9 @@ from compatibility.commands import SCENARIOS
 from compatibility.mixed_cluster import MixedCluster
 from compatibility.observe import TIMEOUT, has_copied_log, local_status, verify_log
 from compatibility.versions import Version, VersionedNode
+from kingbus_node.cluster.forwarding import ByLeader
 from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.leader.by_leader import ByLeader
 from kingbus_node.leader.orders import Orders
 
 

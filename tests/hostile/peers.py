@@ -13,20 +13,11 @@ from typing import Self
 
 from clusters.lab import soon
 
-from kingbus_node.cluster import (
-    handshake,
-    hello,
-)
-from kingbus_node.cluster.frames import (
-    FrameReader,
-    encode_frame,
-)
-from kingbus_node.cluster.hello import (
-    Hello,
-    Purpose,
-)
 from kingbus_node.cluster.journal import Draft
 from kingbus_node.cluster.options import TlsFiles
+from kingbus_node.cluster.transport import handshake, hello
+from kingbus_node.cluster.transport.frames import FrameReader, encode_frame
+from kingbus_node.cluster.transport.hello import Hello, Purpose
 from kingbus_node.raft.errors import RaftError
 from kingbus_node.raft.messages import Append, AppendReply, Message
 from kingbus_node.store.entry import Entry, Kind, Meta

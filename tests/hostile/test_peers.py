@@ -12,12 +12,8 @@ from clusters.certificates import Authority
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from hostile.peers import Liar, credentials
-from kingbus_node.cluster.certificates import (
-    CERTIFICATE,
-    KEY,
-    make,
-)
 from kingbus_node.cluster.options import TlsFiles
+from kingbus_node.cluster.transport.certificates import CERTIFICATE, KEY, make
 from kingbus_node.demo.node_process import NodeProcess
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.waiting import wait_until

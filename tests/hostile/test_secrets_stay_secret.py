@@ -18,11 +18,7 @@ from servers.processes import children
 
 from hostile.canaries import Canaries, key_forms
 from hostile.peers import Liar, credentials
-from kingbus_node.cluster.certificates import (
-    CERTIFICATE,
-    KEY,
-    make,
-)
+from kingbus_node.cluster.transport.certificates import CERTIFICATE, KEY, make
 from kingbus_node.demo.cluster_process import ClusterProcess
 from kingbus_node.demo.instance import Server, connect
 from kingbus_node.demo.node_process import TOKEN, NodeProcess

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from clusters.lab import Lab, soon, until
 
-from kingbus_node.cluster.reign import Reign
+from kingbus_node.cluster.leader_term import Reign
 from kingbus_node.raft.errors import ChangeRefusedError
 
 

@@ -12,7 +12,7 @@ from kingbus_node.demo.node_process import NodeProcess
 from kingbus_node.demo.servers import Flavor
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.node import SET_ASIDE
-from kingbus_node.store.adoption import IDENTITY_NAME
+from kingbus_node.store.install import IDENTITY_NAME
 
 
 @pytest.mark.timeout(600)

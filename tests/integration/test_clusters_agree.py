@@ -12,7 +12,7 @@ from clusters.lab import Lab, Node, contents, note, notes, soon, until
 from unit.store.samples import Source, executed
 
 from kingbus_node.cluster.journal import Draft
-from kingbus_node.cluster.reign import Reign
+from kingbus_node.cluster.leader_term import Reign
 from kingbus_node.raft.errors import (
     ChangeRefusedError,
     ConsensusClosedError,

@@ -23,23 +23,13 @@ from clusters.certificates import Authority
 from clusters.lab import Lab, Node, notes, soon, until
 from unit.store.samples import Source
 
-from kingbus_node.cluster import (
-    asking,
-    handshake,
-    hello,
-)
-from kingbus_node.cluster.frames import encode_frame
-from kingbus_node.cluster.hello import (
-    Hello,
-    Purpose,
-    Refusal,
-)
+from kingbus_node.cluster import rpc
+from kingbus_node.cluster.forwarding import ByLeader
 from kingbus_node.cluster.options import TlsFiles
-from kingbus_node.cluster.tls import (
-    PeerTls,
-    PeerTlsError,
-)
-from kingbus_node.leader.by_leader import ByLeader
+from kingbus_node.cluster.transport import handshake, hello
+from kingbus_node.cluster.transport.frames import encode_frame
+from kingbus_node.cluster.transport.hello import Hello, Purpose, Refusal
+from kingbus_node.cluster.transport.tls import PeerTls, PeerTlsError
 from kingbus_node.raft.errors import ChangeRefusedError
 from kingbus_node.raft.messages import TimeoutNow
 from kingbus_node.retention.controller import RetentionKeeper
@@ -160,7 +150,7 @@ def test_no_question_of_a_peer_ends_a_thread(
     for _ in range(30):
         entries += [source.transaction((79, 60_000, 31)), source.end_of_file(), source.file()]
     assert node.cluster.reign().wait_committed(node.cluster.reign().propose(entries), soon())
-    asking.answer(node.cluster, "echo", lambda asked: asked)
+    rpc.answer(node.cluster, "echo", lambda asked: asked)
     keeper = RetentionKeeper(node.log, node.cluster, RetentionPolicy(), source_clock=lambda: None)
     ByLeader(node.cluster, "order", 10.0, {"purge": keeper.purge})
     with visit(node) as connection:

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from clusters.lab import Lab, Node, until
 
-from kingbus_node.cluster.links import Link
+from kingbus_node.cluster.transport.links import Link
 from kingbus_node.fence import Fence
 
 ISOLATION = 3.0

@@ -11,21 +11,9 @@ from collections.abc import Callable, Iterator
 import pytest
 from clusters.lab import soon, until
 
-from kingbus_node.cluster import (
-    handshake,
-    hello,
-    transport,
-)
-from kingbus_node.cluster.hello import (
-    Hello,
-    Purpose,
-)
-from kingbus_node.cluster.transport import (
-    MAX_HANDSHAKES,
-    MAX_STREAMS,
-    Connected,
-    Transport,
-)
+from kingbus_node.cluster.transport import handshake, hello, transport
+from kingbus_node.cluster.transport.hello import Hello, Purpose
+from kingbus_node.cluster.transport.transport import MAX_HANDSHAKES, MAX_STREAMS, Connected, Transport
 from kingbus_node.config import Address
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.raft.errors import RaftError

@@ -12,8 +12,8 @@ import pytest
 from clusters.lab import Lab, Node, soon, until
 from unit.store.samples import Source
 
-from kingbus_node.cluster import copying
-from kingbus_node.cluster.copying import CopyProgress, SegmentServer
+from kingbus_node.cluster import log_transfer
+from kingbus_node.cluster.log_transfer import CopyProgress, SegmentServer
 from kingbus_node.store.entry import Entry
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.reader import LogReader
@@ -140,7 +140,7 @@ def test_a_node_that_was_away_for_longer_than_the_retention_copies_the_log(
 
 def test_an_interrupted_copy_goes_on_where_it_was(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     story = Story(lab, copy_rate=30 << 10)  # it takes ten seconds, and is looked at after two
-    monkeypatch.setattr(copying, "_BLOCK", 4096)
+    monkeypatch.setattr(log_transfer, "_BLOCK", 4096)
     node = story.follower()
     wipe(node)
     seen: list[CopyProgress] = []
@@ -169,7 +169,7 @@ def test_an_interrupted_copy_goes_on_where_it_was(lab: Lab, monkeypatch: pytest.
 
 def test_without_a_copy_the_log_comes_as_entries(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(SegmentServer, "serve", lambda *_: None)
-    monkeypatch.setattr(copying, "_ATTEMPTS", 1)
+    monkeypatch.setattr(log_transfer, "_ATTEMPTS", 1)
     story = Story(lab)
     story.purge(5)
     node = story.follower()
@@ -189,7 +189,7 @@ def test_what_a_copy_has_left_does_not_stay_when_the_log_comes_as_entries(
     story.purge(5)
     node = story.follower()
     wipe(node)
-    whole, copied = copying._read, list[SegmentOffer]()
+    whole, copied = log_transfer._read, list[SegmentOffer]()
 
     def cut(
         connection: socket.socket, answers: BinaryIO, intake: Intake, offer: SegmentOffer, offset: int
@@ -199,8 +199,8 @@ def test_what_a_copy_has_left_does_not_stay_when_the_log_comes_as_entries(
         copied.append(offer)
         return whole(connection, answers, intake, offer, offset)
 
-    monkeypatch.setattr(copying, "_read", cut)
-    monkeypatch.setattr(copying, "_ATTEMPTS", 1)
+    monkeypatch.setattr(log_transfer, "_read", cut)
+    monkeypatch.setattr(log_transfer, "_ATTEMPTS", 1)
     node.start()
     lab.settle()
     assert copied

@@ -19,11 +19,7 @@ from servers.semi_sync import OPTIONS
 from support.paths import ROOT
 from tools import prometheus
 
-from kingbus_node.cluster.certificates import (
-    CERTIFICATE,
-    KEY,
-    make,
-)
+from kingbus_node.cluster.transport.certificates import CERTIFICATE, KEY, make
 from kingbus_node.demo.servers import Flavor
 from kingbus_node.demo.waiting import wait_until
 

@@ -14,10 +14,11 @@ from pathlib import Path
 import pytest
 from clusters.lab import Lab, Node, soon, until
 
-from kingbus_node.cluster import asking, transport
+from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
-from kingbus_node.cluster.hello import Hello
-from kingbus_node.leader.by_leader import ByLeader, LeaderlessError
+from kingbus_node.cluster.forwarding import ByLeader, LeaderlessError
+from kingbus_node.cluster.transport import transport
+from kingbus_node.cluster.transport.hello import Hello
 from kingbus_node.raft.errors import NotLeaderError, UndecidedError
 from kingbus_node.store.entry import Entry, Kind, Meta
 from kingbus_node.util.declined import Declined
@@ -220,7 +221,7 @@ def test_two_nodes_that_each_take_the_other_for_the_leader_do_not_play_ball(
         asked.set()
         return answer(question)
 
-    asking.answer(other.node.cluster, STREAM, noted)
+    rpc.answer(other.node.cluster, STREAM, noted)
     monkeypatch.setattr(Cluster, "leader", property(lambda _: other.node.name))
     with pytest.raises(Declined, match="is no longer the leader: try again"):
         one.order(one.bake, ["bread"])

@@ -14,7 +14,7 @@ import pytest
 from clusters.lab import Lab, Node, note, soon, until
 from unit.store.samples import Source
 
-from kingbus_node.cluster.hello import Hello
+from kingbus_node.cluster.transport.hello import Hello
 from kingbus_node.config import AdminSettings
 from kingbus_node.leader.orders import Orders
 from kingbus_node.retention import connected_replicas

@@ -23,9 +23,9 @@ from typing import Any, NamedTuple, TypeAlias, TypeVar, cast
 from kingbus_node.raft.configuration import Configuration, Member, MemberRole
 from kingbus_node.raft.core import Raft
 from kingbus_node.raft.errors import ConsensusError, DivergedError, ProtocolError, RestoredError
+from kingbus_node.raft.incarnation import NOTHING_REMEMBERED, Greeting, OwnDisk
 from kingbus_node.raft.leadership import Leadership
 from kingbus_node.raft.messages import AppendReply, Entry, Kind, Message, VoteReply
-from kingbus_node.raft.own_disk import NOTHING_REMEMBERED, Greeting, OwnDisk
 from kingbus_node.raft.progress import Progress
 from kingbus_node.raft.settings import Settings
 from kingbus_node.raft.storage import Identity, Snapshot

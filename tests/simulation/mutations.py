@@ -10,13 +10,13 @@ import random
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from kingbus_node.cluster.reign import Reign, Reigns
+from kingbus_node.cluster.leader_term import Reign, Reigns
 from kingbus_node.fence import Fence
 from kingbus_node.raft.configuration import Configuration
 from kingbus_node.raft.core import Raft
+from kingbus_node.raft.incarnation import Greeting, OwnDisk, Remembered
 from kingbus_node.raft.leadership import Leadership
 from kingbus_node.raft.messages import Append, AppendReply, Entry, Kind, Message
-from kingbus_node.raft.own_disk import Greeting, OwnDisk, Remembered
 from kingbus_node.raft.progress import Mode, Progress
 from kingbus_node.raft.settings import Settings
 from kingbus_node.raft.storage import Storage

@@ -12,7 +12,7 @@ import random
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from kingbus_node.cluster.reign import Reign
+    from kingbus_node.cluster.leader_term import Reign
 
     from .world import Node, World
 

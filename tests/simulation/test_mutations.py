@@ -10,7 +10,7 @@ from support.paths import ROOT
 
 import kingbus_node.raft
 from kingbus_node import fence
-from kingbus_node.cluster import reign
+from kingbus_node.cluster import leader_term
 from kingbus_node.ingest import manager as leader
 
 from .checks import ViolationError
@@ -50,7 +50,7 @@ def test_rules_name_the_stories_that_fail_without_them() -> None:
     for source in [
         Path(fence.__file__),
         Path(leader.__file__),
-        Path(reign.__file__),
+        Path(leader_term.__file__),
         *sorted(Path(kingbus_node.raft.__file__).parent.glob("*.py")),
     ]:
         text = " ".join(source.read_text().split())

@@ -13,14 +13,14 @@ from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 
-from kingbus_node.cluster.reign import Reign, Reigns
+from kingbus_node.cluster.leader_term import Reign, Reigns
 from kingbus_node.fence import Fence
 from kingbus_node.raft.configuration import Configuration, Member, MemberRole
 from kingbus_node.raft.core import Raft
 from kingbus_node.raft.errors import ConsensusError, NotLeaderError, ProtocolError, RestoredError
+from kingbus_node.raft.incarnation import Standing
 from kingbus_node.raft.leadership import Leadership
 from kingbus_node.raft.messages import Append, Message
-from kingbus_node.raft.own_disk import Standing
 from kingbus_node.raft.settings import Settings
 from kingbus_node.raft.storage import Identity
 
@@ -85,7 +85,7 @@ class Node:
     """What it has not been told the end of: the reign, the index, the entry."""
     reigns: Reigns = field(init=False)
 
-    # What its reigns need: see `cluster.reign.Driver`
+    # What its reigns need: see `cluster.leader_term.Driver`
 
     lock: AbstractContextManager[None] = field(default_factory=nullcontext)
     now: Callable[[], float] = lambda: 0.0

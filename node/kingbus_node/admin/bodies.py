@@ -9,7 +9,7 @@ from typing import Annotated, TypeVar
 from aiohttp import web
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field, ValidationError, field_validator
 
-from kingbus_node.cluster.roster import MemberKind
+from kingbus_node.cluster.members import MemberKind
 from kingbus_node.store.entry import Json
 from kingbus_node.util.addresses import MYSQL_PORT, RAFT_PORT, with_port
 from kingbus_node.util.declined import Declined

@@ -2,7 +2,7 @@
 
 - ``/``, ``/livez``, ``/readyz``, ``/metrics`` and ``/openapi.json`` need no token and reveal nothing private.
 - Everything under ``/v1`` needs the bearer token, if one is configured: see ``auth``.
-- Any node accepts any request. It forwards commands to the leader (`leader.by_leader`), and merges lists from all nodes
+- Any node accepts any request. It forwards commands to the leader (`cluster.forwarding`), and merges lists from all nodes
   (``peers``).
 - Errors are RFC 9457 problem details: see ``problems``.
 """
@@ -49,10 +49,10 @@ from kingbus_node.admin.views import (
     Replica,
     Status,
 )
+from kingbus_node.cluster.forwarding import LeaderlessError
 from kingbus_node.config import Address, AdminSettings
 from kingbus_node.failover.state import Primary, Promoted
 from kingbus_node.ingest.status import SourceDetails
-from kingbus_node.leader.by_leader import LeaderlessError
 from kingbus_node.leader.orders import Orders
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.store.errors import LaterError, StoreError

@@ -28,7 +28,7 @@ from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.cluster.cluster import Cluster
-from kingbus_node.cluster.roster import MemberStatus
+from kingbus_node.cluster.members import MemberStatus
 from kingbus_node.config import Address, Config
 from kingbus_node.failover.protection import Protection
 from kingbus_node.ingest.status import Source, source_view

@@ -21,9 +21,9 @@ from typing import Final
 from kingbus_node.archive.catalog import Part, unlisted
 from kingbus_node.archive.client import Archive
 from kingbus_node.archive.uploader import CHECK
-from kingbus_node.cluster import asking
+from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
-from kingbus_node.leader.facts import Facts
+from kingbus_node.cluster.metadata import Facts
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.source.reader import SourceState, SourceStatus
 from kingbus_node.store.catalogue import CatalogueReader, FileInfo
@@ -93,8 +93,8 @@ class Archiving:
             threading.Thread(target=self._run, args=(work,), name=name, daemon=True)
             for name, work in (("archiving", self._look), ("archive-survey", self._survey))
         ]
-        asking.answer(cluster, _MISSING, self._hear)
-        asking.answer(cluster, _LISTED, self._listed)
+        rpc.answer(cluster, _MISSING, self._hear)
+        rpc.answer(cluster, _LISTED, self._listed)
 
     def start(self) -> None:
         """Start the background threads."""
@@ -203,13 +203,13 @@ class Archiving:
                 self._give_up_lost()
                 self._check_current()
             elif missed is not None:
-                asking.ask_leader(self._cluster, _MISSING, missed, _PATIENCE)
+                rpc.ask_leader(self._cluster, _MISSING, missed, _PATIENCE)
 
     def _files_before(self, index: int, oldest: int) -> Iterable[FileInfo]:
         """Return a batch of `Parcels.files_before`. Ask the leader first: it is faster and needs no object store."""
         if not self._cluster.is_leader:
-            with contextlib.suppress(asking.UnansweredError):
-                told = asking.ask_leader(self._cluster, _LISTED, index, _PATIENCE)
+            with contextlib.suppress(rpc.UnansweredError):
+                told = rpc.ask_leader(self._cluster, _LISTED, index, _PATIENCE)
                 if isinstance(told, list) and (files := [FileInfo(*one) for one in told if one[0] >= oldest]):
                     return files
         return islice(self._archive.files_before(index, oldest), _FILES)

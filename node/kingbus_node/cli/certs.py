@@ -29,10 +29,7 @@ def certs(hosts: tuple[str, ...], folder: Path, form: Format) -> None:
     named after its host. Keep ca.key private: it can issue certificates that the cluster trusts.
     """
     with needs_node_extra():
-        from kingbus_node.cluster.certificates import (
-            CertificatesError,
-            make,
-        )
+        from kingbus_node.cluster.transport.certificates import CertificatesError, make
     try:
         end = make(folder, hosts)
     except (CertificatesError, OSError) as error:

@@ -13,7 +13,7 @@ from logging.handlers import BufferingHandler
 from pathlib import Path
 
 from kingbus_node.cluster.options import PeerTlsError, TlsFiles
-from kingbus_node.cluster.tls import PeerTls
+from kingbus_node.cluster.transport.tls import PeerTls
 from kingbus_node.config import AdminTls, ArchiveSettings, Config, ServeTls, SourceSettings, SourceTls
 from kingbus_node.serve import users
 from kingbus_node.serve.passthrough.route import reserved_user_problem, reserved_users

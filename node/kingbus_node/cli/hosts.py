@@ -24,7 +24,7 @@ from typing import Final
 import yaml
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.cluster import certificates
+from kingbus_node.cluster.transport import certificates
 from kingbus_node.config import Address, SourceSettings, parse, read_document
 from kingbus_node.source.checks import Replica, introduce
 from kingbus_node.source.connection import QueryError, SourceConnection

@@ -81,7 +81,7 @@ def setup(
     """
     with needs_node_extra():
         from kingbus_node.cli import hosts as parts
-        from kingbus_node.cluster.certificates import CertificatesError
+        from kingbus_node.cluster.transport.certificates import CertificatesError
         from kingbus_node.config import Address, ConfigError
         from kingbus_node.source.errors import SourceError
     known = parts.known_hosts(folder)

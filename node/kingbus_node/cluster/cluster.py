@@ -19,29 +19,17 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 
-from kingbus_node.cluster.copying import (
-    STREAM,
-    CopyProgress,
-    SegmentServer,
-    doubt,
-    mend,
-)
 from kingbus_node.cluster.feed import Feed
-from kingbus_node.cluster.handshake import CONNECT_SECONDS
-from kingbus_node.cluster.hello import (
-    Hello,
-    Purpose,
-)
 from kingbus_node.cluster.journal import Journal
+from kingbus_node.cluster.leader_term import CommitListener, Reign, ReignListener, Reigns
+from kingbus_node.cluster.log_transfer import STREAM, CopyProgress, SegmentServer, doubt, mend
 from kingbus_node.cluster.loop import Loop
-from kingbus_node.cluster.mender import Mender
+from kingbus_node.cluster.members import MemberKind, MemberStatus, Roster
 from kingbus_node.cluster.options import ClusterOptions
-from kingbus_node.cluster.reign import CommitListener, Reign, ReignListener, Reigns
-from kingbus_node.cluster.roster import MemberKind, MemberStatus, Roster
-from kingbus_node.cluster.transport import (
-    StreamHandler,
-    Transport,
-)
+from kingbus_node.cluster.repair import Mender
+from kingbus_node.cluster.transport.handshake import CONNECT_SECONDS
+from kingbus_node.cluster.transport.hello import Hello, Purpose
+from kingbus_node.cluster.transport.transport import StreamHandler, Transport
 from kingbus_node.config import Address
 from kingbus_node.raft.configuration import Configuration, Member, MemberRole
 from kingbus_node.raft.core import Raft
@@ -51,8 +39,8 @@ from kingbus_node.raft.errors import (
     NotLeaderError,
     RaftError,
 )
-from kingbus_node.raft.own_cluster import check_birth, is_copy, stranger
-from kingbus_node.raft.own_disk import successor
+from kingbus_node.raft.expected_cluster import check_birth, is_copy, stranger
+from kingbus_node.raft.incarnation import successor
 from kingbus_node.raft.settings import Settings
 from kingbus_node.store.errors import CorruptLogError
 from kingbus_node.store.log import Log
@@ -112,7 +100,7 @@ class Cluster:
         """
         tls = None
         if options.tls is not None:
-            from kingbus_node.cluster.tls import PeerTls  # slow to import
+            from kingbus_node.cluster.transport.tls import PeerTls  # slow to import
 
             tls = PeerTls(options.tls)
         journal = Journal(log, min_free_bytes=options.min_free_bytes)

@@ -13,7 +13,7 @@ import time
 from typing import Final, Protocol
 
 from kingbus_node.cluster.journal import Draft
-from kingbus_node.cluster.reign import Reign
+from kingbus_node.cluster.leader_term import Reign
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.store.entry import Entry
 from kingbus_node.store.errors import InvalidEntryError

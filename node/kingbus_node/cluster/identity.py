@@ -1,4 +1,4 @@
-"""The ``identity`` file, which holds the incarnation and cluster id of a data directory: see ``raft.own_disk``.
+"""The ``identity`` file, which holds the incarnation and cluster id of a data directory: see ``raft.incarnation``.
 
 ``KINGBUSI`` | version u32 (2) | CRC-32 u32 of the rest | incarnation u64 | state u8 (1: admitted, 2: outdated) |
 cluster id as length u16 and UTF-8 (not in version 1) | bootstrap ``Configuration``; all little-endian. The file is
@@ -15,9 +15,9 @@ from pathlib import Path
 from kingbus_node.raft.configuration import Configuration
 from kingbus_node.raft.errors import ProtocolError
 from kingbus_node.raft.storage import Identity
-from kingbus_node.store.adoption import IDENTITY_NAME
 from kingbus_node.store.durable import write_file
 from kingbus_node.store.errors import CorruptLogError, FormatVersionError
+from kingbus_node.store.install import IDENTITY_NAME
 from kingbus_node.util.crc import crc32
 
 logger = logging.getLogger(__name__)

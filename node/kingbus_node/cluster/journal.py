@@ -31,12 +31,12 @@ from kingbus_node.raft.errors import DamagedError, ProtocolError
 from kingbus_node.raft.messages import Buffer, Entry, Kind
 from kingbus_node.raft.storage import Identity, Snapshot
 from kingbus_node.store import entry as stored_entry
-from kingbus_node.store.adoption import INCOMING
 from kingbus_node.store.durable import FileHandle, FileSlice, HardState, fsync_directory
 from kingbus_node.store.entry import Encoded, Meta, parse, prepare
+from kingbus_node.store.entry_offsets import Place
 from kingbus_node.store.errors import CorruptLogError, InvalidEntryError, LogFullError, PurgedError
+from kingbus_node.store.install import INCOMING
 from kingbus_node.store.log import Log
-from kingbus_node.store.places import Place
 from kingbus_node.store.space import DiskSpace
 from kingbus_node.store.state import LogState
 from kingbus_node.store.transfer import Staged

@@ -30,34 +30,21 @@ from dataclasses import dataclass, replace
 from types import TracebackType
 from typing import Final, Protocol
 
-from kingbus_node.cluster.copying import Copier
 from kingbus_node.cluster.feed import FeedSlot
-from kingbus_node.cluster.frames import (
-    MAX_TAIL,
-    Framed,
-    Ping,
-    Pong,
-    encode_frame,
-)
-from kingbus_node.cluster.hello import Hello
 from kingbus_node.cluster.journal import Journal
-from kingbus_node.cluster.links import (
-    Lane,
-    Link,
-    LinkError,
-)
+from kingbus_node.cluster.log_transfer import Copier
 from kingbus_node.cluster.options import ClusterOptions
 from kingbus_node.cluster.standby import SHORT_SYNC_SECONDS, Standby
 from kingbus_node.cluster.syncer import Syncer
-from kingbus_node.cluster.transport import (
-    Connected,
-    Transport,
-)
+from kingbus_node.cluster.transport.frames import MAX_TAIL, Framed, Ping, Pong, encode_frame
+from kingbus_node.cluster.transport.hello import Hello
+from kingbus_node.cluster.transport.links import Lane, Link, LinkError
+from kingbus_node.cluster.transport.transport import Connected, Transport
 from kingbus_node.raft.core import Raft
 from kingbus_node.raft.errors import ChangeRefusedError, DamagedError, ProtocolError, RaftError
+from kingbus_node.raft.expected_cluster import stranger
+from kingbus_node.raft.incarnation import Greeting
 from kingbus_node.raft.messages import Append, Message, Part
-from kingbus_node.raft.own_cluster import stranger
-from kingbus_node.raft.own_disk import Greeting
 from kingbus_node.store.errors import CorruptLogError, LogFailedError, LogFullError, StoreError
 from kingbus_node.store.log import Log
 

@@ -42,7 +42,7 @@ class ClusterOptions:
     :param max_in_flight: the uncommitted bytes beyond which `propose` blocks
     :param copy_rate: the bytes per second at which segments are sent to a copying node; 0 means unlimited
     :param copy_behind: a node with an empty log copies segments if the leader has committed at least this many entries
-    :param own_cluster: the cluster id that the operator has assigned: see ``raft.own_cluster``
+    :param own_cluster: the cluster id that the operator has assigned: see ``raft.expected_cluster``
     :param slow_sync: the seconds after which a leader with an unfinished sync transfers its leadership
     """
 

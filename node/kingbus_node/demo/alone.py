@@ -5,8 +5,8 @@ from __future__ import annotations
 import threading
 
 from kingbus_node.cluster.cluster import Cluster
+from kingbus_node.cluster.leader_term import Reign
 from kingbus_node.cluster.options import ClusterOptions
-from kingbus_node.cluster.reign import Reign
 from kingbus_node.demo.waiting import Timeout
 from kingbus_node.store.log import Log
 

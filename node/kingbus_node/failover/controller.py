@@ -26,7 +26,7 @@ from http import HTTPStatus
 from typing import Final
 
 from kingbus_node.cluster.cluster import Cluster
-from kingbus_node.cluster.reign import Reign
+from kingbus_node.cluster.leader_term import Reign
 from kingbus_node.config import Address, Config, ConfigError, SourceSettings
 from kingbus_node.failover.dry_run import planned_steps
 from kingbus_node.failover.managed import Door, LateError

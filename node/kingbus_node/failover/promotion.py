@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from http import HTTPStatus
 from typing import Final
 
-from kingbus_node.cluster.reign import Reign
+from kingbus_node.cluster.leader_term import Reign
 from kingbus_node.config import Address
 from kingbus_node.failover.managed import COMMITS, LOCKED, Door, ManagedServer
 from kingbus_node.failover.protection import listed, why_not_replica

@@ -14,9 +14,9 @@ from typing import Final
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.cluster import asking
+from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
-from kingbus_node.cluster.reign import Reign
+from kingbus_node.cluster.leader_term import Reign
 from kingbus_node.config import Address
 from kingbus_node.failover.managed import Door, Look
 from kingbus_node.failover.promotion import Progress, Promoting
@@ -59,7 +59,7 @@ class Minding:
         self._begin = begin
         self._unacknowledged = "", 0  # the source, and its count of unacknowledged commits at the last poll
         self._full: set[Address] = set()  # servers that were fenced, but may still have clients
-        asking.answer(cluster, _REACH, self._reaches)
+        rpc.answer(cluster, _REACH, self._reaches)
 
     def mind_source(self, reign: Reign) -> None:
         """Reconcile the source. After a restart it is fenced: make it writable once the log has caught up with it."""
@@ -264,8 +264,8 @@ class Minding:
         """
         silent, own = True, self._cluster.address
         for member in (one for one in self._cluster.members() if one.address != own and one.role == "voter"):
-            with contextlib.suppress(asking.UnansweredError):
-                told = asking.ask(self._cluster, member, _REACH, str(source), _REACH_SECONDS)
+            with contextlib.suppress(rpc.UnansweredError):
+                told = rpc.ask(self._cluster, member, _REACH, str(source), _REACH_SECONDS)
                 if told is True:
                     return member.name, False
                 if isinstance(told, str):

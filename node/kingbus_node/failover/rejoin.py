@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from http import HTTPStatus
 
-from kingbus_node.cluster.reign import Reign
+from kingbus_node.cluster.leader_term import Reign
 from kingbus_node.config import Address
 from kingbus_node.failover.managed import LOCKED, Look, ManagedServer, Upstream
 from kingbus_node.failover.protection import why_not_replica

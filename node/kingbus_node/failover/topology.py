@@ -11,7 +11,7 @@ from typing import Final
 
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.cluster.cluster import Cluster
-from kingbus_node.cluster.reign import Reign
+from kingbus_node.cluster.leader_term import Reign
 from kingbus_node.config import Address, Config, SourceSettings
 from kingbus_node.failover.managed import FILTERED, Look, ManagedServer, Upstream
 from kingbus_node.failover.monitor import Seen, Watching

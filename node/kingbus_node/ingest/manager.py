@@ -5,7 +5,7 @@ The rules:
 1. Work starts when the leader term's first entry is committed, so that all earlier commits are known here. The leader
    cancels any transaction that its predecessor left open, proposes missing cluster metadata, and starts a new reader at
    the end of the committed log. Simulation: ``leave-open``, seed 3; ``read-at-once``, seed 10.
-2. After the term ends, its reader's proposals are rejected (see `cluster.reign`) and the reader is not notified of
+2. After the term ends, its reader's proposals are rejected (see `cluster.leader_term`) and the reader is not notified of
    commits, because another leader may fill an index that it proposed. So it never acknowledges an uncommitted event.
    Its thread is stopped shortly afterwards. Simulation: ``read-on``, seed 24.
 3. A reader is never reused in another term, because its view of the log may be stale. Within a term, a new reader
@@ -30,12 +30,12 @@ from functools import partial
 from typing import Final
 
 from kingbus_node.cluster.feed import Feed
-from kingbus_node.cluster.reign import Reign
+from kingbus_node.cluster.leader_term import Reign
+from kingbus_node.cluster.metadata import Facts
 from kingbus_node.config import Config, ConfigError, SourceSettings
 from kingbus_node.failover.state import FACT_PROMOTION, FACT_PROTECTED
 from kingbus_node.ingest.source_probe import Witness
 from kingbus_node.ingest.variable_refresh import VariableRefresher
-from kingbus_node.leader.facts import Facts
 from kingbus_node.raft.errors import (
     ConsensusClosedError,
     ConsensusError,
@@ -43,7 +43,7 @@ from kingbus_node.raft.errors import (
     NotLeaderError,
     UndecidedError,
 )
-from kingbus_node.raft.own_cluster import went_on
+from kingbus_node.raft.expected_cluster import went_on
 from kingbus_node.source.checks import Replica
 from kingbus_node.source.commit_monitor import CommitMonitor
 from kingbus_node.source.reader import SourceReader, SourceState, SourceStatus

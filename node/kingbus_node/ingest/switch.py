@@ -13,13 +13,13 @@ from typing import Final
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.cluster.cluster import Cluster
-from kingbus_node.cluster.reign import Reign
+from kingbus_node.cluster.forwarding import undecided
+from kingbus_node.cluster.leader_term import Reign
 from kingbus_node.config import Config, ConfigError
 from kingbus_node.failover.managed import LateError
 from kingbus_node.failover.state import FACT_OPENED
 from kingbus_node.ingest.manager import LeaderWork
 from kingbus_node.ingest.preflight import LogEnd, Survey, reused, survey
-from kingbus_node.leader.by_leader import undecided
 from kingbus_node.raft.errors import (
     ChangeRefusedError,
     ConsensusClosedError,

@@ -20,7 +20,7 @@ import threading
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 
-from kingbus_node.cluster.reign import Reign
+from kingbus_node.cluster.leader_term import Reign
 from kingbus_node.kube.api import ApiError, Json, ServiceApi
 from kingbus_node.util.backoff import Backoff
 

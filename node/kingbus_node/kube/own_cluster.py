@@ -1,4 +1,4 @@
-"""The cluster id that the operator assigned to this pod, for ``raft.own_cluster``."""
+"""The cluster id that the operator assigned to this pod, for ``raft.expected_cluster``."""
 
 from __future__ import annotations
 

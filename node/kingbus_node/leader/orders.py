@@ -14,15 +14,15 @@ from http import HTTPStatus
 from typing import Final
 
 from kingbus_node.cluster.cluster import Born, Cluster
-from kingbus_node.cluster.reign import Reign
-from kingbus_node.cluster.roster import MemberKind
+from kingbus_node.cluster.forwarding import ByLeader, LeaderlessError, leading
+from kingbus_node.cluster.leader_term import Reign
+from kingbus_node.cluster.members import MemberKind
 from kingbus_node.config import Address, Config
 from kingbus_node.failover.controller import Failover
 from kingbus_node.failover.state import Primary, Promoted
 from kingbus_node.ingest.manager import LeaderWork
 from kingbus_node.ingest.status import SourceDetails, settings_view, source_view
 from kingbus_node.ingest.switch import PATIENCE, Switching, explained
-from kingbus_node.leader.by_leader import ByLeader, LeaderlessError, leading
 from kingbus_node.raft.errors import DeadlineError
 from kingbus_node.retention.controller import RetentionKeeper
 from kingbus_node.serve.sql.view import PurgeOutcome

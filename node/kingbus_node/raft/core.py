@@ -51,6 +51,7 @@ from kingbus_node.raft.errors import (
     ProtocolError,
     RestoredError,
 )
+from kingbus_node.raft.incarnation import MAX_DISKS, NOTHING_SAID, Greeting, OwnDisk, Remembered, Standing
 from kingbus_node.raft.leadership import Leadership
 from kingbus_node.raft.messages import (
     Append,
@@ -65,7 +66,6 @@ from kingbus_node.raft.messages import (
     Vote,
     VoteReply,
 )
-from kingbus_node.raft.own_disk import MAX_DISKS, NOTHING_SAID, Greeting, OwnDisk, Remembered, Standing
 from kingbus_node.raft.settings import Settings
 from kingbus_node.raft.storage import Identity, Proposal, Snapshot, Storage
 from kingbus_node.store.durable import HardState

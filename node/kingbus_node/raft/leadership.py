@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 
 from kingbus_node.raft.configuration import Configuration, MemberRole
 from kingbus_node.raft.errors import ChangeRefusedError, MajorityError, ProtocolError
+from kingbus_node.raft.incarnation import Standing
 from kingbus_node.raft.messages import Append, AppendReply, Install, Kind, TimeoutNow
-from kingbus_node.raft.own_disk import Standing
 from kingbus_node.raft.progress import Mode, Progress
 from kingbus_node.raft.storage import Proposal
 from kingbus_node.store.errors import CorruptLogError, PurgedError

@@ -6,8 +6,8 @@ is explicit, little-endian and versioned; network data is never unpickled. A mes
     type u8 | fixed fields | variable part
 
 The variable part of `Append` is a table (``term u64, size u32, kind u8`` per entry) followed by the entries' bytes,
-which are sent without copying. Indexes follow from `prev_index`. ``cluster.frames`` frames the messages, and
-``cluster.hello`` defines the greeting that precedes them.
+which are sent without copying. Indexes follow from `prev_index`. ``cluster.transport.frames`` frames the messages, and
+``cluster.transport.hello`` defines the greeting that precedes them.
 
 `Append` and `AppendReply` are named tuples, which are faster to create: every entry needs several of them.
 """
@@ -135,7 +135,7 @@ class AppendReply(NamedTuple):
         sender's clock in microseconds; 0 from release 0.1.0
     :param hint_term: after a rejection, the term at `hint_index`
     :param incarnation: the sender's incarnation
-    :param belongs: the cluster has admitted that incarnation: see ``own_disk``
+    :param belongs: the cluster has admitted that incarnation: see ``incarnation``
     :param full: the sender has no space for entries from the source, or cannot write at all
     """
 

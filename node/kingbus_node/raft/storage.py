@@ -21,7 +21,7 @@ from kingbus_node.store.durable import HardState
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """The identity of a data directory: see ``own_disk``.
+    """The identity of a data directory: see ``incarnation``.
 
     :param incarnation: a random number, chosen when the data directory is created
     :param belongs: the incarnation is admitted: it may vote, and its acknowledgements count

@@ -11,9 +11,9 @@ import logging
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from kingbus_node.cluster import asking
+from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
-from kingbus_node.cluster.roster import MemberStatus
+from kingbus_node.cluster.members import MemberStatus
 
 logger = logging.getLogger(__name__)
 
@@ -28,7 +28,7 @@ class ReplicaFloors:
     def __init__(self, cluster: Cluster, own: Callable[[], Iterable[int]]) -> None:
         self._cluster = cluster
         self._own = own
-        asking.answer(cluster, STREAM, lambda _: min(self._own(), default=None))
+        rpc.answer(cluster, STREAM, lambda _: min(self._own(), default=None))
 
     def __call__(self) -> list[int]:
         """Ask the other nodes, waiting a few seconds at most for each."""
@@ -40,8 +40,8 @@ class ReplicaFloors:
 
     def _ask(self, member: MemberStatus) -> list[int]:
         try:
-            answer = asking.ask(self._cluster, member, STREAM, None, _SECONDS)
-        except asking.UnansweredError as error:
+            answer = rpc.ask(self._cluster, member, STREAM, None, _SECONDS)
+        except rpc.UnansweredError as error:
             logger.info("not purging, because node %s did not report its replicas' positions: %s", member.name, error)
             return [EVERYTHING]
         return [answer] if isinstance(answer, int) else []

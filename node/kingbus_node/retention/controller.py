@@ -23,7 +23,7 @@ from itertools import pairwise
 from typing import Final
 
 from kingbus_node.cluster.cluster import Cluster
-from kingbus_node.cluster.reign import Reign
+from kingbus_node.cluster.leader_term import Reign
 from kingbus_node.config import StorageSettings
 from kingbus_node.raft.errors import ChangeRefusedError, ConsensusError
 from kingbus_node.retention import disconnected_replicas

@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 from typing import Final
 
-from kingbus_node.cluster import asking
+from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.retention.controller import TIGHT
 from kingbus_node.store.log import Log
@@ -25,15 +25,15 @@ class Room:
         self._cluster = cluster
         self._log = log
         self._spare = int(TIGHT * min_free_bytes)
-        asking.answer(cluster, _STREAM, lambda _: self._own())
+        rpc.answer(cluster, _STREAM, lambda _: self._own())
 
     def __call__(self) -> int | None:
         voters = [one for one in self._cluster.members() if one.role != "learner"]
         told: list[object] = [self._own()]
         for member in voters:
             if member.address != self._cluster.address and member.reachable:
-                with contextlib.suppress(asking.UnansweredError):
-                    told.append(asking.ask(self._cluster, member, _STREAM, None, _SECONDS))
+                with contextlib.suppress(rpc.UnansweredError):
+                    told.append(rpc.ask(self._cluster, member, _STREAM, None, _SECONDS))
         sizes = sorted((one for one in told if isinstance(one, int)), reverse=True)
         return next(iter(sizes[len(voters) // 2 :]), None)
 

@@ -11,8 +11,8 @@ from kingbus_node.retention.policy import SegmentUse
 from kingbus_node.store.catalogue import CatalogueReader, FileInfo
 from kingbus_node.store.entry import Entry
 from kingbus_node.store.errors import CorruptLogError, StoreError, UnknownLogError
-from kingbus_node.store.healing import healing
 from kingbus_node.store.log import Log
+from kingbus_node.store.retry import healing
 from kingbus_node.store.segment import SegmentFile
 from kingbus_node.store.state import LogState
 

@@ -121,7 +121,7 @@ class Supervisor:
         source_status: returns the row of SHOW REPLICA STATUS; see `status.replica_status`.
         purge: runs PURGE BINARY LOGS TO a file or BEFORE a Unix time. It may block; its errors go to the client.
         ask_source: calls a method of `lateness.Source` by name.
-        mended: see `cluster.mender.Mender.mended`.
+        mended: see `cluster.repair.Mender.mended`.
         fetch: downloads an entry's binlogs to `ServeOptions.archived` within a timeout, or raises LaterError.
         query_route: see `route.current_route`.
         """

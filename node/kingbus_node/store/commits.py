@@ -17,9 +17,9 @@ from kingbus_node.store import durable
 from kingbus_node.store.catalogue import CATALOGUE_NAME, Catalogue, CatalogueReader, FileInfo, files_in
 from kingbus_node.store.durable import FileHandle, write_at
 from kingbus_node.store.entry import Flag, Header, Kind
+from kingbus_node.store.entry_offsets import Newest
 from kingbus_node.store.errors import CorruptLogError
 from kingbus_node.store.index import RECORD_SIZE
-from kingbus_node.store.places import Newest
 from kingbus_node.store.segments import Segments, fold_stored, mark_cancelled
 from kingbus_node.store.state import CurrentFile, LogState
 

@@ -21,8 +21,8 @@ from kingbus_node.binlog.scan import PACKET_HEADER
 from kingbus_node.store.durable import unreadable
 from kingbus_node.store.entry import CONTINUATION, HEADER_SIZE, MAGIC, OFFSET_MASK, Flag, Kind
 from kingbus_node.store.errors import CorruptLogError, LogClosedError
-from kingbus_node.store.healing import Heal, healing, hopeless
 from kingbus_node.store.index import Records, entry_sizes
+from kingbus_node.store.retry import Heal, healing, hopeless
 from kingbus_node.store.segment import SUMMED
 from kingbus_node.store.segments import Segment, Segments
 from kingbus_node.store.watermark import Watermark

@@ -24,11 +24,11 @@ from pathlib import Path
 from kingbus_node.binlog.constants import Buffer
 from kingbus_node.store import durable
 from kingbus_node.store.active import ActiveSegment
-from kingbus_node.store.adoption import begin_adoption, finish_adoption
 from kingbus_node.store.catalogue import Catalogue, CatalogueReader, FileInfo
 from kingbus_node.store.commits import Commits
 from kingbus_node.store.durable import FileHandle, FileSlice, HardState, fsync_directory
 from kingbus_node.store.entry import Encoded, Entry, Header, Kind, Meta
+from kingbus_node.store.entry_offsets import Newest, Noted, Place, recorded_places
 from kingbus_node.store.errors import (
     CorruptLogError,
     InvalidEntryError,
@@ -39,12 +39,12 @@ from kingbus_node.store.errors import (
     PurgedError,
     StoreError,
 )
-from kingbus_node.store.healing import Heal, healing, hopeless
 from kingbus_node.store.index import Records
+from kingbus_node.store.install import begin_adoption, finish_adoption
 from kingbus_node.store.marks import Mark, MarkFile, read_hard_state, write_hard_state
-from kingbus_node.store.places import Newest, Noted, Place, recorded_places
 from kingbus_node.store.recovery import index_fits, make_index, recover_tail, remove_leftovers, repair_indexes
 from kingbus_node.store.reset import begin_reset, finish_reset
+from kingbus_node.store.retry import Heal, healing, hopeless
 from kingbus_node.store.segment import Located, SegmentFile, SegmentHeader, index_path, list_segments, log_path
 from kingbus_node.store.segments import Elsewhere, Segments, derive_record
 from kingbus_node.store.state import LogState

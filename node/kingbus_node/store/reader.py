@@ -33,8 +33,8 @@ from kingbus_node.store.errors import (
     StoreError,
     UnknownFileError,
 )
-from kingbus_node.store.healing import Heal, healing, hopeless
 from kingbus_node.store.index import Records
+from kingbus_node.store.retry import Heal, healing, hopeless
 from kingbus_node.store.segments import Elsewhere, Segment, Segments, fold_stored
 from kingbus_node.store.state import LogState
 from kingbus_node.store.tail import Tail

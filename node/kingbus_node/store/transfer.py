@@ -19,10 +19,10 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from pathlib import Path
 
-from kingbus_node.store.adoption import INCOMING
 from kingbus_node.store.durable import FileHandle, fdatasync, fsync_directory, read_at, write_at
 from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import CorruptLogError, FormatVersionError, LogFullError, PurgedError, StoreError
+from kingbus_node.store.install import INCOMING
 from kingbus_node.store.log import Log
 from kingbus_node.store.recovery import verify_entries
 from kingbus_node.store.segment import list_segments, log_path, read_header

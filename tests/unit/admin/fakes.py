@@ -22,7 +22,7 @@ from kingbus_node.admin.views import (
     Verdict,
 )
 from kingbus_node.cluster.cluster import Born
-from kingbus_node.cluster.roster import MemberKind
+from kingbus_node.cluster.members import MemberKind
 from kingbus_node.failover.protection import Candidate, Protection
 from kingbus_node.failover.state import Primary, Promoted, Step
 from kingbus_node.ingest.status import Source, SourceDetails, SourceSettings

@@ -25,10 +25,10 @@ from kingbus_node.admin.doors import CONNECTIONS
 from kingbus_node.admin.http import AdminError, AdminServer
 from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.views import Readiness
+from kingbus_node.cluster.forwarding import LeaderlessError
 from kingbus_node.config import Address, AdminSettings, AdminTls
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.ingest.status import Source
-from kingbus_node.leader.by_leader import LeaderlessError
 from kingbus_node.util.declined import Declined
 
 

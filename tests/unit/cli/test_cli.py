@@ -20,7 +20,7 @@ from unit.admin.test_certificates_are_followed import write_certificate
 from kingbus_node.cli import main
 from kingbus_node.cli.client import _urls
 from kingbus_node.cli.output import seconds, size
-from kingbus_node.cluster import certificates
+from kingbus_node.cluster.transport import certificates
 from kingbus_node.config import AdminTls
 from kingbus_node.kube import prestop
 

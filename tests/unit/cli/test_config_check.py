@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from saved_files import in_every_encoding
 
 from kingbus_node.cli import main
-from kingbus_node.cluster import certificates
+from kingbus_node.cluster.transport import certificates
 
 CONFIGURATION = """\
 node: {name: n1, data_dir: data}

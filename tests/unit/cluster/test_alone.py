@@ -27,9 +27,9 @@ from kingbus_node.raft.errors import (
     RaftError,
 )
 from kingbus_node.store import durable
-from kingbus_node.store.adoption import IDENTITY_NAME
 from kingbus_node.store.entry import Entry, Kind, Meta
 from kingbus_node.store.errors import InvalidEntryError
+from kingbus_node.store.install import IDENTITY_NAME
 from kingbus_node.store.log import Log
 
 

@@ -10,12 +10,9 @@ from typing import Any
 
 import pytest
 
-from kingbus_node.cluster import asking
-from kingbus_node.cluster.hello import (
-    Hello,
-    Purpose,
-)
-from kingbus_node.cluster.roster import MemberStatus
+from kingbus_node.cluster import rpc
+from kingbus_node.cluster.members import MemberStatus
+from kingbus_node.cluster.transport.hello import Hello, Purpose
 
 LEADER = MemberStatus("node-1", "a:1", "voter", joining=False, priority=0, leader=True, reachable=True)
 SECONDS = 60.0
@@ -52,11 +49,11 @@ class Pair:
 
     def ask(self, question: object) -> object:
         cluster: Any = self
-        return asking.ask(cluster, LEADER, "weather", question, SECONDS)
+        return rpc.ask(cluster, LEADER, "weather", question, SECONDS)
 
     def answer(self, answerer: Callable[[object], object]) -> None:
         cluster: Any = self
-        asking.answer(cluster, "weather", answerer)
+        rpc.answer(cluster, "weather", answerer)
 
 
 @pytest.fixture
@@ -78,7 +75,7 @@ def test_who_ends_without_an_answer_may_have_done_what_was_asked(pair: Pair) -> 
         connection.recv(1000)
 
     pair.handler = leave
-    with pytest.raises(asking.UnfinishedError, match="node-1"):
+    with pytest.raises(rpc.UnfinishedError, match="node-1"):
         pair.ask("?")
 
 
@@ -88,7 +85,7 @@ def test_half_an_answer_is_none(pair: Pair) -> None:
         connection.sendall(b"[1, 2")
 
     pair.handler = stammer
-    with pytest.raises(asking.UnfinishedError, match="node-1"):
+    with pytest.raises(rpc.UnfinishedError, match="node-1"):
         pair.ask("?")
 
 
@@ -105,5 +102,5 @@ def test_a_question_or_an_answer_that_makes_no_sense_ends_nothing(pair: Pair, li
         connection.sendall(line + b"\n")
 
     pair.handler = nonsense
-    with pytest.raises(asking.UnansweredError, match="node-1"):
+    with pytest.raises(rpc.UnansweredError, match="node-1"):
         pair.ask("?")

@@ -11,11 +11,7 @@ from click.testing import CliRunner, Result
 from cryptography import x509
 
 from kingbus_node.cli import main
-from kingbus_node.cluster.certificates import (
-    BOTH_SIDES,
-    NODE,
-    purposes,
-)
+from kingbus_node.cluster.transport.certificates import BOTH_SIDES, NODE, purposes
 
 
 def certs(folder: Path, *hosts: str) -> Result:

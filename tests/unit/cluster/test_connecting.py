@@ -9,7 +9,7 @@ import time
 import pytest
 from unit.source.sockets import without_ipv6
 
-from kingbus_node.cluster import handshake
+from kingbus_node.cluster.transport import handshake
 
 
 def test_an_address_of_a_kind_that_the_kernel_lacks_is_passed_over(monkeypatch: pytest.MonkeyPatch) -> None:

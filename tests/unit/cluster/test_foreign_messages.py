@@ -13,14 +13,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 from unit.store.samples import NOOP, Source, examples
 
-from kingbus_node.cluster.frames import (
-    FrameReader,
-    encode_frame,
-)
 from kingbus_node.cluster.journal import (
     Draft,
     Journal,
 )
+from kingbus_node.cluster.transport.frames import FrameReader, encode_frame
 from kingbus_node.raft.configuration import Configuration, Member, MemberRole
 from kingbus_node.raft.core import Raft
 from kingbus_node.raft.errors import DivergedError, ProtocolError

@@ -14,7 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kingbus_node.binlog.constants import MAX_PACKET
-from kingbus_node.cluster.frames import (
+from kingbus_node.cluster.transport.frames import (
     FRAME_SIZE,
     MAX_HEAD,
     MAX_TAIL,

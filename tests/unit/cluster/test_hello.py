@@ -11,16 +11,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kingbus_node.cluster import hello
-from kingbus_node.cluster.hello import (
-    PREAMBLE_SIZE,
-    Hello,
-    Purpose,
-    Refusal,
-    agree,
-)
+from kingbus_node.cluster.transport import hello
+from kingbus_node.cluster.transport.hello import PREAMBLE_SIZE, Hello, Purpose, Refusal, agree
 from kingbus_node.raft.errors import ProtocolError
-from kingbus_node.raft.own_disk import Remembered, Standing
+from kingbus_node.raft.incarnation import Remembered, Standing
 
 NUMBER = st.integers(0, 2**64 - 1)
 TEXT = st.text(st.characters(codec="utf-8"), max_size=50)

@@ -11,27 +11,15 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from kingbus_node.cluster.frames import (
-    Framed,
-    Ping,
-    Pong,
-    encode_frame,
-)
-from kingbus_node.cluster.hello import (
-    Hello,
-    Purpose,
-)
-from kingbus_node.cluster.links import (
-    Lane,
-    Link,
-    LinkError,
-)
 from kingbus_node.cluster.loop import (
     LONGEST_SCALING,
     Turnstile,
     election_timeout,
 )
-from kingbus_node.cluster.transport import Connected
+from kingbus_node.cluster.transport.frames import Framed, Ping, Pong, encode_frame
+from kingbus_node.cluster.transport.hello import Hello, Purpose
+from kingbus_node.cluster.transport.links import Lane, Link, LinkError
+from kingbus_node.cluster.transport.transport import Connected
 from kingbus_node.raft.errors import ProtocolError
 from kingbus_node.raft.messages import Append, Entry, Install, Kind, TimeoutNow
 from kingbus_node.store.durable import FileHandle, FileSlice

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Protocol
 
-from kingbus_node.cluster.reign import Reign
+from kingbus_node.cluster.leader_term import Reign
 from kingbus_node.raft.errors import DeadlineError, NotLeaderError
 from kingbus_node.store.entry import Entry
 

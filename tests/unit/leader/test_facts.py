@@ -13,8 +13,8 @@ from clusters.lab import Lab, soon
 from unit.leader.played import PlayedReign
 from unit.source.harness import MemoryLog
 
+from kingbus_node.cluster.metadata import Facts
 from kingbus_node.demo.alone import lead_alone
-from kingbus_node.leader.facts import Facts
 from kingbus_node.raft.errors import (
     ConsensusClosedError,
     DeadlineError,

@@ -18,7 +18,7 @@ from unit.source.harness import MemoryLog
 from unit.source.origin import Origin
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.cluster.reign import ReignListener
+from kingbus_node.cluster.leader_term import ReignListener
 from kingbus_node.config import Address, Config
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.ingest import manager as leader

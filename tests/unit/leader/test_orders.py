@@ -16,14 +16,14 @@ from unit.source.harness import MemoryLog
 
 from kingbus_node.binlog.constants import ChecksumAlgorithm, Flavor
 from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.cluster.roster import MemberKind
+from kingbus_node.cluster.forwarding import LeaderlessError
+from kingbus_node.cluster.members import MemberKind
+from kingbus_node.cluster.metadata import Facts
 from kingbus_node.config import Address, Config, SourceSettings, parse
 from kingbus_node.failover.controller import Failover
 from kingbus_node.ingest import switch as module
 from kingbus_node.ingest.preflight import Survey
 from kingbus_node.ingest.switch import Switching
-from kingbus_node.leader.by_leader import LeaderlessError
-from kingbus_node.leader.facts import Facts
 from kingbus_node.leader.orders import Orders
 from kingbus_node.raft.errors import ChangeRefusedError, NotLeaderError
 from kingbus_node.serve.connections import ConnectionTable

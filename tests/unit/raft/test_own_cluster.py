@@ -6,8 +6,8 @@ import pytest
 
 from kingbus_node.kube.own_cluster import own_cluster
 from kingbus_node.raft.errors import ChangeRefusedError
-from kingbus_node.raft.own_cluster import check_birth, stranger
-from kingbus_node.raft.own_disk import successor
+from kingbus_node.raft.expected_cluster import check_birth, stranger
+from kingbus_node.raft.incarnation import successor
 
 
 def test_a_disk_of_another_cluster_may_not_lead() -> None:

@@ -14,7 +14,7 @@ import pytest
 from unit.source.origin import Origin, stream
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.cluster.reign import CommitListener
+from kingbus_node.cluster.leader_term import CommitListener
 from kingbus_node.config import SourceSettings
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.source.checks import Replica, SourceFacts

@@ -14,6 +14,7 @@ from unit.store.samples import CANCEL, NOOP, append, append_bytes, executed, sta
 from kingbus_node.store import log as log_module
 from kingbus_node.store.durable import HardState
 from kingbus_node.store.entry import HEADER_SIZE, Entry, Kind, Meta, encode
+from kingbus_node.store.entry_offsets import Place
 from kingbus_node.store.errors import (
     InvalidEntryError,
     LogClosedError,
@@ -22,7 +23,6 @@ from kingbus_node.store.errors import (
     StoreError,
 )
 from kingbus_node.store.log import Log
-from kingbus_node.store.places import Place
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.segment import list_segments, log_path
 

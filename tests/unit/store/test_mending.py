@@ -14,8 +14,8 @@ from kingbus_node.store.cursor import Cursor
 from kingbus_node.store.entry import HEADER_SIZE, Json
 from kingbus_node.store.errors import CorruptLogError, StoreError
 from kingbus_node.store.log import Log
-from kingbus_node.store.mending import damage_in, mend
 from kingbus_node.store.reader import LogReader
+from kingbus_node.store.repair import damage_in, mend
 from kingbus_node.store.segment import log_path
 from kingbus_node.store.transfer import CopyError
 from kingbus_node.store.verify import verify

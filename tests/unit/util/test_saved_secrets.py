@@ -11,9 +11,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from saved_files import in_every_encoding
 
-from kingbus_node.cluster import certificates
 from kingbus_node.cluster.options import TlsFiles
-from kingbus_node.cluster.tls import PeerTls
+from kingbus_node.cluster.transport import certificates
+from kingbus_node.cluster.transport.tls import PeerTls
 from kingbus_node.config import SourceSettings, SourceTls
 from kingbus_node.serve.tls import TlsContext
 from kingbus_node.source.connection import read_password, read_user, tls_context

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 from clusters.certificates import Authority
 
-from kingbus_node.cluster import links
-from kingbus_node.cluster.links import Lane
+from kingbus_node.cluster.transport import links
+from kingbus_node.cluster.transport.links import Lane
 from kingbus_node.source import link
 from kingbus_node.source.errors import Disconnected
 from kingbus_node.util.wakeup import Wakeup

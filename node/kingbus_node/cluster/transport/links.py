@@ -14,11 +14,8 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
-from kingbus_node.cluster.frames import (
-    Framed,
-    FrameReader,
-)
-from kingbus_node.cluster.transport import Connected
+from kingbus_node.cluster.transport.frames import Framed, FrameReader
+from kingbus_node.cluster.transport.transport import Connected
 from kingbus_node.raft.errors import RaftError
 from kingbus_node.raft.messages import Append, Install, Part
 from kingbus_node.store.durable import FileSlice

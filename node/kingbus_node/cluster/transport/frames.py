@@ -17,8 +17,8 @@ from dataclasses import dataclass
 from typing import Final, TypeAlias
 
 from kingbus_node.raft.errors import ProtocolError
+from kingbus_node.raft.incarnation import Standing
 from kingbus_node.raft.messages import Append, AppendReply, Message, Part, decode, encode
-from kingbus_node.raft.own_disk import Standing
 from kingbus_node.store.durable import FileSlice
 from kingbus_node.util.crc import crc32
 

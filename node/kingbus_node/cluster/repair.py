@@ -16,7 +16,7 @@ from typing import Final
 from kingbus_node.raft.errors import RaftError
 from kingbus_node.store.errors import PurgedError, StoreError
 from kingbus_node.store.log import Log
-from kingbus_node.store.mending import damage_in, damaged_tail
+from kingbus_node.store.repair import damage_in, damaged_tail
 from kingbus_node.util.backoff import Backoff
 
 logger = logging.getLogger(__name__)

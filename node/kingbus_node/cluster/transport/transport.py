@@ -24,22 +24,16 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
-from kingbus_node.cluster import handshake
-from kingbus_node.cluster.handshake import (
-    RefusedError,
-    StrangerError,
-)
-from kingbus_node.cluster.hello import (
-    Hello,
-    Purpose,
-)
+from kingbus_node.cluster.transport import handshake
+from kingbus_node.cluster.transport.handshake import RefusedError, StrangerError
+from kingbus_node.cluster.transport.hello import Hello, Purpose
 from kingbus_node.config import Address
 from kingbus_node.raft.errors import ProtocolError, RaftError
 from kingbus_node.util.backoff import Backoff
 from kingbus_node.util.crowds import oldest_of_the_crowd
 
 if TYPE_CHECKING:
-    from kingbus_node.cluster.tls import PeerTls
+    from kingbus_node.cluster.transport.tls import PeerTls
 
 logger = logging.getLogger(__name__)
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from kingbus_node.raft.errors import ChangeRefusedError
-from kingbus_node.raft.own_disk import continues
+from kingbus_node.raft.incarnation import continues
 
 _SEE = "see the Degraded condition of its BinlogCluster for what to do"
 

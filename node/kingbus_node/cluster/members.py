@@ -12,7 +12,7 @@ from kingbus_node.cluster.options import ClusterOptions
 from kingbus_node.raft.configuration import Member, MemberRole
 from kingbus_node.raft.core import Raft
 from kingbus_node.raft.errors import ChangeRefusedError
-from kingbus_node.raft.own_cluster import waits
+from kingbus_node.raft.expected_cluster import waits
 
 MemberKind = Literal["voter", "learner", "witness"]
 

@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterator, Mapping
 from http import HTTPStatus
 from typing import Final, ParamSpec, TypeVar, get_type_hints
 
-from kingbus_node.cluster import asking
+from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.raft.errors import NotLeaderError, UndecidedError
 from kingbus_node.util.adapters import adapter
@@ -70,7 +70,7 @@ class ByLeader:
         self._answers: dict[str, type[object]] = {
             name: get_type_hints(order)["return"] for name, order in self._orders.items()
         }
-        asking.answer(cluster, stream, self._answer)
+        rpc.answer(cluster, stream, self._answer)
 
     def __call__(self, order: Callable[P, T], *arguments: P.args, **options: P.kwargs) -> T:
         """Run `order` on the leader. Raises LeaderlessError, or Declined if it is rejected or the leader is lost."""
@@ -93,16 +93,16 @@ class ByLeader:
             raise LeaderlessError(text, None)
         question = [name, arguments, options, self._proof()]
         try:
-            told = asking.ask_leader(cluster, self._stream, question, self._seconds, _Loss(cluster, leader))
-        except asking.UnfinishedError as error:
+            told = rpc.ask_leader(cluster, self._stream, question, self._seconds, _Loss(cluster, leader))
+        except rpc.UnfinishedError as error:
             raise _lost(str(error)) from error
-        except asking.RefusedQuestionError as error:
+        except rpc.RefusedQuestionError as error:
             raise Declined(
                 HTTPStatus.BAD_GATEWAY,
                 f"cannot forward the command to the leader {leader}, so send it there directly: {error}",
                 leader=leader,
             ) from error
-        except asking.UnansweredError as error:
+        except rpc.UnansweredError as error:
             raise LeaderlessError(f"cannot forward the command to the leader {leader}: {error}", leader) from error
         match told:
             case {"answer": answer, "index": int(index)}:

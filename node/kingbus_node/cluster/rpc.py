@@ -13,10 +13,10 @@ from collections.abc import Callable
 from typing import Final
 
 from kingbus_node.cluster.cluster import Cluster
-from kingbus_node.cluster.handshake import RefusedError
-from kingbus_node.cluster.hello import Hello
-from kingbus_node.cluster.roster import MemberStatus
-from kingbus_node.cluster.transport import UNSERVED
+from kingbus_node.cluster.members import MemberStatus
+from kingbus_node.cluster.transport.handshake import RefusedError
+from kingbus_node.cluster.transport.hello import Hello
+from kingbus_node.cluster.transport.transport import UNSERVED
 from kingbus_node.raft.errors import ConsensusError, RaftError
 
 logger = logging.getLogger(__name__)

@@ -19,8 +19,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from kingbus_node.raft.errors import ProtocolError
+from kingbus_node.raft.incarnation import NOTHING_REMEMBERED, Remembered, Standing
 from kingbus_node.raft.messages import Buffer
-from kingbus_node.raft.own_disk import NOTHING_REMEMBERED, Remembered, Standing
 from kingbus_node.util.crc import crc32
 
 MAGIC: Final = b"KBRF"

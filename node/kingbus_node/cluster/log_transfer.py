@@ -13,7 +13,7 @@ The protocol is lines of JSON on a "segments" stream (``Cluster.open_stream``). 
 - ``{"op": "list", "ages": true}``: the available segments. Earlier releases neither request nor send ages.
 - ``{"op": "read", "first": n, "offset": o}``: a byte count, then the segment's bytes from that offset on.
 - ``{"op": "entries", "first": n, "last": m}``: a byte count, then some of these entries, which must be committed.
-- ``{"op": "state", "index": n}``: the log state after that entry. Repair (`store.mending`) uses this and "entries".
+- ``{"op": "state", "index": n}``: the log state after that entry. Repair (`store.repair`) uses this and "entries".
 - ``{"op": "look", "entry": n}``: no response. It reports corrupt data, which only the receiver has noticed.
 """
 
@@ -31,14 +31,14 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import BinaryIO, Final
 
-from kingbus_node.cluster.hello import Hello
 from kingbus_node.cluster.journal import Journal
+from kingbus_node.cluster.transport.hello import Hello
 from kingbus_node.raft.errors import ProtocolError, RaftError
 from kingbus_node.raft.messages import Append, Install, Message
-from kingbus_node.store import mending
-from kingbus_node.store.adoption import INCOMING
+from kingbus_node.store import repair
 from kingbus_node.store.entry import HEADER_SIZE, MAX_META, MAX_PAYLOAD, Json
 from kingbus_node.store.errors import StoreError
+from kingbus_node.store.install import INCOMING
 from kingbus_node.store.log import Log
 from kingbus_node.store.transfer import CopyError, Intake, SegmentOffer, SegmentReader, Staged, offers
 
@@ -182,7 +182,7 @@ def mend(log: Log, first_index: int, peer: str, open_stream: OpenStream) -> None
     """
     with _asking(peer, open_stream) as (connection, answers):
         try:
-            mending.mend(log, first_index, _Holder(connection, answers, peer))
+            repair.mend(log, first_index, _Holder(connection, answers, peer))
         except CopyError:
             _send(connection, {"op": "look", "entry": first_index})
             raise

@@ -14,17 +14,14 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any
 
-from kingbus_node.cluster import hello
-from kingbus_node.cluster.hello import (
-    Hello,
-    Refusal,
-)
+from kingbus_node.cluster.transport import hello
+from kingbus_node.cluster.transport.hello import Hello, Refusal
 from kingbus_node.config import Address
 from kingbus_node.raft.errors import ProtocolError, RaftError
 from kingbus_node.util.tls_errors import forget_tls_errors
 
 if TYPE_CHECKING:
-    from kingbus_node.cluster.tls import PeerTls
+    from kingbus_node.cluster.transport.tls import PeerTls
 
 CONNECT_SECONDS = 3.0
 KEEPALIVE_SECONDS = 5
