@@ -23,13 +23,15 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from kingbus_node import __version__, logs
-from kingbus_node.admin import contents, download, snapshot
+from kingbus_node import __version__
+from kingbus_node.admin import binlog_search, download
+from kingbus_node.admin import status as admin_status
 from kingbus_node.admin.archived_files import FileStarts
 from kingbus_node.admin.bodies import Birth
+from kingbus_node.admin.commands import Orders
+from kingbus_node.admin.health import WITH_FINDINGS, from_rpc, judge, to_rpc
 from kingbus_node.admin.http import AdminError, AdminServer
 from kingbus_node.admin.metrics import Metrics
-from kingbus_node.admin.verdict import WITH_FINDINGS, from_rpc, judge, to_rpc
 from kingbus_node.admin.views import (
     Archived,
     Binlog,
@@ -49,13 +51,11 @@ from kingbus_node.cluster.options import ClusterOptions, PeerTlsError
 from kingbus_node.config import Address, Config, ConfigError, load
 from kingbus_node.failover.controller import Failover
 from kingbus_node.failover.state import is_primary
-from kingbus_node.fence import Fence
 from kingbus_node.ingest.manager import LeaderWork
 from kingbus_node.ingest.switch import Switching
 from kingbus_node.kube.leader_service import LeaderService
 from kingbus_node.kube.own_cluster import own_cluster
 from kingbus_node.kube.source_service import SourceService
-from kingbus_node.leader.orders import Orders
 from kingbus_node.raft.errors import ConsensusError, RestoredError
 from kingbus_node.retention.connected_replicas import ReplicaFloors
 from kingbus_node.retention.controller import NO_ARCHIVE, RetentionKeeper, policy_of
@@ -63,7 +63,8 @@ from kingbus_node.retention.disconnected_replicas import away
 from kingbus_node.retention.disk_budget import Room
 from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.serve.passthrough.route import Route, UnavailableError, current_route
-from kingbus_node.serve.remembered import RememberedFile
+from kingbus_node.serve.read_lease import Fence
+from kingbus_node.serve.replica_history import RememberedFile
 from kingbus_node.serve.settings import ServeOptions
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.serve.supervisor import Supervisor
@@ -79,10 +80,11 @@ from kingbus_node.store.reader import LogReader
 from kingbus_node.store.scrub import Damages, Scrub
 from kingbus_node.store.state import FACT_ARCHIVE
 from kingbus_node.store.transfer import CopyError
-from kingbus_node.util.declined import Declined
-from kingbus_node.util.ending import Ending, told_to_end
+from kingbus_node.util import logging_setup
+from kingbus_node.util.errors import Declined
 from kingbus_node.util.limits import allow_all_descriptors
-from kingbus_node.util.service import tell_service_manager
+from kingbus_node.util.signals import Ending, told_to_end
+from kingbus_node.util.systemd import tell_service_manager
 
 if TYPE_CHECKING:  # only a node with an archive imports these
     from kingbus_node.archive.client import Archive
@@ -131,7 +133,7 @@ def run(path: Path) -> int:
     except ConfigError as error:
         sys.stderr.write(f"kingbus: {error}\n")
         return 1
-    logs.configure(config.log.level, config.log.format)
+    logging_setup.configure(config.log.level, config.log.format)
     sys.setswitchinterval(_SWITCH_SECONDS)
     allow_all_descriptors()
     logger.info("starting", extra={"node": config.node.name, "version": __version__, "pid": os.getpid()})
@@ -191,7 +193,7 @@ class Node:
         )
         self._log: Log
         self._log_reader: LogReader
-        self._contents: contents.Contents
+        self._contents: binlog_search.Contents
         self._admin: AdminServer
         self._keeper: RetentionKeeper
         self._orders: Orders
@@ -232,7 +234,7 @@ class Node:
         )
         self._log.on_drop = self._log_reader.let_go
         archived_files = None if self._archive is None else FileStarts(self._archive.file_start)
-        self._contents = contents.Contents(self._log_reader, archived_files)
+        self._contents = binlog_search.Contents(self._log_reader, archived_files)
         self._undo.callback(self._log_reader.close)
         self._cluster = cluster = self._join()
         self._undo.callback(cluster.close)
@@ -279,7 +281,7 @@ class Node:
             self._archiving = Archiving(self._log, cluster, facts, self._archive, purge, interval, source)
             self._undo.callback(self._archiving.stop)
             self._archiving.start()
-        rpc.answer(cluster, _SOURCE_STATUS, lambda _: snapshot.told_to_followers(self._source_status_here()))
+        rpc.answer(cluster, _SOURCE_STATUS, lambda _: admin_status.told_to_followers(self._source_status_here()))
         rpc.answer(cluster, _ASK_SOURCE, self._ask_source_here)
         rpc.answer(cluster, _VERDICT, self._verdict_here)
         rpc.answer(cluster, _FIRST_ENTRY, lambda _: self._log.first_index)
@@ -324,10 +326,10 @@ class Node:
     def _join(self) -> Cluster:
         """Start this node's Raft member."""
         config = self._config
-        admin = snapshot.admin_url(config, config.admin.listen)
+        admin = admin_status.admin_url(config, config.admin.listen)
         options = ClusterOptions.of(
             config.raft,
-            info={} if admin is None else {snapshot.INFO_ADMIN: admin},
+            info={} if admin is None else {admin_status.INFO_ADMIN: admin},
             min_free_bytes=config.storage.min_free_bytes,
             own_cluster=own_cluster(),
         )
@@ -493,11 +495,11 @@ class Node:
 
     def status(self) -> Status:
         """Return the body of ``GET /v1/status``."""
-        return snapshot.status(
+        return admin_status.status(
             self._config,
             self._log,
             self._cluster,
-            snapshot.members(self._cluster),
+            admin_status.members(self._cluster),
             self._leader.status(),
             self.replicas(),
             self.readiness(),
@@ -538,7 +540,7 @@ class Node:
 
     def replicas(self) -> list[Replica]:
         """Return the replicas connected to this node."""
-        return snapshot.replicas(self._supervisor.replicas(), self._log_reader, self._config.node.name)
+        return admin_status.replicas(self._supervisor.replicas(), self._log_reader, self._config.node.name)
 
     def stale(self) -> str | None:
         """Return why this node may be behind the cluster, or None."""
@@ -565,7 +567,7 @@ class Node:
 
     def remembered(self) -> list[Replica]:
         """Return the disconnected replicas that this node remembers."""
-        return snapshot.replicas(self._left(), self._log_reader, self._config.node.name)
+        return admin_status.replicas(self._left(), self._log_reader, self._config.node.name)
 
     def _left(self) -> list[ReplicaReport]:
         """Return the disconnected replicas, except one that has been promoted to source."""
@@ -574,7 +576,7 @@ class Node:
 
     def counters(self) -> Counters:
         """Return the counters for the metrics."""
-        return snapshot.counters(self._leader.status(), self._supervisor, self._cluster.leader_changes)
+        return admin_status.counters(self._leader.status(), self._supervisor, self._cluster.leader_changes)
 
     def binlogs(self) -> Sequence[Binlog]:
         """Return the binlog files that this node serves."""
@@ -584,7 +586,7 @@ class Node:
         """Find the start of a transaction, and how to read it from this node."""
         serve = self._config.serve
         return replace(
-            contents.find(self._log_reader, moment, gtid),
+            binlog_search.find(self._log_reader, moment, gtid),
             mariadb=self._log.state.flavor is Flavor.MARIADB,
             port=serve.listen.port,
             user=replication_user(serve.users_file),
@@ -693,11 +695,11 @@ class Node:
         try:
             told = rpc.ask_leader(self._cluster, _SOURCE_STATUS, None, _SOURCE_STATUS_SECONDS)
         except rpc.UnansweredError as error:
-            return snapshot.source_unknown(here, str(error))
-        return snapshot.told_by_leader(here, told)
+            return admin_status.source_unknown(here, str(error))
+        return admin_status.told_by_leader(here, told)
 
     def _source_status_here(self) -> dict[str, str | int | None]:
-        return snapshot.replica_status(self._config, self._log, self._leader.status())
+        return admin_status.replica_status(self._config, self._log, self._leader.status())
 
 
 @contextlib.contextmanager

@@ -13,10 +13,10 @@ from compatibility.commands import SCENARIOS
 from compatibility.mixed_cluster import MixedCluster
 from compatibility.observe import TIMEOUT, has_copied_log, local_status, verify_log
 from compatibility.versions import Version, VersionedNode
+from kingbus_node.admin.commands import Orders
 from kingbus_node.cluster.forwarding import ByLeader
 from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.leader.orders import Orders
 
 
 @pytest.fixture(scope="module")

@@ -12,7 +12,7 @@ import pytest
 from clusters.lab import Lab, Node, until
 
 from kingbus_node.cluster.transport.links import Link
-from kingbus_node.fence import Fence
+from kingbus_node.serve.read_lease import Fence
 
 ISOLATION = 3.0
 ROUND_TRIP = 0.3

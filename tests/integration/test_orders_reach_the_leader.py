@@ -21,7 +21,7 @@ from kingbus_node.cluster.transport import transport
 from kingbus_node.cluster.transport.hello import Hello
 from kingbus_node.raft.errors import NotLeaderError, UndecidedError
 from kingbus_node.store.entry import Entry, Kind, Meta
-from kingbus_node.util.declined import Declined
+from kingbus_node.util.errors import Declined
 
 STREAM = "kitchen"
 

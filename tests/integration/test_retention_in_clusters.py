@@ -14,16 +14,16 @@ import pytest
 from clusters.lab import Lab, Node, note, soon, until
 from unit.store.samples import Source
 
+from kingbus_node.admin.commands import Orders
 from kingbus_node.cluster.transport.hello import Hello
 from kingbus_node.config import AdminSettings
-from kingbus_node.leader.orders import Orders
 from kingbus_node.retention import connected_replicas
 from kingbus_node.retention.connected_replicas import EVERYTHING, ReplicaFloors
 from kingbus_node.retention.controller import RetentionKeeper
 from kingbus_node.retention.policy import NOTHING, RetentionPolicy
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.store.reader import LogReader
-from kingbus_node.util.declined import Declined
+from kingbus_node.util.errors import Declined
 
 
 @pytest.fixture

@@ -11,7 +11,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from kingbus_node.cluster.leader_term import Reign, Reigns
-from kingbus_node.fence import Fence
 from kingbus_node.raft.configuration import Configuration
 from kingbus_node.raft.core import Raft
 from kingbus_node.raft.incarnation import Greeting, OwnDisk, Remembered
@@ -20,6 +19,7 @@ from kingbus_node.raft.messages import Append, AppendReply, Entry, Kind, Message
 from kingbus_node.raft.progress import Mode, Progress
 from kingbus_node.raft.settings import Settings
 from kingbus_node.raft.storage import Storage
+from kingbus_node.serve.read_lease import Fence
 from kingbus_node.store.durable import HardState
 
 from .disk import Disk

@@ -9,9 +9,9 @@ import pytest
 from support.paths import ROOT
 
 import kingbus_node.raft
-from kingbus_node import fence
 from kingbus_node.cluster import leader_term
 from kingbus_node.ingest import manager as leader
+from kingbus_node.serve import read_lease
 
 from .checks import ViolationError
 from .mutations import MUTATIONS, SAFETY, Mutation
@@ -48,7 +48,7 @@ def test_a_promise_is_broken_without(name: str) -> None:
 def test_rules_name_the_stories_that_fail_without_them() -> None:
     named: dict[str, str] = {}
     for source in [
-        Path(fence.__file__),
+        Path(read_lease.__file__),
         Path(leader.__file__),
         Path(leader_term.__file__),
         *sorted(Path(kingbus_node.raft.__file__).parent.glob("*.py")),

@@ -14,7 +14,6 @@ from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 
 from kingbus_node.cluster.leader_term import Reign, Reigns
-from kingbus_node.fence import Fence
 from kingbus_node.raft.configuration import Configuration, Member, MemberRole
 from kingbus_node.raft.core import Raft
 from kingbus_node.raft.errors import ConsensusError, NotLeaderError, ProtocolError, RestoredError
@@ -23,6 +22,7 @@ from kingbus_node.raft.leadership import Leadership
 from kingbus_node.raft.messages import Append, Message
 from kingbus_node.raft.settings import Settings
 from kingbus_node.raft.storage import Identity
+from kingbus_node.serve.read_lease import Fence
 
 from .checks import Ledger, ViolationError
 from .disk import Disk, Text

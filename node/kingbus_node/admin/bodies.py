@@ -12,7 +12,7 @@ from pydantic import AfterValidator, BaseModel, ConfigDict, Field, ValidationErr
 from kingbus_node.cluster.members import MemberKind
 from kingbus_node.store.entry import Json
 from kingbus_node.util.addresses import MYSQL_PORT, RAFT_PORT, with_port
-from kingbus_node.util.declined import Declined
+from kingbus_node.util.errors import Declined
 from kingbus_node.util.validation import explain
 
 

@@ -18,7 +18,7 @@ from kingbus_node.binlog.scan import EVENT_AT, PACKET_HEADER
 from kingbus_node.store.cursor import Block
 from kingbus_node.store.errors import NoEventError, PositionPastEndError, PurgedError, UnknownFileError
 from kingbus_node.store.reader import LogReader
-from kingbus_node.util.declined import Declined
+from kingbus_node.util.errors import Declined
 
 MAGIC: Final = b"\xfebin"
 """The first bytes of every binlog file."""

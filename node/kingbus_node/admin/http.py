@@ -29,13 +29,14 @@ from aiohttp import web
 
 from kingbus_node.admin import bodies, page
 from kingbus_node.admin.auth import PROTECTED, refusal
-from kingbus_node.admin.doors import Doors
+from kingbus_node.admin.commands import Orders
+from kingbus_node.admin.connection_limit import Doors
+from kingbus_node.admin.health import judge
 from kingbus_node.admin.history import STEP, History, merged
 from kingbus_node.admin.metrics import CONTENT_TYPE, Metrics
 from kingbus_node.admin.openapi import Route, document, flat_object
 from kingbus_node.admin.peers import HOP, Peers, cut_off, put_together
 from kingbus_node.admin.problems import Handler, keep_requests_out_of_the_log, problem, problems
-from kingbus_node.admin.verdict import judge
 from kingbus_node.admin.views import (
     Archived,
     Binlog,
@@ -53,12 +54,11 @@ from kingbus_node.cluster.forwarding import LeaderlessError
 from kingbus_node.config import Address, AdminSettings
 from kingbus_node.failover.state import Primary, Promoted
 from kingbus_node.ingest.status import SourceDetails
-from kingbus_node.leader.orders import Orders
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.store.errors import LaterError, StoreError
 from kingbus_node.util import pem
 from kingbus_node.util.adapters import adapter
-from kingbus_node.util.declined import Declined
+from kingbus_node.util.errors import Declined
 from kingbus_node.util.files import stamp
 from kingbus_node.util.tokens import TokenError, TokenFile
 

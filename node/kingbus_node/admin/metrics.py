@@ -19,7 +19,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4, generate_latest
 from prometheus_client.registry import Collector
 
-from kingbus_node.admin.verdict import judge
+from kingbus_node.admin.health import judge
 from kingbus_node.admin.views import Counters, Health, Node, Replica, Status
 from kingbus_node.ingest.status import StateName
 from kingbus_node.serve.latency import BUCKETS, LatencyHistogram

@@ -21,7 +21,7 @@ import aiohttp
 from aiohttp import web
 
 from kingbus_node.admin.findings import Finding
-from kingbus_node.admin.verdict import worst
+from kingbus_node.admin.health import worst
 from kingbus_node.admin.views import Binlog, Member, Verdict
 
 logger = logging.getLogger(__name__)

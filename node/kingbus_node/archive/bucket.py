@@ -30,7 +30,7 @@ from kingbus_node.archive.s3_errors import describe, error_code
 from kingbus_node.config import ArchiveSettings
 from kingbus_node.store.durable import fsync_directory
 from kingbus_node.store.errors import StoreError
-from kingbus_node.util.followed import Followed
+from kingbus_node.util.reloading import Followed
 from kingbus_node.util.text_files import read_text
 
 if TYPE_CHECKING:

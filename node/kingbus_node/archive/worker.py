@@ -21,7 +21,6 @@ from itertools import islice
 from pathlib import Path
 from typing import Final, Literal
 
-from kingbus_node import logs
 from kingbus_node.archive.bucket import Bucket, BucketError, ColdObjectError
 from kingbus_node.archive.cache import Shelf
 from kingbus_node.archive.catalog import Parcels, Part
@@ -33,6 +32,7 @@ from kingbus_node.config import ArchiveSettings
 from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import CorruptLogError, LaterError, StoreError
 from kingbus_node.store.watermark import Watermark
+from kingbus_node.util import logging_setup
 from kingbus_node.util.backoff import Backoff
 from kingbus_node.util.control import ControlClosedError, ControlSocket, Message, number_of, text_of
 
@@ -330,7 +330,7 @@ def _warn_of_second_archive(parcels: Parcels) -> None:
 def main() -> None:
     """Run the archive process."""
     task = Task.decode(sys.stdin.buffer.read())
-    logs.configure(task.log_level, task.log_format)
+    logging_setup.configure(task.log_level, task.log_format)
     code = Archivist(task).run()
     logging.shutdown()
     os._exit(code)  # do not wait for requests in flight

@@ -72,14 +72,14 @@ def restore(
         raise click.UsageError("give only one of --until, --until-gtid and --before-gtid")
     cache_dir = cache_dir or folder
     with needs_node_extra():
-        from kingbus_node import logs
         from kingbus_node.config import Address, ConfigError, load_reading
         from kingbus_node.restore.select_archive import parcels_of
         from kingbus_node.restore.server import Restore, Until
         from kingbus_node.serve.tls import TlsError
         from kingbus_node.serve.users import UsersError
         from kingbus_node.store.errors import StoreError
-        from kingbus_node.util.ending import told_to_end
+        from kingbus_node.util import logging_setup
+        from kingbus_node.util.signals import told_to_end
     if "" in (until_gtid, before_gtid):
         raise click.UsageError("expected a GTID")
     if sql is not None and os.path.lexists(sql):
@@ -96,7 +96,7 @@ def restore(
     )
     try:
         config, address = load_reading(path), Address.parse(listen, _PORT)
-        logs.configure("warning", "text")
+        logging_setup.configure("warning", "text")
         if config.archive.url is None:
             raise click.ClickException(f"{path} does not set archive.url")
         with told_to_end() as ending, tempfile.TemporaryDirectory(prefix="kingbus-restore-", dir=cache_dir) as place:

@@ -23,7 +23,7 @@ from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.raft.errors import NotLeaderError, UndecidedError
 from kingbus_node.util.adapters import adapter
-from kingbus_node.util.declined import Declined
+from kingbus_node.util.errors import Declined
 
 logger = logging.getLogger(__name__)
 

@@ -63,7 +63,7 @@ from kingbus_node.source.errors import SourceError
 from kingbus_node.source.resume import ReadableLog
 from kingbus_node.source.settings import is_stopped
 from kingbus_node.store.entry import Json
-from kingbus_node.util.declined import Declined
+from kingbus_node.util.errors import Declined
 
 logger = logging.getLogger(__name__)
 

@@ -36,7 +36,7 @@ from kingbus_node.source.connection import QueryError
 from kingbus_node.source.errors import Disconnected, SourceError
 from kingbus_node.source.reader import SourceState
 from kingbus_node.store.entry import Json
-from kingbus_node.util.declined import Declined
+from kingbus_node.util.errors import Declined
 
 logger = logging.getLogger(__name__)
 

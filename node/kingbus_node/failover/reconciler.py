@@ -29,7 +29,7 @@ from kingbus_node.source.reader import SourceState
 from kingbus_node.source.resume import known_identity
 from kingbus_node.source.settings import accepted_missing, is_stopped
 from kingbus_node.store.entry import Json
-from kingbus_node.util.declined import Declined
+from kingbus_node.util.errors import Declined
 
 logger = logging.getLogger(__name__)
 

@@ -12,7 +12,7 @@ from kingbus_node.failover.topology import Servers
 from kingbus_node.serve.users import clear_password
 from kingbus_node.source.connection import QueryError
 from kingbus_node.source.resume import known_identity
-from kingbus_node.util.declined import Declined
+from kingbus_node.util.errors import Declined
 
 
 def rejoin(servers: Servers, reign: Reign, endpoint: Address, server: ManagedServer) -> None:

@@ -34,7 +34,7 @@ from kingbus_node.source.resume import ReadableLog, known_identity, never_logged
 from kingbus_node.source.settings import first_endpoint, managed
 from kingbus_node.store.entry import Json
 from kingbus_node.store.state import FACT_CLUSTER_UUID, LogState
-from kingbus_node.util.declined import Declined
+from kingbus_node.util.errors import Declined
 
 _GLANCE: Final = 0.005
 _LOOKS: Final = 3.0

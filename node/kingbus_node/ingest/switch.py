@@ -38,7 +38,7 @@ from kingbus_node.source.resume import ReadableLog, forgotten, known_identity, n
 from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import UnknownLogError
 from kingbus_node.store.state import FACT_CLUSTER_UUID, FACT_SETTINGS, LogState
-from kingbus_node.util.declined import Declined
+from kingbus_node.util.errors import Declined
 
 logger = logging.getLogger(__name__)
 

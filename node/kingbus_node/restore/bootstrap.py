@@ -42,7 +42,7 @@ from kingbus_node.store.errors import StoreError
 from kingbus_node.store.log import Log
 from kingbus_node.store.state import FACT_ARCHIVE, FACT_CLUSTER_UUID, FACT_SETTINGS, LogState
 from kingbus_node.store.transfer import stage
-from kingbus_node.util.declined import Declined
+from kingbus_node.util.errors import Declined
 
 logger = logging.getLogger(__name__)
 

@@ -17,7 +17,7 @@ from kingbus_node.serve.sql.view import (
     Process,
 )
 from kingbus_node.util.control import Json, Message, number_of, text_of
-from kingbus_node.util.crowds import oldest_of_the_crowd
+from kingbus_node.util.eviction import oldest_of_the_crowd
 from kingbus_node.wire import limits
 
 

@@ -15,15 +15,12 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from kingbus_node.serve.attempts import Attempts, Complaints
 from kingbus_node.serve.channel import Channel, DisconnectedError, PeerTimeoutError
-from kingbus_node.serve.facts import SessionFacts
 from kingbus_node.serve.keys import RsaPair
+from kingbus_node.serve.login_throttle import Attempts, Complaints
 from kingbus_node.serve.memory import Memory, Share
-from kingbus_node.serve.sql.answers import (
-    Answer,
-    SqlSession,
-)
+from kingbus_node.serve.session_state import SessionFacts
+from kingbus_node.serve.sql.executor import Answer, SqlSession
 from kingbus_node.serve.sql.lexer import Dialect
 from kingbus_node.serve.sql.privileges import (
     Privilege,

@@ -13,7 +13,7 @@ from typing import Final
 from kingbus_node.serve.keys import SERVER_CERTIFICATE, SERVER_KEY
 from kingbus_node.serve.settings import ServeOptions
 from kingbus_node.util import pem
-from kingbus_node.util.followed import Followed
+from kingbus_node.util.reloading import Followed
 
 logger = logging.getLogger(__name__)
 _CHECK_SECONDS: Final = 1.0

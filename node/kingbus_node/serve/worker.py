@@ -29,7 +29,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from kingbus_node import logs
 from kingbus_node.serve.channel import Channel
 from kingbus_node.serve.connections import process_from_json, replica_from_json
 from kingbus_node.serve.dump.refusals import not_fetched
@@ -42,12 +41,12 @@ from kingbus_node.serve.dump.stream import (
     DumpSettings,
     run_dump,
 )
-from kingbus_node.serve.facts import SessionFacts
 from kingbus_node.serve.keys import RsaPair
 from kingbus_node.serve.progress_table import ProgressTable, private_cell
 from kingbus_node.serve.session import Session, Shared, Timeouts
+from kingbus_node.serve.session_state import SessionFacts
 from kingbus_node.serve.settings import ServeOptions, WorkerSettings
-from kingbus_node.serve.sql.answers import SqlSession
+from kingbus_node.serve.sql.executor import SqlSession
 from kingbus_node.serve.sql.logview import LogView
 from kingbus_node.serve.sql.view import (
     ConnectedReplica,
@@ -60,6 +59,7 @@ from kingbus_node.serve.users import Users
 from kingbus_node.store.errors import CorruptLogError, LaterError, StoreError
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import LogState
+from kingbus_node.util import logging_setup
 from kingbus_node.util.control import (
     ControlClosedError,
     ControlSocket,
@@ -555,7 +555,7 @@ class _Neighbours:
 def main() -> None:
     """Run a serve process."""
     settings = WorkerSettings.decode(sys.stdin.buffer.read())
-    logs.configure(settings.options.log_level, settings.options.log_format)
+    logging_setup.configure(settings.options.log_level, settings.options.log_format)
     allow_all_descriptors()
     threading.stack_size(_STACK_BYTES)
     code = Worker(settings).run()

@@ -28,7 +28,7 @@ from kingbus_node.failover.state import Primary, Promoted, Step
 from kingbus_node.ingest.status import Source, SourceDetails, SourceSettings
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.store.entry import Json
-from kingbus_node.util.declined import Declined
+from kingbus_node.util.errors import Declined
 
 REPLICA = Replica(
     id="w0-7",

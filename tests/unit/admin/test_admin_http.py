@@ -20,8 +20,8 @@ from typing import Any
 import pytest
 from unit.admin.fakes import STATUS, FakeNode, FakeOrders
 
-from kingbus_node.admin import doors, http
-from kingbus_node.admin.doors import CONNECTIONS
+from kingbus_node.admin import connection_limit, http
+from kingbus_node.admin.connection_limit import CONNECTIONS
 from kingbus_node.admin.http import AdminError, AdminServer
 from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.views import Readiness
@@ -29,7 +29,7 @@ from kingbus_node.cluster.forwarding import LeaderlessError
 from kingbus_node.config import Address, AdminSettings, AdminTls
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.ingest.status import Source
-from kingbus_node.util.declined import Declined
+from kingbus_node.util.errors import Declined
 
 
 @dataclass(frozen=True)
@@ -613,7 +613,7 @@ def test_strangers_who_say_nothing_are_bounded_and_keep_nobody_out(
     encrypted: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Not even a TLS handshake. They are many, and come from elsewhere."""
-    monkeypatch.setattr(doors, "HANDSHAKE_SECONDS", 300.0)  # no place becomes free by itself
+    monkeypatch.setattr(connection_limit, "HANDSHAKE_SECONDS", 300.0)  # no place becomes free by itself
     cert, key = self_signed(tmp_path)
     context = ssl._create_unverified_context() if encrypted else None
     with serving(FakeNode(), tls=AdminTls(cert=cert, key=key) if encrypted else None) as server, ExitStack() as stack:

@@ -8,9 +8,9 @@ import pytest
 from unit.admin.test_download import reading
 from unit.store.samples import UUID, started, write
 
-from kingbus_node.admin.contents import Contents, find
+from kingbus_node.admin.binlog_search import Contents, find
 from kingbus_node.store.log import Log
-from kingbus_node.util.declined import Declined
+from kingbus_node.util.errors import Declined
 
 
 def test_an_empty_log_has_no_files_and_nothing_is_found_in_it(tmp_path: Path) -> None:

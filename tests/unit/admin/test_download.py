@@ -13,7 +13,7 @@ from kingbus_node.admin.download import MAGIC, binlog
 from kingbus_node.store.entry import CONTINUATION, Entry, Kind
 from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
-from kingbus_node.util.declined import Declined
+from kingbus_node.util.errors import Declined
 
 MAX_PACKET = 0xFFFFFF
 

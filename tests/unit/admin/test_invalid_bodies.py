@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from kingbus_node.admin import bodies
-from kingbus_node.util.declined import Declined
+from kingbus_node.util.errors import Declined
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from unit.serve.dumps import Served
 from unit.serve.test_dump_live import MAKER, Growing
 from unit.store.samples import append
 
-from kingbus_node.admin import snapshot
+from kingbus_node.admin import status as admin_status
 from kingbus_node.admin.replica_lag import ReplicaPositions
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.serve.connections import ReplicaReport
@@ -43,7 +43,7 @@ def test_replica_at_the_end_has_no_lag_although_its_report_is_old(log: Growing, 
     log.transaction()
     log.served.log.commit(append(log.served.log, [Entry(Kind.NOOP)], 1))
     report = replace(report, current_index=log.served.log.visible_index)
-    (replica,) = snapshot.replicas([report], log.served.reader, "node")
+    (replica,) = admin_status.replicas([report], log.served.reader, "node")
     assert (replica.lag_bytes, replica.lag_seconds) == (0, 0)
     assert (replica.file, replica.position) == (log.name, log.position)
 
@@ -51,7 +51,7 @@ def test_replica_at_the_end_has_no_lag_although_its_report_is_old(log: Growing, 
 def test_stalled_replica_lags_by_the_unsent_bytes(log: Growing) -> None:
     report = report_at_end(log)
     unsent = log.transaction()
-    (replica,) = snapshot.replicas([report], log.served.reader, "node")
+    (replica,) = admin_status.replicas([report], log.served.reader, "node")
     assert replica.lag_bytes == sum(map(len, unsent))
     assert replica.lag_seconds
 

@@ -4,13 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kingbus_node.admin.snapshot import (
-    bytes_after,
-    ends_of,
-    source_unknown,
-    told_by_leader,
-    told_to_followers,
-)
+from kingbus_node.admin.status import bytes_after, ends_of, source_unknown, told_by_leader, told_to_followers
 from kingbus_node.admin.views import Binlog
 from kingbus_node.config import Address
 from kingbus_node.ingest.status import source_view

@@ -8,7 +8,7 @@ from dataclasses import asdict, replace
 import pytest
 from unit.admin.fakes import STATUS
 
-from kingbus_node.admin.verdict import WITH_FINDINGS, from_rpc, judge, to_rpc, worst
+from kingbus_node.admin.health import WITH_FINDINGS, from_rpc, judge, to_rpc, worst
 from kingbus_node.admin.views import Copying, Member, Status
 from kingbus_node.failover.protection import COMMITS_WAIT
 from kingbus_node.ingest.status import Source

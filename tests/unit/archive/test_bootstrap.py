@@ -33,7 +33,7 @@ from kingbus_node.source.settings import is_stopped
 from kingbus_node.store.entry import Entry, Json, Kind, Meta
 from kingbus_node.store.log import Log
 from kingbus_node.store.transfer import Staged, offers, stage
-from kingbus_node.util.declined import Declined
+from kingbus_node.util.errors import Declined
 
 ORDER = Birth(from_archive=True, cluster_id="new", voters=3)
 

@@ -53,7 +53,7 @@ def test_both_names_choose_the_cache_directory_of_a_restore(option, tmp_path, mo
         raise OSError(f"cannot write to {options['dir']}")
 
     monkeypatch.setattr(tempfile, "TemporaryDirectory", refuse)
-    monkeypatch.setattr("kingbus_node.logs.configure", lambda *_: None)
+    monkeypatch.setattr("kingbus_node.util.logging_setup.configure", lambda *_: None)
     config = tmp_path / "kingbus.yaml"
     config.write_text(f"archive: {{url: 'file://{tmp_path}/archive'}}")
     code, _, error = run(NO_NODE, "restore", "--config", str(config), option, str(tmp_path / "cache"))

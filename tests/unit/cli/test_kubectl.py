@@ -19,7 +19,7 @@ from unit.admin.test_admin_http import serving
 from kingbus_node.cli import main
 from kingbus_node.config import AdminTls
 from kingbus_node.kubectl import ELSEWHERE, parser
-from kingbus_node.util.declined import Declined
+from kingbus_node.util.errors import Declined
 
 BIN = Path(sys.executable).parent
 

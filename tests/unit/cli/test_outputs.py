@@ -17,7 +17,7 @@ from unit.admin.test_admin_http import serving
 
 from kingbus_node.admin.views import Copying, Found, Member, Replica
 from kingbus_node.cli import binlogs, main
-from kingbus_node.util.declined import Declined
+from kingbus_node.util.errors import Declined
 
 KEPT = Path(__file__).parent / "outputs"
 

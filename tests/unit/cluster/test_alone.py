@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from unit.store.samples import Source, append, executed
 
-from kingbus_node.admin import snapshot
+from kingbus_node.admin import status as admin_status
 from kingbus_node.cluster import cluster as clusters
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.options import ClusterOptions
@@ -319,7 +319,7 @@ def test_the_placeholder_address_is_neither_logged_nor_shown(log, caplog):
     caplog.set_level("INFO")
     consensus = lead_alone(log)
     try:
-        assert [member.address for member in snapshot.members(consensus)] == [""]
+        assert [member.address for member in admin_status.members(consensus)] == [""]
     finally:
         consensus.close()
     assert "this node" in caplog.text

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from kingbus_node.fence import Fence
+from kingbus_node.serve.read_lease import Fence
 
 ISOLATION = 3.0
 

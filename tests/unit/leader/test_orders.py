@@ -14,6 +14,7 @@ import pytest
 from unit.leader.played import PlayedReign
 from unit.source.harness import MemoryLog
 
+from kingbus_node.admin.commands import Orders
 from kingbus_node.binlog.constants import ChecksumAlgorithm, Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.cluster.forwarding import LeaderlessError
@@ -24,7 +25,6 @@ from kingbus_node.failover.controller import Failover
 from kingbus_node.ingest import switch as module
 from kingbus_node.ingest.preflight import Survey
 from kingbus_node.ingest.switch import Switching
-from kingbus_node.leader.orders import Orders
 from kingbus_node.raft.errors import ChangeRefusedError, NotLeaderError
 from kingbus_node.serve.connections import ConnectionTable
 from kingbus_node.serve.sql.view import PurgeOutcome
@@ -36,7 +36,7 @@ from kingbus_node.source.settings import Switch, seed
 from kingbus_node.store.entry import Entry, Kind
 from kingbus_node.store.errors import UnknownLogError
 from kingbus_node.store.state import FACT_SETTINGS, LogState
-from kingbus_node.util.declined import Declined
+from kingbus_node.util.errors import Declined
 
 UUID = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
 HELD = GtidSet.parse(f"{UUID}:1-9")

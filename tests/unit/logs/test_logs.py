@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from kingbus_node import logs
+from kingbus_node.util import logging_setup
 
 
 @pytest.fixture(autouse=True)
@@ -24,7 +24,7 @@ def _root_logger_as_it_was() -> Iterator[None]:
 
 def test_text_is_one_line_with_the_facts_behind_the_sentence() -> None:
     stream = io.StringIO()
-    logs.configure("info", "text", stream)
+    logging_setup.configure("info", "text", stream)
     logger = logging.getLogger("kingbus_node.source.reader")
     logger.info("connected to %s", "the source", extra={"endpoint": "db:3306", "error": "no such host", "empty": None})
     logger.debug("not shown")
@@ -35,14 +35,14 @@ def test_text_is_one_line_with_the_facts_behind_the_sentence() -> None:
 
 def test_a_value_can_not_forge_a_line() -> None:
     stream = io.StringIO()
-    logs.configure("info", "text", stream)
+    logging_setup.configure("info", "text", stream)
     logging.getLogger("x").info("user", extra={"user": "a\n2026 INFO fake"})
     assert stream.getvalue().count("\n") == 1
 
 
 def test_a_message_can_not_forge_a_line() -> None:
     stream = io.StringIO()
-    logs.configure("info", "text", stream)
+    logging_setup.configure("info", "text", stream)
     logging.getLogger("x").info("Access denied for user %r, %s", "ü", "a\n2026 INFO fake\x1b[2J\u2028\udcff")
     assert stream.getvalue().endswith("user 'ü', a\\n2026 INFO fake\\u001b[2J\\u2028\\udcff\n")
     assert stream.getvalue().count("\n") == 1
@@ -50,7 +50,7 @@ def test_a_message_can_not_forge_a_line() -> None:
 
 def test_json_holds_the_facts_as_members_and_the_exception() -> None:
     stream = io.StringIO()
-    logs.configure("warning", "json", stream)
+    logging_setup.configure("warning", "json", stream)
     logger = logging.getLogger("kingbus_node.store.log")
     logger.info("not shown")
     try:
@@ -70,8 +70,8 @@ def test_json_holds_the_facts_as_members_and_the_exception() -> None:
 
 def test_a_second_set_up_replaces_the_first() -> None:
     first, second = io.StringIO(), io.StringIO()
-    logs.configure("info", "text", first)
-    logs.configure("info", "json", second)
+    logging_setup.configure("info", "text", first)
+    logging_setup.configure("info", "json", second)
     logging.getLogger("x").info("hello")
     assert first.getvalue() == ""
     assert json.loads(second.getvalue())["message"] == "hello"

@@ -11,9 +11,9 @@ from dataclasses import dataclass
 import pytest
 from simulation.world import Node, World
 
-from kingbus_node.fence import Fence
 from kingbus_node.raft.core import Role
 from kingbus_node.raft.messages import Append
+from kingbus_node.serve.read_lease import Fence
 
 SEEDS = range(10)
 

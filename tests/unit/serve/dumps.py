@@ -26,7 +26,7 @@ from kingbus_node.serve.dump.stream import (
     DumpSettings,
     run_dump,
 )
-from kingbus_node.serve.facts import SessionFacts, UserValue
+from kingbus_node.serve.session_state import SessionFacts, UserValue
 from kingbus_node.store.entry import Json
 from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader

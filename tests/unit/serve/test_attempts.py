@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kingbus_node.serve.attempts import FREE, Attempts
+from kingbus_node.serve.login_throttle import FREE, Attempts
 
 
 class Clock:

@@ -27,7 +27,7 @@ from kingbus_node.serve.dump.registry import (
     StopReason,
 )
 from kingbus_node.serve.dump.stream import run_dump
-from kingbus_node.serve.facts import SessionFacts
+from kingbus_node.serve.session_state import SessionFacts
 from kingbus_node.store import segments
 from kingbus_node.store.entry import Entry, Kind, Meta
 from kingbus_node.util.wakeup import Wakeup

@@ -31,7 +31,7 @@ from kingbus_node.serve.dump.stream import (
     DumpSettings,
     run_dump,
 )
-from kingbus_node.serve.facts import SessionFacts
+from kingbus_node.serve.session_state import SessionFacts
 from kingbus_node.store.entry import NO_META, WHOLE, Entry, Kind
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.log import Log

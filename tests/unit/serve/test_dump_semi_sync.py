@@ -18,7 +18,7 @@ from kingbus_node.serve.dump.semisync import (
     ENDS_TRANSACTION,
     Acknowledgements,
 )
-from kingbus_node.serve.facts import UserValue
+from kingbus_node.serve.session_state import UserValue
 from kingbus_node.wire.commands import DumpFlag
 from kingbus_node.wire.errors import MalformedError
 

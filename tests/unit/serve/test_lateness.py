@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from kingbus_node.serve.dump import lateness
-from kingbus_node.serve.dump.lateness import Lateness
+from kingbus_node.serve.dump import replica_ahead as dump_replica_ahead
 from kingbus_node.serve.dump.refusals import replica_ahead
+from kingbus_node.serve.dump.replica_ahead import Lateness
 from kingbus_node.serve.dump.start import MaybeLateError
 from kingbus_node.wire.errors import MySQLError
 
@@ -41,7 +41,7 @@ class Source:
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     clock = Clock()
-    monkeypatch.setattr(lateness, "time", clock)
+    monkeypatch.setattr(dump_replica_ahead, "time", clock)
     return clock
 
 

@@ -17,7 +17,7 @@ from kingbus_node.serve.dump.registry import (
     Registry,
     StopReason,
 )
-from kingbus_node.serve.facts import SessionFacts
+from kingbus_node.serve.session_state import SessionFacts
 from kingbus_node.util.wakeup import Wakeup
 from kingbus_node.wire.commands import DumpKind, DumpRequest
 

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.serve import remembered
+from kingbus_node.serve import replica_history
 from kingbus_node.serve.connections import ReplicaReport
-from kingbus_node.serve.remembered import RememberedFile
+from kingbus_node.serve.replica_history import RememberedFile
 
 REPLICA = ReplicaReport(
     7, 2, "\x00\ufffd\u202e\"'", "10.0.0.1", 5000, "repl", "9.7", True, "", 0, "b.1", 99, 5, 0, "u:1-5", 10, 1.5
@@ -57,7 +57,7 @@ def test_who_was_connected_or_had_left_is_known_after_a_restart(tmp_path: Path) 
 
 def test_what_one_node_knows_another_one_remembers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its disk may be lost. Clocks differ, and what cannot be read is left out."""
-    monkeypatch.setattr(remembered, "_LOOK", 0.01)
+    monkeypatch.setattr(replica_history, "_LOOK", 0.01)
     first = RememberedFile(tmp_path / "1", Supervisor([REPLICA], [replace(REPLICA, uuid="other", last_seen=5000.0)]))
 
     def told() -> list[object]:

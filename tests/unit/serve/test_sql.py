@@ -13,8 +13,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from unit.serve.fakes import CLUSTER_UUID, SOURCE_UUID, FakeNeighbours, FakeView
 
-from kingbus_node.serve.facts import SessionFacts
-from kingbus_node.serve.sql.answers import SqlSession
+from kingbus_node.serve.session_state import SessionFacts
+from kingbus_node.serve.sql.executor import SqlSession
 from kingbus_node.serve.sql.show import like
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.wire.errors import ErrorCode, MalformedError, MySQLError

@@ -6,7 +6,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
-from kingbus_node.serve.dump.turns import Turns
+from kingbus_node.serve.dump.catch_up_limit import Turns
 
 
 def test_four_have_their_turn_at_a_time_and_all_get_one() -> None:

@@ -11,7 +11,7 @@ import pytest
 # The signal comes from another process, at any moment of a loop that does nothing but wait.
 TOLD_AT_ANY_MOMENT = """
 import os, random, signal, time
-from kingbus_node.util.ending import told_to_end
+from kingbus_node.util.signals import told_to_end
 
 for _ in range(600):
     with told_to_end() as ending:
@@ -28,7 +28,7 @@ print("each time")
 
 TOLD_TWICE = """
 import os, signal, sys
-from kingbus_node.util.ending import told_to_end
+from kingbus_node.util.signals import told_to_end
 
 with told_to_end() as ending:
     assert not ending.wait(0)

@@ -30,7 +30,7 @@ from kingbus_node.cluster.transport.hello import Hello, Purpose
 from kingbus_node.config import Address
 from kingbus_node.raft.errors import ProtocolError, RaftError
 from kingbus_node.util.backoff import Backoff
-from kingbus_node.util.crowds import oldest_of_the_crowd
+from kingbus_node.util.eviction import oldest_of_the_crowd
 
 if TYPE_CHECKING:
     from kingbus_node.cluster.transport.tls import PeerTls

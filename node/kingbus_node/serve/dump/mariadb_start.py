@@ -41,7 +41,7 @@ from kingbus_node.serve.dump.start import (
     MaybeLateError,
     Start,
 )
-from kingbus_node.serve.facts import SessionFacts
+from kingbus_node.serve.session_state import SessionFacts
 from kingbus_node.store.errors import PurgedError
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import FACT_UNTOLD, accepted_purged

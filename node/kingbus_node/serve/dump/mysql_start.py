@@ -15,7 +15,7 @@ Rules 1 to 6 follow MySQL 9.7.4:
 
 For rule 2, a node stands in for the current source. If a replica has GTIDs of that source that the log lacks, they are
 either still on their way or were lost by the source, for example in a crash. In the second case the source will reuse
-those GTIDs, and the replica would silently skip the new transactions. `lateness` tells the two cases apart. Former
+those GTIDs, and the replica would silently skip the new transactions. `replica_ahead` tells the two cases apart. Former
 sources assign no more GTIDs. After a failover, a replica may have some of theirs that neither the new source nor the
 log received; the new source would serve that replica, and so does a node. If a former source becomes the source again,
 rule 2 applies to its GTIDs again. Nothing is ever written under the cluster's own UUID.
@@ -51,7 +51,7 @@ from kingbus_node.serve.dump.start import (
     check_position,
     find_file,
 )
-from kingbus_node.serve.facts import SessionFacts
+from kingbus_node.serve.session_state import SessionFacts
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import FACT_CLUSTER_UUID, FACT_GIVEN_UP, FACT_SOURCE, FACT_UNTOLD, LogState

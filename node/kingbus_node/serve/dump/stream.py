@@ -48,10 +48,6 @@ from kingbus_node.serve.dump.filters import (
     Choice,
     Filter,
 )
-from kingbus_node.serve.dump.lateness import (
-    AskedSource,
-    Lateness,
-)
 from kingbus_node.serve.dump.live import Member
 from kingbus_node.serve.dump.live_block import StreamFormat
 from kingbus_node.serve.dump.mariadb_filter import MariadbFilter
@@ -84,6 +80,7 @@ from kingbus_node.serve.dump.registry import (
     Registry,
     StopReason,
 )
+from kingbus_node.serve.dump.replica_ahead import AskedSource, Lateness
 from kingbus_node.serve.dump.semisync import (
     ENDS_TRANSACTION,
     SemiSyncOutgoing,
@@ -94,7 +91,7 @@ from kingbus_node.serve.dump.start import (
     Start,
     start_at_position,
 )
-from kingbus_node.serve.facts import SessionFacts
+from kingbus_node.serve.session_state import SessionFacts
 from kingbus_node.serve.sql.logview import (
     CLUSTERS,
     passed_through,

@@ -9,7 +9,7 @@ from typing import Final
 from kingbus_node.serve.passthrough.positions import Positions
 from kingbus_node.serve.passthrough.statements import NODE_VARIABLES, Kind
 from kingbus_node.serve.passthrough.upstream import Result, Upstream
-from kingbus_node.serve.sql.answers import SqlSession
+from kingbus_node.serve.sql.executor import SqlSession
 from kingbus_node.serve.sql.lexer import Dialect, TokenKind, tokenize
 from kingbus_node.serve.sql.privileges import Privilege, grants
 from kingbus_node.store.reader import LogReader

@@ -19,7 +19,7 @@ from kingbus_node.serve.passthrough.node_values import NodeValues
 from kingbus_node.serve.passthrough.route import Route, UnavailableError
 from kingbus_node.serve.passthrough.statements import Evaluate, Kind, Plan, plan
 from kingbus_node.serve.passthrough.upstream import Upstream
-from kingbus_node.serve.sql.answers import SqlSession
+from kingbus_node.serve.sql.executor import SqlSession
 from kingbus_node.serve.sql.lexer import Dialect
 from kingbus_node.serve.sql.view import ServerView
 from kingbus_node.serve.users import QueryAccount

@@ -11,11 +11,9 @@ from typing import Final
 
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.serve.facts import UserValue
 from kingbus_node.serve.memory import in_turn
-from kingbus_node.serve.sql.moments import (
-    moment,
-)
+from kingbus_node.serve.session_state import UserValue
+from kingbus_node.serve.sql.datetimes import moment
 from kingbus_node.serve.sql.session import (
     COUNTS,
     SessionState,

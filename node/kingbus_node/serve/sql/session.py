@@ -9,10 +9,8 @@ from dataclasses import dataclass
 from datetime import timedelta, timezone, tzinfo
 from typing import Final, TypeVar
 
-from kingbus_node.serve.facts import SessionFacts, UserValue
-from kingbus_node.serve.sql.moments import (
-    time_zone,
-)
+from kingbus_node.serve.session_state import SessionFacts, UserValue
+from kingbus_node.serve.sql.datetimes import time_zone
 from kingbus_node.serve.sql.privileges import (
     check,
 )

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from decimal import Decimal
 from typing import Final
 
+from kingbus_node.serve.sql.datetimes import SECONDS
 from kingbus_node.serve.sql.lexer import (
     Dialect,
     Token,
@@ -17,7 +18,6 @@ from kingbus_node.serve.sql.lexer import (
     syntax_error,
     tokenize,
 )
-from kingbus_node.serve.sql.moments import SECONDS
 from kingbus_node.serve.sql.privileges import missing
 from kingbus_node.wire import limits
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error

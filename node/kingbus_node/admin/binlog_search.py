@@ -23,7 +23,7 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from kingbus_node.admin import snapshot
+from kingbus_node.admin import status as admin_status
 from kingbus_node.admin.archived_files import FileStarts
 from kingbus_node.admin.views import Binlog, Found
 from kingbus_node.binlog.checksum import is_correct
@@ -41,7 +41,7 @@ from kingbus_node.store.entry import Flag, Kind
 from kingbus_node.store.errors import PurgedError, StoreError
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import LogState, accepted_purged
-from kingbus_node.util.declined import Declined
+from kingbus_node.util.errors import Declined
 
 logger = logging.getLogger(__name__)
 
@@ -84,7 +84,7 @@ class Contents:
     def listed(self) -> list[Binlog]:
         """Return the served files, oldest first."""
         reader = self._reader
-        state, since, until = reader.state(), snapshot.since_file(reader), time.monotonic() + _PATIENCE
+        state, since, until = reader.state(), admin_status.since_file(reader), time.monotonic() + _PATIENCE
         kept: dict[int, _Told] = {}
         out: list[tuple[FileInfo, _Told | None]] = []
         following: FileInfo | None = None
@@ -111,7 +111,7 @@ class Contents:
         self._known = kept
         return [
             replace(
-                snapshot.binlog(file, since),
+                admin_status.binlog(file, since),
                 archived=file.start_index < reader.first_here,
                 **(told or archived.get(file.start_index) or _Told())._asdict(),
             )

@@ -10,13 +10,11 @@ from __future__ import annotations
 from decimal import Decimal
 from typing import Final
 
-from kingbus_node.serve.facts import UserValue
 from kingbus_node.serve.memory import in_turn
+from kingbus_node.serve.session_state import UserValue
+from kingbus_node.serve.sql.datetimes import moment
 from kingbus_node.serve.sql.expressions import evaluate, select
 from kingbus_node.serve.sql.lexer import Dialect
-from kingbus_node.serve.sql.moments import (
-    moment,
-)
 from kingbus_node.serve.sql.privileges import (
     Privilege,
 )

@@ -32,7 +32,7 @@ from kingbus_node.source.resume import ReadableLog
 from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import LaterError
 from kingbus_node.store.state import FACT_SETTINGS
-from kingbus_node.util.declined import Declined
+from kingbus_node.util.errors import Declined
 from kingbus_node.util.tokens import TokenError, TokenFile
 
 _ORDER_SECONDS: Final = 180.0
