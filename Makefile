@@ -30,7 +30,7 @@ venv: ## create .venv with the locked dependencies and an editable install
 
 .PHONY: servers
 servers: venv ## fetch MySQL and MariaDB into a cache folder outside the tree
-	$(PY) -m kingbus_node.demo.servers
+	$(PY) -m kingbus_node.demo.servers.releases
 
 .PHONY: programs
 programs: venv ## fetch everything else that tests run (Kubernetes, helm, an S3 server and more) into the same cache

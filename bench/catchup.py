@@ -15,8 +15,8 @@ from bench.figures import figure, settle
 from bench.ingest import _OPTIONS, WORKLOADS, end_of, tool_seconds
 from bench.nodes import Nodes
 
-from kingbus_node.demo.instance import Server
-from kingbus_node.demo.servers import ensure
+from kingbus_node.demo.servers.instance import Server
+from kingbus_node.demo.servers.releases import ensure
 
 ROUNDS = 3
 WANTED = {"small": 0.6, "rows": 0.5}

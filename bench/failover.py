@@ -20,11 +20,11 @@ from pathlib import Path
 
 from bench.figures import figure
 
-from kingbus_node.demo.cluster_process import ClusterProcess
-from kingbus_node.demo.instance import Server
-from kingbus_node.demo.node_process import NodeProcess
-from kingbus_node.demo.replication import Upstream, replicate, wait_caught_up
-from kingbus_node.demo.servers import ensure
+from kingbus_node.demo.nodes.cluster_process import ClusterProcess
+from kingbus_node.demo.nodes.node_process import NodeProcess
+from kingbus_node.demo.servers.instance import Server
+from kingbus_node.demo.servers.releases import ensure
+from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
 _POLL = 0.002

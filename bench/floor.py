@@ -15,7 +15,7 @@ import time
 from contextlib import closing
 from pathlib import Path
 
-from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, connect
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, connect
 from kingbus_node.util.crc import crc32
 from kingbus_node.wire.commands import Command, DumpFlag
 

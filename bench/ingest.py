@@ -24,12 +24,12 @@ from pathlib import Path
 
 from bench.figures import figure, settle
 from bench.floor import floor_seconds
+from support.single_node import lead_alone
 
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.config import SourceSettings
-from kingbus_node.demo.alone import lead_alone
-from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, Server
-from kingbus_node.demo.servers import Flavor, ensure
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, Server
+from kingbus_node.demo.servers.releases import Flavor, ensure
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.source.checks import Replica
 from kingbus_node.source.reader import SourceReader

@@ -14,8 +14,8 @@ from servers import passthrough, raw
 from servers.processes import forget_peaks, peak_memory
 from servers.running import own_pool
 
-from kingbus_node.demo.instance import Server
-from kingbus_node.demo.node_process import NodeProcess
+from kingbus_node.demo.nodes.node_process import NodeProcess
+from kingbus_node.demo.servers.instance import Server
 
 GOAL = 0.7
 WIDTHS = {"narrow": 180, "wide": 2000}

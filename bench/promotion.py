@@ -16,12 +16,12 @@ from collections.abc import Mapping
 from contextlib import ExitStack
 from pathlib import Path
 
-from kingbus_node.demo.instance import Server
-from kingbus_node.demo.ledger import Ledger
-from kingbus_node.demo.managed import APPLICATION, Managed, accounts
-from kingbus_node.demo.replication import Upstream, replicate
-from kingbus_node.demo.servers import Flavor, ServerBinaries, ensure
+from kingbus_node.demo.servers.instance import Server
+from kingbus_node.demo.servers.managed import APPLICATION, Managed, accounts
+from kingbus_node.demo.servers.releases import Flavor, ServerBinaries, ensure
+from kingbus_node.demo.servers.replication import Upstream, replicate
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.demo.workload.ledger import Ledger
 
 _CLIENTS = (1, 8, 64)
 _SECONDS = 5.0

@@ -16,9 +16,9 @@ from pathlib import Path
 from bench.figures import figure
 from servers.processes import children, processor_seconds
 
-from kingbus_node.demo.instance import Server
-from kingbus_node.demo.node_process import NodeProcess
-from kingbus_node.demo.servers import ensure
+from kingbus_node.demo.nodes.node_process import NodeProcess
+from kingbus_node.demo.servers.instance import Server
+from kingbus_node.demo.servers.releases import ensure
 
 BASELINE = "import numpy, pydantic, aiohttp.web"
 GOAL = 2.0

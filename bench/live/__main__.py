@@ -35,9 +35,9 @@ from bench.live.targets import CASES_WITH_TARGETS
 from pymysql import MySQLError
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.instance import ServerFailed
-from kingbus_node.demo.node_process import NodeFailed
-from kingbus_node.demo.servers import RELEASES, ServerMissing, ensure
+from kingbus_node.demo.nodes.node_process import NodeFailed
+from kingbus_node.demo.servers.instance import ServerFailed
+from kingbus_node.demo.servers.releases import RELEASES, ServerMissing, ensure
 from kingbus_node.demo.waiting import Timeout
 
 

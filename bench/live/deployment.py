@@ -19,10 +19,10 @@ from bench.live.usage import process_group, pss_megabytes
 from clusters.certificates import Authority
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.cluster_process import ClusterProcess
-from kingbus_node.demo.instance import Options, Server
-from kingbus_node.demo.replication import Upstream, executed, replicate
-from kingbus_node.demo.servers import ServerBinaries
+from kingbus_node.demo.nodes.cluster_process import ClusterProcess
+from kingbus_node.demo.servers.instance import Options, Server
+from kingbus_node.demo.servers.releases import ServerBinaries
+from kingbus_node.demo.servers.replication import Upstream, executed, replicate
 from kingbus_node.demo.waiting import wait_until
 
 MAX_CONNECTIONS: Final = 4000

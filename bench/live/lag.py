@@ -14,7 +14,7 @@ from bench.live.readers import Readers
 from bench.live.results import Measurement
 from bench.live.usage import cpu_seconds, pss_megabytes
 
-from kingbus_node.demo.replication import executed
+from kingbus_node.demo.servers.replication import executed
 
 # Several clients, so that one slow commit does not hold back the next ones.
 _CLIENTS: Final = 4

@@ -26,7 +26,7 @@ from numpy.typing import NDArray
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
 from kingbus_node.wire.commands import Command
 
 _FIRST_SERVER_ID: Final = 10_000

@@ -8,7 +8,7 @@ from typing import Final, Self
 from bench.live.errors import BenchmarkError
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.instance import Server, text
+from kingbus_node.demo.servers.instance import Server, text
 
 _PREFIX: Final = {Flavor.MYSQL: "rpl_semi_sync_source_", Flavor.MARIADB: "rpl_semi_sync_master_"}
 

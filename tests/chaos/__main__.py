@@ -29,7 +29,7 @@ from chaos.faults import FAULTS
 from chaos.play import deck, play, select
 from chaos.report import Round, Run, table, write_into
 from chaos.stage import Stage
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.releases import Flavor
 
 _ROUNDS_OF_A_CLUSTER = 40  # then another one begins: binlogs get long, and comparing them, too
 

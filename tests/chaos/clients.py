@@ -14,7 +14,7 @@ from pymysql.cursors import Cursor
 from servers.repeating import repeating
 
 from chaos.record import Row, Told, Transaction
-from kingbus_node.demo.instance import Server, text
+from kingbus_node.demo.servers.instance import Server, text
 
 TABLE = "CREATE TABLE chaos.told (client INT, number INT, part INT, t VARCHAR(4000), KEY (client, number))"
 """Without a unique key: what comes twice is to be seen."""

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from servers.processes import children
 
-from kingbus_node.demo.node_process import NodeProcess
+from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.waiting import wait_until
 
 _PATIENCE = 30.0

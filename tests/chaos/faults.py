@@ -23,7 +23,7 @@ from chaos import clocks, disks
 from chaos.clients import rows_of
 from chaos.record import Told
 from chaos.stage import PATIENCE, Stage, members
-from kingbus_node.demo.node_process import NodeFailed, NodeProcess
+from kingbus_node.demo.nodes.node_process import NodeFailed, NodeProcess
 from kingbus_node.demo.waiting import wait_until
 
 

@@ -24,11 +24,11 @@ from servers.workload import Workload
 from sites.sites import Sites
 
 from chaos.clients import TABLE, Arrivals, Clients
-from kingbus_node.demo.forwarder import Forwarder
-from kingbus_node.demo.instance import Options
-from kingbus_node.demo.node_process import NodeProcess, Settings
-from kingbus_node.demo.replication import Upstream, replicate, status, wait_caught_up
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.nodes.forwarder import Forwarder
+from kingbus_node.demo.nodes.node_process import NodeProcess, Settings
+from kingbus_node.demo.servers.instance import Options
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import Upstream, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
 PATIENCE = 120.0

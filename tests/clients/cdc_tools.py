@@ -15,8 +15,8 @@ from servers.compatibility import name_of
 
 from clients.programs import java_tool
 from clients.shop import read_rows
-from kingbus_node.demo.replication import ReplicationBroken, status
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import ReplicationBroken, status
 
 
 class JavaTool:

@@ -9,7 +9,7 @@ from servers.chain import Chain
 from servers.fixtures import Pool
 from servers.workload import Workload
 
-from kingbus_node.demo.instance import Options
+from kingbus_node.demo.servers.instance import Options
 
 Chains = Callable[[str], Chain]
 

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from importlib.metadata import version
 from pathlib import Path
 
-from kingbus_node.demo.servers import cache_folder, locked
+from kingbus_node.demo.servers.releases import cache_folder, locked
 
 _HERE = Path(__file__).parent
 _BUILD_SECONDS = 1800

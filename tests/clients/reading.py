@@ -23,9 +23,9 @@ from servers.workload import Workload
 from clients.programs import Order, Program
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
-from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, text
-from kingbus_node.demo.replication import executed
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, text
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import executed
 
 SECONDS = 240
 """How long a program may take: a Java program on a busy machine takes its time to begin."""

@@ -8,8 +8,8 @@ from contextlib import closing, contextmanager, suppress
 
 import pymysql
 
-from kingbus_node.demo.instance import connect
-from kingbus_node.demo.managed import APPLICATION
+from kingbus_node.demo.servers.instance import connect
+from kingbus_node.demo.servers.managed import APPLICATION
 from kingbus_node.demo.waiting import wait_until
 
 MARKER_ID = 0

@@ -11,7 +11,7 @@ import pymysql
 import pytest
 
 from clients.conftest import Chains
-from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
 
 MYSQL, MARIADB = "mysql-9.7", "mariadb-10.11"
 

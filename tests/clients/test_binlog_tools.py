@@ -14,8 +14,8 @@ from servers.compatibility import Limit, Note
 from servers.raw import environment, remote
 
 from clients.conftest import Chains
-from kingbus_node.demo.replication import executed
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import executed
 from kingbus_node.demo.waiting import wait_until
 
 pytestmark = pytest.mark.thorough

@@ -21,9 +21,9 @@ from clients.cdc_tools import (
 )
 from clients.recipes import NODE_PASSWORD, SOURCE_PASSWORD, USER, Recipes, add_node_user, create_source_account
 from clients.shop import MARKER_ID, Shop, assert_same_rows
-from kingbus_node.demo.forwarder import Forwarder
-from kingbus_node.demo.instance import connect
-from kingbus_node.demo.managed import accounts
+from kingbus_node.demo.nodes.forwarder import Forwarder
+from kingbus_node.demo.servers.instance import connect
+from kingbus_node.demo.servers.managed import accounts
 from kingbus_node.demo.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(900)

@@ -13,7 +13,7 @@ from clients.conftest import Chains
 from clients.programs import Order, debezium
 from clients.reading import assert_equal, mark, reading
 from clients.test_readers_of_change_data import source_name, write
-from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
 
 pytestmark = [pytest.mark.thorough, pytest.mark.timeout(600)]
 every_release = pytest.mark.parametrize("release", ["mysql-8.0", "mysql-8.4", "mysql-9.7"])

@@ -22,8 +22,8 @@ from servers.raw import file_command, gtid_command
 from servers.workload import Workload
 
 from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
+from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.wire.compression import Algorithm
 

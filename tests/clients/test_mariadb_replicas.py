@@ -9,9 +9,9 @@ from servers.compatibility import Note
 from servers.fixtures import Pool
 
 from clients.conftest import Chains
-from kingbus_node.demo.compare import differences
-from kingbus_node.demo.instance import Options, Server, text
-from kingbus_node.demo.replication import FilePosition, Upstream, replicate, status
+from kingbus_node.demo.servers.compare import differences
+from kingbus_node.demo.servers.instance import Options, Server, text
+from kingbus_node.demo.servers.replication import FilePosition, Upstream, replicate, status
 from kingbus_node.demo.waiting import wait_until
 
 SEMI_SYNC: Options = {"rpl-semi-sync-slave-enabled": "ON"}

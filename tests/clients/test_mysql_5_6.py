@@ -9,9 +9,9 @@ from servers.compatibility import Note, Reads
 from servers.fixtures import Pool
 from servers.mysql56 import VERSION, Mysql56
 
-from kingbus_node.demo.compare import differences
-from kingbus_node.demo.instance import Server
-from kingbus_node.demo.node_process import NodeProcess
+from kingbus_node.demo.nodes.node_process import NodeProcess
+from kingbus_node.demo.servers.compare import differences
+from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.waiting import wait_until
 
 pytestmark = [pytest.mark.thorough, pytest.mark.timeout(600)]

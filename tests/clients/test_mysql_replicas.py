@@ -12,9 +12,9 @@ from servers.compatibility import OTHER_MYSQL, Note
 from servers.fixtures import Pool
 from servers.workload import Workload
 
-from kingbus_node.demo.compare import differences
-from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, Server, text
-from kingbus_node.demo.replication import FilePosition, Upstream, caught_up, executed, replicate, wait_caught_up
+from kingbus_node.demo.servers.compare import differences
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, Server, text
+from kingbus_node.demo.servers.replication import FilePosition, Upstream, caught_up, executed, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.wire.auth import sha256_crypt
 

@@ -19,8 +19,8 @@ from servers.raw import file_command
 from servers.workload import Workload
 
 from clients.test_answers_to_statements import tell
-from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
+from kingbus_node.demo.servers.releases import Flavor
 
 PASSWORD = "a password"
 USERS = {

@@ -8,9 +8,9 @@ import pytest
 from servers.compatibility import Note
 
 from clients.conftest import Chains
-from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server
-from kingbus_node.demo.replication import replicate
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import replicate
 
 pytestmark = pytest.mark.thorough
 

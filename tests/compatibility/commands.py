@@ -15,8 +15,8 @@ from compatibility.mixed_cluster import MixedCluster
 from compatibility.observe import TIMEOUT, binlog_names, call, has_copied_log, local_status, query, verify_log
 from compatibility.versions import VersionedNode
 from kingbus_node.cli.app import main
-from kingbus_node.demo.instance import Server
-from kingbus_node.demo.replication import wait_caught_up
+from kingbus_node.demo.servers.instance import Server
+from kingbus_node.demo.servers.replication import wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
 Run = Callable[[MixedCluster, VersionedNode, VersionedNode], None]

@@ -14,9 +14,9 @@ from typing import Any
 
 from servers.raw import NotServedError, fetch_files
 
-from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER, Row, connect, text
-from kingbus_node.demo.node_process import NodeProcess
-from kingbus_node.demo.servers import ensure
+from kingbus_node.demo.nodes.node_process import NodeProcess
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Row, connect, text
+from kingbus_node.demo.servers.releases import ensure
 from kingbus_node.demo.waiting import wait_until
 
 MYSQL = "mysql-9.7"

@@ -36,10 +36,10 @@ from compatibility.recording import (
     recorded_nodes,
 )
 from compatibility.versions import Version, VersionedNode, cluster_of
-from kingbus_node.demo.compare import table_sums
-from kingbus_node.demo.instance import text
-from kingbus_node.demo.replication import executed
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.compare import table_sums
+from kingbus_node.demo.servers.instance import text
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import executed
 
 
 def record(pool: Pool) -> Manifest:

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from compatibility.versions import RELEASE, Version, VersionedNode
-from kingbus_node.demo.node_process import Listening, Place
+from kingbus_node.demo.nodes.node_process import Listening, Place
 
 TARBALL = Path(__file__).parent / "data" / f"release-{RELEASE}.tar.xz"
 MANIFEST = TARBALL.with_name(f"release-{RELEASE}.json")

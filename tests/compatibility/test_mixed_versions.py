@@ -15,7 +15,7 @@ from compatibility.observe import TIMEOUT, has_copied_log, local_status, verify_
 from compatibility.versions import Version, VersionedNode
 from kingbus_node.admin.commands import Orders
 from kingbus_node.cluster.forwarding import ByLeader
-from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
 from kingbus_node.demo.waiting import wait_until
 
 

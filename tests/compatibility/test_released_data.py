@@ -16,11 +16,11 @@ from compatibility.recording import ARCHIVES, SOURCE_PORT, UTC, Manifest, archiv
 from compatibility.versions import Version, cluster_of
 from kingbus_node.archive.verify import walk
 from kingbus_node.config import load_reading
-from kingbus_node.demo.compare import table_sums
-from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER
-from kingbus_node.demo.node_process import NodeProcess
-from kingbus_node.demo.replication import Upstream, caught_up, executed, replicate, status
-from kingbus_node.demo.servers import locked
+from kingbus_node.demo.nodes.node_process import NodeProcess
+from kingbus_node.demo.servers.compare import table_sums
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
+from kingbus_node.demo.servers.releases import locked
+from kingbus_node.demo.servers.replication import Upstream, caught_up, executed, replicate, status
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.restore.select_archive import parcels_of
 

@@ -16,9 +16,9 @@ from servers.processes import children
 from support.paths import ROOT
 from tools import cache_folder
 
-from kingbus_node.demo.cluster_process import ClusterProcess
-from kingbus_node.demo.node_process import Listening, NodeProcess, Settings
-from kingbus_node.demo.servers import locked
+from kingbus_node.demo.nodes.cluster_process import ClusterProcess
+from kingbus_node.demo.nodes.node_process import Listening, NodeProcess, Settings
+from kingbus_node.demo.servers.releases import locked
 from kingbus_node.demo.waiting import wait_until
 
 RELEASE_COMMIT = "531b6517ced73562a5d618c73cd399ea0c357f1e"

@@ -6,8 +6,8 @@ import pymysql
 from servers.account import credentials
 
 from e2e.world import PASSWORD, READER, Stage, connected, kubectl
-from kingbus_node.demo.instance import REPLICATION_USER
-from kingbus_node.demo.replication import status
+from kingbus_node.demo.servers.instance import REPLICATION_USER
+from kingbus_node.demo.servers.replication import status
 from kingbus_node.demo.waiting import wait_until
 
 _ACCESS_DENIED = 1045

@@ -6,7 +6,7 @@ import signal
 import time
 
 from e2e.world import Machine, Stage, seconds
-from kingbus_node.demo.replication import wait_caught_up
+from kingbus_node.demo.servers.replication import wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
 AWAY = 30.0

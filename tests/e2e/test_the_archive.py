@@ -16,8 +16,8 @@ from servers.object_store import ObjectStore
 
 from e2e import restoring
 from e2e.world import Stage, environment, items, kubectl
-from kingbus_node.demo.compare import table_sums
-from kingbus_node.demo.replication import executed
+from kingbus_node.demo.servers.compare import table_sums
+from kingbus_node.demo.servers.replication import executed
 from kingbus_operator.api.types import Json
 
 SECTION = "docs/kubernetes.md", "### When all volumes are lost"

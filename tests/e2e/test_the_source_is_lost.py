@@ -18,10 +18,16 @@ import pytest
 from kube.world import changed
 
 from e2e.world import PASSWORD, READER, Refused, Stage, delete_namespace, environment, kubectl
-from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER
-from kingbus_node.demo.ledger import TABLE, Ledger
-from kingbus_node.demo.managed import ADMINISTRATOR, ADMINISTRATORS_PASSWORD, APPLICATION, BEGIN_CLOSED, accounts
-from kingbus_node.demo.servers import Flavor, ServerBinaries, ensure
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
+from kingbus_node.demo.servers.managed import (
+    ADMINISTRATOR,
+    ADMINISTRATORS_PASSWORD,
+    APPLICATION,
+    BEGIN_CLOSED,
+    accounts,
+)
+from kingbus_node.demo.servers.releases import Flavor, ServerBinaries, ensure
+from kingbus_node.demo.workload.ledger import TABLE, Ledger
 from kingbus_operator.api.types import Json
 
 SCRIPT = """

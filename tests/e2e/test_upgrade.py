@@ -14,7 +14,7 @@ from tools import helm
 
 from e2e import earlier
 from e2e.world import CHART, SYSTEM, Release, Stage, kubectl
-from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
 
 CRD = "binlogclusters.kingbus.io"
 

@@ -26,9 +26,9 @@ from support.paths import ROOT
 from tools import helm
 
 from e2e.local.cluster import Cluster, folder
-from kingbus_node.demo.compare import differences, table_sums
-from kingbus_node.demo.instance import Server
-from kingbus_node.demo.replication import Upstream, executed, replicate, status, wait_caught_up
+from kingbus_node.demo.servers.compare import differences, table_sums
+from kingbus_node.demo.servers.instance import Server
+from kingbus_node.demo.servers.replication import Upstream, executed, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_operator.api.types import Json
 from kingbus_operator.planning.observed import dig, number

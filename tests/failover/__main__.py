@@ -17,10 +17,10 @@ from servers.running import own_pool, teller
 
 from failover.faults import FAULTS
 from failover.stage import Stage
-from kingbus_node.demo.ledger import Ledger
-from kingbus_node.demo.managed import APPLICATION
-from kingbus_node.demo.servers import RELEASES, Flavor
+from kingbus_node.demo.servers.managed import APPLICATION
+from kingbus_node.demo.servers.releases import RELEASES, Flavor
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.demo.workload.ledger import Ledger
 
 _MORE = 3
 """Appends by each client that count as recovery."""

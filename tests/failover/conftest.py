@@ -3,7 +3,7 @@ from __future__ import annotations
 import pytest
 
 from failover.stage import MARIADB, MYSQL, MYSQL_8_0, Stage
-from kingbus_node.demo.ledger import Ledger
+from kingbus_node.demo.workload.ledger import Ledger
 
 
 @pytest.fixture(params=[MYSQL, MYSQL_8_0, MARIADB])

@@ -16,10 +16,10 @@ from contextlib import suppress
 from servers.raw import dumping, file_command, read_packet
 
 from failover.stage import Refusal, Stage, asked, order
-from kingbus_node.demo.instance import Server
-from kingbus_node.demo.managed import APPLICATION
-from kingbus_node.demo.node_process import NodeProcess
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.nodes.node_process import NodeProcess
+from kingbus_node.demo.servers.instance import Server
+from kingbus_node.demo.servers.managed import APPLICATION
+from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.waiting import wait_until
 
 Fault = Callable[[Stage, Server, random.Random], None]

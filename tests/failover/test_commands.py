@@ -9,11 +9,11 @@ import pytest
 
 from failover.faults import promoted
 from failover.stage import MYSQL, MYSQL_8_0, Refusal, Stage, order, quietly, wait_told
-from kingbus_node.demo.instance import connect
-from kingbus_node.demo.ledger import TABLE, Ledger
-from kingbus_node.demo.managed import APPLICATION
-from kingbus_node.demo.replication import wait_caught_up
+from kingbus_node.demo.servers.instance import connect
+from kingbus_node.demo.servers.managed import APPLICATION
+from kingbus_node.demo.servers.replication import wait_caught_up
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.demo.workload.ledger import TABLE, Ledger
 
 
 @pytest.fixture(scope="module", params=[MYSQL, pytest.param(MYSQL_8_0, marks=pytest.mark.long)])

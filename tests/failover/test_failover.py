@@ -21,14 +21,14 @@ from tools import haproxy
 from failover.__main__ import play
 from failover.faults import acknowledges, promoted
 from failover.stage import MARIADB, MYSQL, MYSQL_8_0, Refusal, Stage, order, quietly, wait_told, waits
-from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, connect
-from kingbus_node.demo.ledger import TABLE, Ledger
-from kingbus_node.demo.managed import ADMINISTRATOR, APPLICATION, accounts
-from kingbus_node.demo.node_process import TOKEN
+from kingbus_node.demo.nodes.node_process import TOKEN
 from kingbus_node.demo.ports import ReservedPort
-from kingbus_node.demo.replication import Upstream, executed, replicate, status, wait_caught_up
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, connect
+from kingbus_node.demo.servers.managed import ADMINISTRATOR, APPLICATION, accounts
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import Upstream, executed, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.demo.workload.ledger import TABLE, Ledger
 from kingbus_node.failover.managed import SERVERS
 
 UNGUARDED = Path(__file__).parent / "unguarded"

@@ -12,9 +12,9 @@ from servers.documents import statements
 
 from failover.faults import promoted
 from failover.stage import MARIADB, MYSQL, MYSQL_8_0, wait_told, waits
-from kingbus_node.demo.ledger import TABLE
-from kingbus_node.demo.replication import executed, wait_caught_up
+from kingbus_node.demo.servers.replication import executed, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.demo.workload.ledger import TABLE
 
 
 @pytest.mark.long(but=MYSQL)

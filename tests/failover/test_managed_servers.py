@@ -13,10 +13,10 @@ from servers.fixtures import Pool
 
 from failover.stage import MARIADB, MYSQL, MYSQL_8_0
 from kingbus_node.config import Address, Failover, SourceSettings
-from kingbus_node.demo.instance import Server, connect
-from kingbus_node.demo.managed import ADMINISTRATOR, ADMINISTRATORS_PASSWORD, APPLICATION, accounts
-from kingbus_node.demo.replication import Upstream, replicate, wait_caught_up
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.instance import Server, connect
+from kingbus_node.demo.servers.managed import ADMINISTRATOR, ADMINISTRATORS_PASSWORD, APPLICATION, accounts
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.failover.managed import Door, ManagedServer
 
 

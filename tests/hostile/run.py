@@ -23,7 +23,7 @@ from hostile.test_a_source_that_lies import deceived, tell
 from hostile.test_secrets_stay_secret import live_and_look
 from hostile.test_visitors import bother, bothered
 from hostile.visitors import HARMS
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.releases import Flavor
 
 _NOISES = 50
 _SECRETS_EVERY = 4

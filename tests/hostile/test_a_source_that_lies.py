@@ -20,8 +20,8 @@ from servers.workload import Workload
 from hostile.forger import Forger, Lie
 from hostile.lies import LIES
 from kingbus_node.config import Address, SourceSettings
-from kingbus_node.demo.node_process import NodeProcess
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.nodes.node_process import NodeProcess
+from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.source import connection
 from kingbus_node.source.connection import SourceConnection

@@ -15,7 +15,7 @@ from servers.fixtures import Pool
 
 from hostile.source import Ask, Thief
 from kingbus_node.config import SourceSettings, TlsMode
-from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.source.connection import SourceConnection
 from kingbus_node.source.errors import Refused

@@ -14,7 +14,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from hostile.peers import Liar, credentials
 from kingbus_node.cluster.options import TlsFiles
 from kingbus_node.cluster.transport.certificates import CERTIFICATE, KEY, make
-from kingbus_node.demo.node_process import NodeProcess
+from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.errors import RaftError

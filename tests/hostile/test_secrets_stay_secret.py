@@ -19,11 +19,11 @@ from servers.processes import children
 from hostile.canaries import Canaries, key_forms
 from hostile.peers import Liar, credentials
 from kingbus_node.cluster.transport.certificates import CERTIFICATE, KEY, make
-from kingbus_node.demo.cluster_process import ClusterProcess
-from kingbus_node.demo.instance import Server, connect
-from kingbus_node.demo.node_process import TOKEN, NodeProcess
-from kingbus_node.demo.replication import Upstream, replicate, wait_caught_up
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.nodes.cluster_process import ClusterProcess
+from kingbus_node.demo.nodes.node_process import TOKEN, NodeProcess
+from kingbus_node.demo.servers.instance import Server, connect
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.errors import RaftError
 

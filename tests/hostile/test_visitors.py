@@ -17,8 +17,8 @@ from servers.processes import children, forget_peaks, peak_memory
 from servers.raw import dump, file_command
 
 from hostile.visitors import HARMS, NOBODY, Harm, Visitor
-from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
+from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.waiting import wait_until
 
 pytestmark = pytest.mark.exec_nodes

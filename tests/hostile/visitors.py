@@ -15,7 +15,7 @@ import pymysql
 from servers.raw import COM_BINLOG_DUMP_GTID, file_command, gtid_command
 
 from kingbus_node.binlog.constants import MAX_PACKET
-from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
 from kingbus_node.source.requests import semi_sync_ack
 
 NOBODY = "nobody"

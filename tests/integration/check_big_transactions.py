@@ -9,8 +9,8 @@ from servers.ensemble import Ensemble
 from servers.fixtures import Pool
 from servers.processes import peak_memory
 
-from kingbus_node.demo.replication import wait_caught_up
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
 pytestmark = pytest.mark.exec_nodes

@@ -19,9 +19,9 @@ from servers.fixtures import Pool
 from servers.processes import peak_memory
 from servers.raw import fetch_files
 
-from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, connect, text
-from kingbus_node.demo.replication import FilePosition, executed, replicate, wait_caught_up
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, connect, text
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import FilePosition, executed, replicate, wait_caught_up
 
 pytestmark = pytest.mark.exec_nodes
 

@@ -12,7 +12,7 @@ from servers.fixtures import Pool
 from servers.object_store import ObjectStore
 from servers.shell import Shell
 
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.releases import Flavor
 
 
 @pytest.fixture(params=list(Flavor), ids=str)

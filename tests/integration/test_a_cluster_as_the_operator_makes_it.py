@@ -29,10 +29,10 @@ from pymysql.cursors import Cursor
 from servers.account import credentials
 from servers.fixtures import Pool
 
-from kingbus_node.demo.compare import differences
-from kingbus_node.demo.instance import Server
 from kingbus_node.demo.ports import ReservedPort
-from kingbus_node.demo.replication import Upstream, replicate, wait_caught_up
+from kingbus_node.demo.servers.compare import differences
+from kingbus_node.demo.servers.instance import Server
+from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_operator.api.types import Cluster
 from kingbus_operator.build.certificates import LEAF_LIFE, host_names, renewed

@@ -17,11 +17,11 @@ from servers.object_store import ObjectStore
 from servers.workload import Workload
 
 from kingbus_node.cli.app import main
-from kingbus_node.demo.instance import Server
-from kingbus_node.demo.managed import BEGIN_CLOSED, accounts, failover_settings
-from kingbus_node.demo.node_process import NodeProcess
-from kingbus_node.demo.replication import FilePosition, Upstream, executed, replicate, status
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.nodes.node_process import NodeProcess
+from kingbus_node.demo.servers.instance import Server
+from kingbus_node.demo.servers.managed import BEGIN_CLOSED, accounts, failover_settings
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import FilePosition, Upstream, executed, replicate, status
 from kingbus_node.demo.waiting import wait_until
 
 BEGIN, SOURCES = blocks("docs/archive.md", "## When all nodes are lost")

@@ -11,8 +11,8 @@ import pytest
 from servers.ensemble import Ensemble
 from servers.fixtures import Pool
 
-from kingbus_node.demo.node_process import NodeProcess
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.nodes.node_process import NodeProcess
+from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.waiting import wait_until
 
 RATE = 1 << 18

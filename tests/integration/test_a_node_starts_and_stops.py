@@ -17,7 +17,7 @@ import pytest
 from servers.processes import children
 
 from kingbus_node.config import load
-from kingbus_node.demo.node_process import NodeFailed, NodeProcess, Settings
+from kingbus_node.demo.nodes.node_process import NodeFailed, NodeProcess, Settings
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.node import Node

@@ -14,9 +14,9 @@ import pytest
 from pymysql.cursors import DictCursor
 from servers.chain import Chain
 
-from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER, text
-from kingbus_node.demo.node_process import NodeProcess
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.nodes.node_process import NodeProcess
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, text
+from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.waiting import wait_until
 
 

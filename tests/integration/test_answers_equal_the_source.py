@@ -6,7 +6,7 @@ import pytest
 from servers.differential import check
 from servers.fixtures import Pool
 
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.releases import Flavor
 
 
 @pytest.mark.long(but="mariadb")

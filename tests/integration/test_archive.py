@@ -8,8 +8,8 @@ from servers.chain import Chain
 from servers.fixtures import Pool
 from servers.object_store import ObjectStore
 
-from kingbus_node.demo.replication import FilePosition
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import FilePosition
 from kingbus_node.demo.waiting import wait_until
 
 

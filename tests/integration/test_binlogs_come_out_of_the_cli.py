@@ -12,8 +12,8 @@ from servers.chain import Chain
 from servers.files import first_difference
 from servers.raw import environment
 
-from kingbus_node.demo.instance import text
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.instance import text
+from kingbus_node.demo.servers.releases import Flavor
 
 
 def kingbus(chain: Chain, *arguments: str) -> bytes:

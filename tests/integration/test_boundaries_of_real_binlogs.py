@@ -17,7 +17,7 @@ from kingbus_node.binlog.executed import ExecutedSet, executed_set
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.scan import EVENT_AT, Events, packet_offsets
 from kingbus_node.binlog.transactions import TransactionTracker
-from kingbus_node.demo.instance import Server, text
+from kingbus_node.demo.servers.instance import Server, text
 
 RELEASES = ("mysql-8.4", "mysql-9.7", "mariadb-10.11", "mariadb-11.8")
 MYSQL_ONLY = """

@@ -8,9 +8,9 @@ import urllib.error
 import pytest
 from servers.chain import Chain
 
-from kingbus_node.demo.instance import Server
-from kingbus_node.demo.node_process import NodeProcess
-from kingbus_node.demo.replication import executed
+from kingbus_node.demo.nodes.node_process import NodeProcess
+from kingbus_node.demo.servers.instance import Server
+from kingbus_node.demo.servers.replication import executed
 from kingbus_node.demo.waiting import wait_until
 
 

@@ -14,11 +14,11 @@ from servers.chain import Chain
 from servers.fixtures import Pool
 from servers.workload import Workload
 
-from kingbus_node.demo.instance import Server
-from kingbus_node.demo.node_process import NodeProcess
+from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.ports import ReservedPort
-from kingbus_node.demo.replication import Upstream, replicate, wait_caught_up
-from kingbus_node.demo.servers import Flavor, ServerBinaries, ensure
+from kingbus_node.demo.servers.instance import Server
+from kingbus_node.demo.servers.releases import Flavor, ServerBinaries, ensure
+from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.wire.auth import native_hash, sha256_crypt
 
 PASSWORD = "replpw, with more"

@@ -14,7 +14,7 @@ from chaos.record import compare
 from chaos.stage import Stage
 from servers.fixtures import Pool
 
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.releases import Flavor
 
 ROUNDS = (
     ["kill -9 of source and leader at once"],

@@ -13,10 +13,10 @@ import pytest
 from servers.ensemble import Ensemble
 from servers.fixtures import Pool
 
-from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, connect
-from kingbus_node.demo.node_process import NodeProcess
-from kingbus_node.demo.replication import Upstream, executed, replicate, status
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.nodes.node_process import NodeProcess
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, connect
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import Upstream, executed, replicate, status
 from kingbus_node.demo.waiting import wait_until
 
 SERVER_SHUTDOWN = 1053

@@ -12,7 +12,7 @@ from servers.fixtures import Pool
 from sites.sites import Sites
 from sites.speed import LINE, NAMES, ROUND_TRIPS, catch_up, commit_seconds, ensemble, far_apart, members
 
-from kingbus_node.demo.node_process import NodeProcess
+from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.waiting import wait_until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.timeout(600)]

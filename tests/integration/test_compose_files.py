@@ -20,10 +20,10 @@ import yaml
 from servers.fixtures import Pool
 from support.paths import ROOT
 
-from kingbus_node.demo.compare import differences
-from kingbus_node.demo.instance import Server
 from kingbus_node.demo.ports import ReservedPort
-from kingbus_node.demo.replication import Upstream, replicate, wait_caught_up
+from kingbus_node.demo.servers.compare import differences
+from kingbus_node.demo.servers.instance import Server
+from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
 COMPOSE = ROOT / "deploy" / "compose"

@@ -13,8 +13,8 @@ from servers.fixtures import Pool
 from servers.ingest import SEMI_SYNC, Ingest
 from servers.workload import PACKET_LIMIT, Workload
 
-from kingbus_node.demo.instance import Options
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.instance import Options
+from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.source.reader import SourceState
 
 RELEASES = ("mysql-8.4", "mariadb-10.11", "mariadb-11.8")

@@ -14,8 +14,8 @@ from servers.fixtures import Pool
 from servers.proxy import CuttingProxy
 from servers.workload import Workload
 
-from kingbus_node.demo.replication import Upstream, replicate
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import Upstream, replicate
 from kingbus_node.demo.waiting import wait_until
 
 SOURCE_CUTS = 60

@@ -17,10 +17,10 @@ import pytest
 from servers.ensemble import Ensemble
 from servers.fixtures import Pool
 
-from kingbus_node.demo.instance import Server, text
-from kingbus_node.demo.node_process import NodeProcess, Settings
-from kingbus_node.demo.replication import status, wait_caught_up
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.nodes.node_process import NodeProcess, Settings
+from kingbus_node.demo.servers.instance import Server, text
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.store.catalogue import CATALOGUE_NAME
 from kingbus_node.store.durable import FileHandle

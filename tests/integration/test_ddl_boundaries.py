@@ -14,7 +14,7 @@ from servers.workload import Workload
 
 from kingbus_node.binlog.constants import GTID_EVENTS, ChecksumAlgorithm, Flavor
 from kingbus_node.binlog.transactions import TransactionTracker
-from kingbus_node.demo.replication import Upstream, executed, replicate, wait_caught_up
+from kingbus_node.demo.servers.replication import Upstream, executed, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.source.scalar import ScalarParser
 

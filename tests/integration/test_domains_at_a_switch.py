@@ -10,9 +10,9 @@ from servers.chain import Chain
 from servers.fixtures import Pool
 from servers.switching import promote
 
-from kingbus_node.demo.instance import text
-from kingbus_node.demo.replication import executed
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.instance import text
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import executed
 from kingbus_node.demo.waiting import wait_until
 
 

@@ -11,7 +11,7 @@ from servers.files import assert_files_equal
 from servers.fixtures import Pool
 from servers.raw import environment, remote
 
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.waiting import wait_until
 
 

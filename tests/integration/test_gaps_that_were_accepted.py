@@ -9,10 +9,10 @@ from servers.chain import Chain
 from servers.raw import Dump, dump, file_command
 from servers.switching import promote, purge, successor, word
 
-from kingbus_node.demo.instance import Server, text
-from kingbus_node.demo.node_process import NodeProcess
-from kingbus_node.demo.replication import FilePosition, executed, status, wait_caught_up
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.nodes.node_process import NodeProcess
+from kingbus_node.demo.servers.instance import Server, text
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import FilePosition, executed, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.source import names
 

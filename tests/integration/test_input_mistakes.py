@@ -8,7 +8,7 @@ from click.testing import CliRunner
 from servers.chain import Chain
 
 from kingbus_node.cli import main
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.waiting import wait_until
 
 

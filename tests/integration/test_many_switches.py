@@ -6,7 +6,7 @@ import pytest
 from servers.fixtures import Pool
 from servers.switches import Switches
 
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.releases import Flavor
 
 SEED = 4
 

@@ -9,7 +9,7 @@ from servers.chain import Chain
 from servers.workload import Workload
 
 from kingbus_node.config import Address, Failover, SourceSettings
-from kingbus_node.demo.instance import REPLICATION_PASSWORD
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD
 from kingbus_node.failover.managed import Door, ManagedServer
 from kingbus_node.source.connection import SourceConnection
 from kingbus_node.source.errors import Refused

@@ -18,9 +18,9 @@ from servers.processes import children, command_line
 from servers.raw import gtid_command
 
 from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect, text
-from kingbus_node.demo.replication import executed
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect, text
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import executed
 from kingbus_node.demo.waiting import wait_until
 
 Samples = dict[tuple[str, str], float]

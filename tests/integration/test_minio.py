@@ -19,8 +19,8 @@ from kingbus_node.archive.bucket import Bucket, BucketError
 from kingbus_node.cli.app import main
 from kingbus_node.config import ArchiveSettings
 from kingbus_node.demo.ports import ReservedPort
-from kingbus_node.demo.replication import Upstream, executed, replicate
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import Upstream, executed, replicate
 from kingbus_node.demo.waiting import wait_until
 
 REGION = "eu-west-1"

@@ -20,7 +20,7 @@ from support.paths import ROOT
 from tools import prometheus
 
 from kingbus_node.cluster.transport.certificates import CERTIFICATE, KEY, make
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.waiting import wait_until
 
 MONITORING = ROOT / "deploy" / "monitoring"

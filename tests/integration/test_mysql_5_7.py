@@ -10,7 +10,7 @@ from servers.semi_sync import NEVER, variable, wait_for_node
 from servers.switching import switched
 from servers.workload import Workload
 
-from kingbus_node.demo.replication import FilePosition, Upstream, replicate
+from kingbus_node.demo.servers.replication import FilePosition, Upstream, replicate
 from kingbus_node.demo.waiting import wait_until
 
 RELEASE = "mysql-5.7"

@@ -13,9 +13,9 @@ from servers.semi_sync import OPTIONS, variable, wait_for_node
 from servers.switching import switched
 from servers.workload import Workload
 
-from kingbus_node.demo.instance import text
-from kingbus_node.demo.replication import FilePosition, Upstream, replicate
-from kingbus_node.demo.servers import Flavor, ensure
+from kingbus_node.demo.servers.instance import text
+from kingbus_node.demo.servers.releases import Flavor, ensure
+from kingbus_node.demo.servers.replication import FilePosition, Upstream, replicate
 
 TLS = ", SOURCE_SSL = 1, GET_SOURCE_PUBLIC_KEY = 0, SOURCE_COMPRESSION_ALGORITHMS = 'zstd'"
 

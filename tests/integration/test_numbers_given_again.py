@@ -9,9 +9,9 @@ from servers.chain import Chain
 from servers.fixtures import Pool
 from servers.switching import restart_receiver, restore, snapshot
 
-from kingbus_node.demo.instance import Server, text
-from kingbus_node.demo.replication import executed, wait_caught_up
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.instance import Server, text
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import executed, wait_caught_up
 
 RESTORED = "aaaaaaaa-0000-0000-0000-000000000001"
 

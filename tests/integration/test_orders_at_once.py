@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from kingbus_node.demo.node_process import NodeProcess
+from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.waiting import wait_until
 
 

@@ -21,10 +21,10 @@ from servers.workload import PACKET_LIMIT, Workload
 
 from kingbus_node.binlog.constants import HEADER_LENGTH, EventFlag, EventType, type_name
 from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.demo.instance import text
-from kingbus_node.demo.node_process import Settings
-from kingbus_node.demo.replication import executed
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.nodes.node_process import Settings
+from kingbus_node.demo.servers.instance import text
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import executed
 
 HEARTBEAT_V2 = 0x02
 CRC32 = ("SET @master_binlog_checksum = 'CRC32', @source_binlog_checksum = 'CRC32'",)

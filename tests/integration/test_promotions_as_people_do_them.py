@@ -15,9 +15,9 @@ from servers.chain import SOURCE, Chain
 from servers.fixtures import Pool
 from servers.switching import follow, promote, successor, word
 
-from kingbus_node.demo.instance import Options, Server, text
-from kingbus_node.demo.replication import FilePosition, Upstream, replicate, wait_caught_up
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.instance import Options, Server, text
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import FilePosition, Upstream, replicate, wait_caught_up
 
 LOGS = {Flavor.MYSQL: "log-replica-updates", Flavor.MARIADB: "log-slave-updates"}
 

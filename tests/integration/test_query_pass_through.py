@@ -16,9 +16,9 @@ from servers.passthrough import ONE_WORKER, PASSWORD, SOURCE_PASSWORD, SOURCE_US
 from servers.processes import forget_peaks, peak_memory
 from servers.switching import successor, switched
 
-from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER
-from kingbus_node.demo.replication import Upstream, executed, replicate
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import Upstream, executed, replicate
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.wire.capabilities import Capability
 from kingbus_node.wire.commands import Command

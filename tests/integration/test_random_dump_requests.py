@@ -34,8 +34,8 @@ from unit.serve.dumps import Served
 
 from kingbus_node.binlog.constants import HEADER_LENGTH, EventType, Flavor
 from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.demo.instance import Server, text
-from kingbus_node.demo.replication import executed
+from kingbus_node.demo.servers.instance import Server, text
+from kingbus_node.demo.servers.replication import executed
 from kingbus_node.store.entry import Json
 from kingbus_node.wire.commands import parse_binlog_dump, parse_binlog_dump_gtid
 from kingbus_node.wire.errors import MySQLError

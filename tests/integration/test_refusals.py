@@ -8,10 +8,10 @@ from servers.compatibility import Reads
 from servers.fixtures import Pool
 from servers.workload import Workload
 
-from kingbus_node.demo.instance import Server
-from kingbus_node.demo.node_process import NodeProcess
-from kingbus_node.demo.replication import FilePosition, replicate, status
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.nodes.node_process import NodeProcess
+from kingbus_node.demo.servers.instance import Server
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import FilePosition, replicate, status
 from kingbus_node.demo.waiting import wait_until
 
 

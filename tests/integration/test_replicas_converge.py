@@ -9,10 +9,10 @@ from servers.fixtures import Pool
 from servers.processes import peak_memory
 from servers.workload import PACKET_LIMIT
 
-from kingbus_node.demo.compare import differences
-from kingbus_node.demo.instance import Server
-from kingbus_node.demo.replication import FilePosition, Upstream, replicate, status, wait_caught_up
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.compare import differences
+from kingbus_node.demo.servers.instance import Server
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import FilePosition, Upstream, replicate, status, wait_caught_up
 
 BY_GTID = None
 BY_FILE = FilePosition()

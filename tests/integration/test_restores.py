@@ -22,12 +22,12 @@ from servers.restores import Restores, last_gtid, stored, wait_applied
 from servers.shell import Shell
 from servers.switching import promote, purge, successor, switched
 
-from kingbus_node.demo.compare import table_sums
-from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, Server, connect
-from kingbus_node.demo.node_process import NodeProcess
+from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.ports import ReservedPort
-from kingbus_node.demo.replication import Upstream, executed, replicate, status, wait_caught_up
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.compare import table_sums
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, Server, connect
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import Upstream, executed, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
 PAGE = "docs/restore.md"

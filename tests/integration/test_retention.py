@@ -13,10 +13,10 @@ from servers.archives import wait_gone
 from servers.chain import SOURCE, Chain
 from servers.fixtures import Pool
 
-from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, text
-from kingbus_node.demo.node_process import NodeProcess
-from kingbus_node.demo.replication import Upstream, replicate, status
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.nodes.node_process import NodeProcess
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, text
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import Upstream, replicate, status
 from kingbus_node.demo.waiting import wait_until
 
 

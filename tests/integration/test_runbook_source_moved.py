@@ -17,9 +17,9 @@ from servers.documents import blocks
 from servers.fixtures import Pool
 from servers.switching import begin_binlogs_anew, restore, snapshot
 
-from kingbus_node.demo.instance import REPLICATION_PASSWORD, Server
-from kingbus_node.demo.replication import Upstream, replicate, wait_caught_up
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, Server
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 
 RUNBOOK = "docs/operations.md"
 (SWITCH,) = blocks(RUNBOOK, "### Source moved")[:1]

@@ -16,10 +16,10 @@ from servers.documents import ROOT, blocks
 from servers.fixtures import Pool
 from servers.shell import MACHINES, Shell
 
-from kingbus_node.demo.compare import differences
-from kingbus_node.demo.instance import Server
-from kingbus_node.demo.replication import Upstream, executed, replicate, wait_caught_up
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.compare import differences
+from kingbus_node.demo.servers.instance import Server
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import Upstream, executed, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
 RUNBOOKS = "docs/runbooks.md"

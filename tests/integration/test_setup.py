@@ -19,9 +19,9 @@ from servers.shell import MACHINES, Shell
 from tools import haproxy
 
 from kingbus_node.cli import main
-from kingbus_node.cli.hosts import Common, known_hosts, write
-from kingbus_node.demo.replication import Upstream, replicate, wait_caught_up
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.cli.setup.hosts import Common, known_hosts, write
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
 COMMON = Common(

@@ -13,7 +13,7 @@ from servers.ensemble import Ensemble
 from servers.fixtures import Pool
 from tools.browser import Page, browser
 
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.waiting import wait_until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.timeout(600)]

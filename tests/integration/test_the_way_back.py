@@ -9,9 +9,9 @@ import pytest
 from servers.chain import SOURCE, Chain
 from servers.switching import purge, word
 
-from kingbus_node.demo.instance import Server, text
-from kingbus_node.demo.replication import FilePosition, executed, status
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.instance import Server, text
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import FilePosition, executed, status
 from kingbus_node.demo.waiting import wait_until
 
 

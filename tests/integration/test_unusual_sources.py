@@ -15,10 +15,10 @@ from servers.files import assert_files_equal
 from servers.fixtures import Pool
 from servers.workload import Workload
 
-from kingbus_node.demo.instance import Options, Server
-from kingbus_node.demo.node_process import Settings
-from kingbus_node.demo.replication import Upstream, executed, replicate, wait_caught_up
-from kingbus_node.demo.servers import Flavor, ensure
+from kingbus_node.demo.nodes.node_process import Settings
+from kingbus_node.demo.servers.instance import Options, Server
+from kingbus_node.demo.servers.releases import Flavor, ensure
+from kingbus_node.demo.servers.replication import Upstream, executed, replicate, wait_caught_up
 
 ENCRYPTED = "binlog encrypted at rest"
 

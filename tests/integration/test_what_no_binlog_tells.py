@@ -14,9 +14,9 @@ from servers.switching import follow, promote, successor
 from kingbus_node.binlog.constants import HEADER_LENGTH, EventType
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.demo.instance import Server, text
-from kingbus_node.demo.replication import Upstream, executed, replicate, wait_caught_up
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.instance import Server, text
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import Upstream, executed, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
 ELSEWHERE = "8a94f357-aab4-11df-86ab-c80aa9429562:1-100"

@@ -13,7 +13,7 @@ from servers.documents import blocks, statements
 from servers.fixtures import Pool
 from servers.shell import Shell
 
-from kingbus_node.demo.replication import wait_caught_up
+from kingbus_node.demo.servers.replication import wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
 QUICKSTART = "docs/quickstart.md"

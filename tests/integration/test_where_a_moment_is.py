@@ -20,8 +20,8 @@ from servers.raw import environment
 from servers.switching import successor, switched
 
 from kingbus_node.cli.output import utc
-from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER, Row, connect, text
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Row, connect, text
+from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.waiting import wait_until
 
 Place = tuple[str, int]

@@ -9,9 +9,9 @@ from servers.files import assert_files_equal
 from servers.fixtures import Pool
 from servers.workload import Workload
 
-from kingbus_node.demo.instance import text
-from kingbus_node.demo.replication import Upstream, executed, replicate, wait_caught_up
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.instance import text
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import Upstream, executed, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
 

@@ -13,11 +13,11 @@ from servers.raw import Dump, dump, file_command, gtid_command
 from servers.workload import Workload
 
 from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.demo.cluster_process import ClusterProcess
-from kingbus_node.demo.instance import Server, text
-from kingbus_node.demo.node_process import NodeProcess
-from kingbus_node.demo.replication import FilePosition, Upstream, executed, replicate, status, wait_caught_up
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.nodes.cluster_process import ClusterProcess
+from kingbus_node.demo.nodes.node_process import NodeProcess
+from kingbus_node.demo.servers.instance import Server, text
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import FilePosition, Upstream, executed, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
 ATTEMPTS = 3

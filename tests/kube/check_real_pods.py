@@ -15,8 +15,8 @@ from kubernetes.aio.client import Configuration
 from servers.account import credentials
 from servers.fixtures import Pool
 
-from kingbus_node.demo.compare import differences
-from kingbus_node.demo.replication import Upstream, executed, replicate, wait_caught_up
+from kingbus_node.demo.servers.compare import differences
+from kingbus_node.demo.servers.replication import Upstream, executed, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_operator.api.types import Json
 from kingbus_operator.planning.observed import dig

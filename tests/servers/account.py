@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server
 
 
 def credentials(

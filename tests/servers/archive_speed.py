@@ -25,14 +25,14 @@ from unit.store.samples import Source, write
 
 from kingbus_node.archive import uploader
 from kingbus_node.config import ArchiveSettings
-from kingbus_node.demo.compare import differences
-from kingbus_node.demo.instance import Server, text
-from kingbus_node.demo.ledger import Ledger
-from kingbus_node.demo.managed import accounts
-from kingbus_node.demo.node_process import NodeProcess, Settings
-from kingbus_node.demo.replication import Upstream, replicate, wait_caught_up
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.nodes.node_process import NodeProcess, Settings
+from kingbus_node.demo.servers.compare import differences
+from kingbus_node.demo.servers.instance import Server, text
+from kingbus_node.demo.servers.managed import accounts
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.demo.workload.ledger import Ledger
 from kingbus_node.restore.select_archive import parcels_of
 from kingbus_node.store.log import Log
 from kingbus_node.store.watermark import Watermark

@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from kingbus_node.demo.compare import differences
-from kingbus_node.demo.instance import Options, Server, text
-from kingbus_node.demo.node_process import NodeProcess, Settings
-from kingbus_node.demo.replication import FilePosition, Upstream, executed, replicate, wait_caught_up
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.nodes.node_process import NodeProcess, Settings
+from kingbus_node.demo.servers.compare import differences
+from kingbus_node.demo.servers.instance import Options, Server, text
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import FilePosition, Upstream, executed, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from servers.workload import Workload
 

@@ -37,9 +37,9 @@ import pymysql
 from kingbus_node.binlog.constants import HEADER_LENGTH, EventFlag, EventType
 from kingbus_node.binlog.event import Gtid, MariadbGtidEvent
 from kingbus_node.binlog.gtid import GtidSet, format_uuid
-from kingbus_node.demo.instance import Server, text
-from kingbus_node.demo.replication import Upstream, executed, replicate, wait_caught_up
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.instance import Server, text
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import Upstream, executed, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from servers.chain import SOURCE, Chain
 from servers.fixtures import Pool

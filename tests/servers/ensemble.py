@@ -6,12 +6,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from kingbus_node.demo.cluster_process import ClusterProcess
-from kingbus_node.demo.compare import differences
-from kingbus_node.demo.instance import Options, Server
-from kingbus_node.demo.node_process import NodeProcess, Place, Settings
-from kingbus_node.demo.replication import Upstream, executed, replicate, wait_caught_up
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.nodes.cluster_process import ClusterProcess
+from kingbus_node.demo.nodes.node_process import NodeProcess, Place, Settings
+from kingbus_node.demo.servers.compare import differences
+from kingbus_node.demo.servers.instance import Options, Server
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import Upstream, executed, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from servers.chain import SOURCE, Chain
 from servers.files import assert_files_equal

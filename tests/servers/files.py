@@ -7,8 +7,8 @@ import itertools
 import tempfile
 from pathlib import Path
 
-from kingbus_node.demo.instance import text
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.instance import text
+from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.waiting import wait_until
 from servers.chain import Chain
 from servers.raw import NotServedError, fetch_files

@@ -29,9 +29,9 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.options import ClusterOptions
 from kingbus_node.config import Address
-from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
-from kingbus_node.demo.node_process import NodeProcess, Place
+from kingbus_node.demo.nodes.node_process import NodeProcess, Place
 from kingbus_node.demo.ports import ReservedPort
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.messages import Message
 from kingbus_node.store.log import Log

@@ -7,11 +7,11 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from support.single_node import lead_alone
 
 from kingbus_node.config import Address, SourceSettings
-from kingbus_node.demo.alone import lead_alone
-from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, Server
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, Server
+from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.source.checks import Replica
 from kingbus_node.source.reader import SourceReader, SourceState, SourceStatus

@@ -7,7 +7,7 @@ from contextlib import closing
 import pymysql
 import yaml
 
-from kingbus_node.demo.instance import REPLICATION_USER
+from kingbus_node.demo.servers.instance import REPLICATION_USER
 from kingbus_node.demo.waiting import wait_until
 
 USER, PASSWORD = "tool", "at-the-node"

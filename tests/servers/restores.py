@@ -17,11 +17,11 @@ from contextlib import ExitStack, closing
 from datetime import UTC, datetime
 from typing import NamedTuple
 
-from kingbus_node.demo.compare import TableSum, table_sums
-from kingbus_node.demo.instance import Server
-from kingbus_node.demo.node_process import NodeProcess
-from kingbus_node.demo.replication import Upstream, caught_up, executed, replicate, status
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.nodes.node_process import NodeProcess
+from kingbus_node.demo.servers.compare import TableSum, table_sums
+from kingbus_node.demo.servers.instance import Server
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import Upstream, caught_up, executed, replicate, status
 from kingbus_node.demo.waiting import wait_until
 from servers.archives import LITTLE, restoring, wait_stored
 from servers.chain import SOURCE

@@ -11,7 +11,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from kingbus_node.demo.instance import Server
+from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.waiting import wait_until
 
 

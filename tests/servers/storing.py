@@ -19,8 +19,8 @@ import time
 from collections import Counter
 from contextlib import closing, suppress
 
-from kingbus_node.demo.cluster_process import ClusterProcess
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.nodes.cluster_process import ClusterProcess
+from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.waiting import wait_until
 from servers import semi_sync
 from servers.archives import LITTLE, kingbus, wait_gone, wait_stored

@@ -15,9 +15,9 @@ import threading
 from collections.abc import Callable
 from contextlib import ExitStack
 
-from kingbus_node.demo.instance import Server
-from kingbus_node.demo.replication import Upstream, replicate, status, wait_caught_up
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.servers.instance import Server
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import Upstream, replicate, status, wait_caught_up
 from servers.chain import SOURCE
 from servers.ensemble import Ensemble
 from servers.fixtures import Pool

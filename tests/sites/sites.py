@@ -22,7 +22,7 @@ from typing import Self
 
 from support.paths import TESTS
 
-from kingbus_node.demo.node_process import Place
+from kingbus_node.demo.nodes.node_process import Place
 
 from .router import DEVICE, Line
 

@@ -24,10 +24,10 @@ from servers.ensemble import Ensemble
 from servers.fixtures import Pool
 from servers.semi_sync import OPTIONS, variable, wait_without_replicas
 
-from kingbus_node.demo.instance import text
-from kingbus_node.demo.node_process import NodeProcess, Place
-from kingbus_node.demo.replication import executed
-from kingbus_node.demo.servers import Flavor
+from kingbus_node.demo.nodes.node_process import NodeProcess, Place
+from kingbus_node.demo.servers.instance import text
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.servers.replication import executed
 from kingbus_node.demo.waiting import wait_until
 from sites.router import Line
 from sites.sites import Sites

@@ -11,9 +11,9 @@ from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 
-from kingbus_node.demo import conda
-from kingbus_node.demo.packages import PackageError, unpack
-from kingbus_node.demo.servers import locked
+from kingbus_node.demo.servers import conda
+from kingbus_node.demo.servers.packages import PackageError, unpack
+from kingbus_node.demo.servers.releases import locked
 
 SUITE = "trixie"
 """The Debian release whose packages are used."""

@@ -8,15 +8,15 @@ import sys
 from kube import binaries
 from servers import minio, object_store
 
-from kingbus_node.demo import servers
-from kingbus_node.demo.instance import data_template
+from kingbus_node.demo.servers import releases
+from kingbus_node.demo.servers.instance import data_template
 from tools import ToolMissing, browser, haproxy, helm, percona, prometheus
 
 
 def fetch_all() -> None:
     """Fetch what is not in the cache yet. Raises ToolMissing or ServerMissing."""
-    for name in servers.RELEASES:
-        data_template(servers.ensure(name, print))
+    for name in releases.RELEASES:
+        data_template(releases.ensure(name, print))
     for fetch in (binaries.ensure, helm.ensure, object_store.program, minio.program, prometheus.ensure, haproxy.ensure):
         fetch()
     percona.ensure()
@@ -27,5 +27,5 @@ def fetch_all() -> None:
 if __name__ == "__main__":
     try:
         fetch_all()
-    except (ToolMissing, servers.ServerMissing) as error:
+    except (ToolMissing, releases.ServerMissing) as error:
         sys.exit(str(error))

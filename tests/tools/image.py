@@ -23,8 +23,8 @@ from pathlib import Path
 
 from support.paths import ROOT
 
-from kingbus_node.demo.packages import PackageError, system_mirrors, unpack
-from kingbus_node.demo.servers import locked
+from kingbus_node.demo.servers.packages import PackageError, system_mirrors, unpack
+from kingbus_node.demo.servers.releases import locked
 from tools import ToolMissing, cache_folder
 
 VERSION = str(tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"])

@@ -15,9 +15,9 @@ from pathlib import Path
 
 import yaml
 
-from kingbus_node.demo.packages import PackageError, unpack
 from kingbus_node.demo.ports import ReservedPort
-from kingbus_node.demo.servers import locked
+from kingbus_node.demo.servers.packages import PackageError, unpack
+from kingbus_node.demo.servers.releases import locked
 from kingbus_node.demo.waiting import wait_until
 from tools import ToolMissing, cache_folder
 

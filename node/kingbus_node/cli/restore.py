@@ -17,7 +17,7 @@ import click
 
 from kingbus_node.cli.config_option import config_option
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.moments import moment
+from kingbus_node.cli.times import moment
 
 if TYPE_CHECKING:
     from kingbus_node.config import Address, ServeSettings

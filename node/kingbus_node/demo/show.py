@@ -24,17 +24,24 @@ import pymysql
 from rich.console import Console
 from rich.text import Text
 
-from kingbus_node.demo.cluster_process import ClusterProcess
-from kingbus_node.demo.compare import differences, table_sums
-from kingbus_node.demo.forwarder import Forwarder
-from kingbus_node.demo.instance import Server, ServerFailed
-from kingbus_node.demo.node_process import NodeFailed, NodeProcess
-from kingbus_node.demo.packages import PackageError
-from kingbus_node.demo.replication import ReplicationBroken, Upstream, executed, replicate, status, wait_caught_up
-from kingbus_node.demo.servers import ServerMissing, ensure
+from kingbus_node.demo.nodes.cluster_process import ClusterProcess
+from kingbus_node.demo.nodes.forwarder import Forwarder
+from kingbus_node.demo.nodes.node_process import NodeFailed, NodeProcess
+from kingbus_node.demo.servers.compare import differences, table_sums
+from kingbus_node.demo.servers.instance import Server, ServerFailed
+from kingbus_node.demo.servers.packages import PackageError
+from kingbus_node.demo.servers.releases import ServerMissing, ensure
+from kingbus_node.demo.servers.replication import (
+    ReplicationBroken,
+    Upstream,
+    executed,
+    replicate,
+    status,
+    wait_caught_up,
+)
 from kingbus_node.demo.view import Moment, Party, View
 from kingbus_node.demo.waiting import Timeout, wait_until
-from kingbus_node.demo.workload import Workload
+from kingbus_node.demo.workload.writer import Workload
 
 __all__ = ["SERVERS", "played", "run"]
 

@@ -15,8 +15,8 @@ from pathlib import Path
 from kube.binaries import KUBERNETES, etcd, kubernetes
 from tools import ToolMissing, cache_folder, golang
 
-from kingbus_node.demo.packages import PackageError, unpack
-from kingbus_node.demo.servers import locked
+from kingbus_node.demo.servers.packages import PackageError, unpack
+from kingbus_node.demo.servers.releases import locked
 
 KUBERNETES_PROGRAMS = (
     "kube-apiserver",

@@ -17,8 +17,8 @@ from unit.admin.fakes import FakeNode, FakeOrders
 from unit.admin.test_admin_http import serving
 
 from kingbus_node.cli import main
+from kingbus_node.cli.kubectl import ELSEWHERE, parser
 from kingbus_node.config import AdminTls
-from kingbus_node.kubectl import ELSEWHERE, parser
 from kingbus_node.util.errors import Declined
 
 BIN = Path(sys.executable).parent

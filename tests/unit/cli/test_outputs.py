@@ -16,7 +16,8 @@ from unit.admin.fakes import AWAY, REPLICA, STATUS, FakeNode, FakeOrders
 from unit.admin.test_admin_http import serving
 
 from kingbus_node.admin.views import Copying, Found, Member, Replica
-from kingbus_node.cli import binlogs, main
+from kingbus_node.cli import main
+from kingbus_node.cli.binlogs import commands as binlogs_commands
 from kingbus_node.util.errors import Declined
 
 KEPT = Path(__file__).parent / "outputs"
@@ -192,7 +193,7 @@ def test_on_a_terminal_a_purge_says_whom_it_cuts_off_and_asks(
     answer: str | None, told: list[str], url: str, orders: FakeOrders, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """None: --yes."""
-    monkeypatch.setattr(binlogs, "_is_asked", lambda: True)
+    monkeypatch.setattr(binlogs_commands, "_is_asked", lambda: True)
     arguments = ["binlogs", "purge", "--to", "binlog.000002", *(["--yes"] if answer is None else [])]
     result = CliRunner(env={"KINGBUS_ADMIN": url}).invoke(main, arguments, input=answer)
     assert result.exit_code == ("done" not in told)

@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+from support.single_node import lead_alone
 from unit.store.samples import Source, append, executed
 
 from kingbus_node.admin import status as admin_status
@@ -18,7 +19,6 @@ from kingbus_node.cluster import cluster as clusters
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.options import ClusterOptions
 from kingbus_node.config import Address
-from kingbus_node.demo.alone import lead_alone
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.configuration import Configuration, Member
 from kingbus_node.raft.errors import (

@@ -10,13 +10,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from support.single_node import lead_alone
 from unit.store.samples import Source
 
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.loop import Loop
 from kingbus_node.cluster.transport.hello import Hello, Purpose
 from kingbus_node.cluster.transport.transport import Connected
-from kingbus_node.demo.alone import lead_alone
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.store.catalogue import Catalogue, FileInfo
 from kingbus_node.store.log import Log

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from kingbus_node.demo.packages import AptSource, debian_mirrors, parse_sources, system_mirrors
+from kingbus_node.demo.servers.packages import AptSource, debian_mirrors, parse_sources, system_mirrors
 
 DEB822 = """\
 # what the installer wrote

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from kingbus_node.demo import conda, servers
-from kingbus_node.demo.packages import PackageError
-from kingbus_node.demo.servers import RELEASES, ServerMissing, cache_folder, ensure, main
+from kingbus_node.demo.servers import conda, releases
+from kingbus_node.demo.servers.packages import PackageError
+from kingbus_node.demo.servers.releases import RELEASES, ServerMissing, cache_folder, ensure, main
 
 
 @pytest.fixture
@@ -19,7 +19,7 @@ def no_apt(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     path.mkdir()
     monkeypatch.setenv("KINGBUS_CACHE", str(tmp_path / "cache"))
     monkeypatch.setenv("PATH", str(path))
-    monkeypatch.setattr(servers, "_SERVER_FOLDERS", ())
+    monkeypatch.setattr(releases, "_SERVER_FOLDERS", ())
     return path
 
 

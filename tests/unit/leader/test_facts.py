@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 from clusters.lab import Lab, soon
+from support.single_node import lead_alone
 from unit.leader.played import PlayedReign
 from unit.source.harness import MemoryLog
 
 from kingbus_node.cluster.metadata import Facts
-from kingbus_node.demo.alone import lead_alone
 from kingbus_node.raft.errors import (
     ConsensusClosedError,
     DeadlineError,

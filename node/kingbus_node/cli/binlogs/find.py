@@ -9,8 +9,8 @@ from urllib.parse import quote, urlsplit
 import click
 
 from kingbus_node.cli.client import ORDER_SECONDS, AdminClient, asks_a_node
-from kingbus_node.cli.moments import moment
 from kingbus_node.cli.output import Format, Report, field, output_option, show, text, utc, visible
+from kingbus_node.cli.times import moment
 
 _FOUND = ("file", "position", "gtid", "time")
 

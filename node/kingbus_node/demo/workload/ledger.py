@@ -17,7 +17,7 @@ import pymysql
 from pymysql.connections import Connection
 from pymysql.cursors import Cursor
 
-from kingbus_node.demo.instance import Server
+from kingbus_node.demo.servers.instance import Server
 
 TABLE = "ledger.entries"
 _AGAIN = 0.05

@@ -17,8 +17,8 @@ from typing import Protocol, Self
 
 import yaml
 
-from kingbus_node.demo.instance import REPLICATION_PASSWORD, REPLICATION_USER
 from kingbus_node.demo.ports import ReservedPort
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
 from kingbus_node.demo.waiting import wait_until
 
 __all__ = ["LOOPBACK", "TOKEN", "NodeFailed", "NodeProcess", "Place", "Settings", "execute"]

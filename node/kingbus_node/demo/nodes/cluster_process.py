@@ -9,7 +9,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from kingbus_node.demo.node_process import LOOPBACK, Listening, NodeProcess, Place, Settings
+from kingbus_node.demo.nodes.node_process import LOOPBACK, Listening, NodeProcess, Place, Settings
 from kingbus_node.demo.waiting import wait_until
 
 __all__ = ["ClusterProcess", "NodeState"]

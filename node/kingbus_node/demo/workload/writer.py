@@ -16,7 +16,7 @@ from contextlib import closing
 
 from pymysql.cursors import Cursor
 
-from kingbus_node.demo.instance import Server
+from kingbus_node.demo.servers.instance import Server
 
 __all__ = ["Workload"]
 

@@ -10,12 +10,12 @@ from urllib.parse import quote
 
 import click
 
+from kingbus_node.cli.binlogs.find import find
 from kingbus_node.cli.client import ORDER_SECONDS, AdminClient, asks_a_node
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.finding import find
-from kingbus_node.cli.moments import moment
 from kingbus_node.cli.output import Format, Report, as_json, field, items, output_option, show, size, tell, text, utc
 from kingbus_node.cli.replicas import add_replicas
+from kingbus_node.cli.times import moment
 
 _UUID = re.compile(r"\b([0-9a-f]{8})(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
@@ -85,11 +85,11 @@ def _binlogs(answer: object) -> Report:
 def events(client: AdminClient, form: str, file: str, start: int, limit: int | None, rows: bool) -> None:
     """Decode and print the events of the binlog file FILE."""
     with needs_node_extra():
-        from kingbus_node.cli import decoding
+        from kingbus_node.cli.binlogs import decode
     with client.stream(_path(file, start)) as read:
         if form == "table":
-            click.echo(decoding.HEADING)
-        for number, event in enumerate(decoding.events(read, start), 1):
+            click.echo(decode.HEADING)
+        for number, event in enumerate(decode.events(read, start), 1):
             if form == "json":
                 click.echo(as_json(event.as_json(rows=rows)))
             else:
@@ -249,7 +249,7 @@ def export(
     client: AdminClient, form: Format, files: tuple[str, ...], every: bool, folder: str, overwrite: bool
 ) -> None:
     """Download the binlog FILES byte for byte as the source wrote them, for mysqlbinlog or mariadb-binlog."""
-    from kingbus_node.cli import exporting
+    from kingbus_node.cli.binlogs import export as binlogs_export
 
     if bool(files) == every:
         raise click.UsageError("name the files to export, or give --all")
@@ -260,9 +260,9 @@ def export(
     sizes = {name: field(known[name], "size") for name in (known if every else files)}
     wanted = {name: length if isinstance(length, int) else 0 for name, length in sizes.items()}
     if folder == "-":
-        exporting.to_stream(client, wanted, sys.stdout.buffer, _path)
+        binlogs_export.to_stream(client, wanted, sys.stdout.buffer, _path)
     else:
-        copied = exporting.to_folder(client, wanted, folder, _path, overwrite=overwrite)
+        copied = binlogs_export.to_folder(client, wanted, folder, _path, overwrite=overwrite)
         answer = {"folder": folder, "files": list(wanted), "bytes": copied}
         tell(answer, form, f"{len(wanted)} files, {size(copied)}, in {folder}")
     if client.stale:

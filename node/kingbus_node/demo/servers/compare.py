@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from kingbus_node.demo.instance import Server, text
+from kingbus_node.demo.servers.instance import Server, text
 
 __all__ = ["TableSum", "differences", "table_sums"]
 

@@ -26,7 +26,7 @@ from pymysql.connections import Connection
 from pymysql.cursors import Cursor
 
 from kingbus_node.demo.ports import ReservedPort
-from kingbus_node.demo.servers import Flavor, ServerBinaries, locked
+from kingbus_node.demo.servers.releases import Flavor, ServerBinaries, locked
 from kingbus_node.demo.waiting import wait_until
 
 __all__ = [

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 
-from kingbus_node.demo.packages import PackageError, Progress
+from kingbus_node.demo.servers.packages import PackageError, Progress
 
 __all__ = ["CHANNEL", "unpack"]
 

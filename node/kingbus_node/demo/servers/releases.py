@@ -1,7 +1,7 @@
 """The MySQL and MariaDB releases that the demo and the tests can use, and where their programs are.
 
 `ensure("mysql-9.7")` returns a release's programs. It downloads Debian or conda-forge packages into the cache if
-needed, and falls back to PATH. `python -m kingbus_node.demo.servers [NAME...]` downloads them in advance.
+needed, and falls back to PATH. `python -m kingbus_node.demo.servers.releases [NAME...]` downloads them in advance.
 
 The cache is `$KINGBUS_CACHE/servers`, by default `~/.cache/kingbus/servers`. Each release has a directory with `root/`
 (the unpacked packages), `bin/` (wrapper scripts) and `complete`. That marker is written last, and a directory without
@@ -22,8 +22,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo import conda
-from kingbus_node.demo.packages import PackageError, Progress, unpack
+from kingbus_node.demo.servers import conda
+from kingbus_node.demo.servers.packages import PackageError, Progress, unpack
 
 __all__ = ["RELEASES", "Flavor", "Release", "ServerBinaries", "cache_folder", "ensure", "locked"]
 

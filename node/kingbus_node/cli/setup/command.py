@@ -14,7 +14,7 @@ from kingbus_node.cli.output import visible
 from kingbus_node.util.addresses import MYSQL_PORT
 
 if TYPE_CHECKING:
-    from kingbus_node.cli.hosts import Common
+    from kingbus_node.cli.setup.hosts import Common
 
 _INSTALL = """\
 id kingbus >/dev/null 2>&1 || useradd --system --home-dir /var/lib/kingbus --shell /usr/sbin/nologin kingbus
@@ -80,7 +80,7 @@ def setup(
     there, nothing is written: the printed commands install the same node on a replacement machine.
     """
     with needs_node_extra():
-        from kingbus_node.cli import hosts as parts
+        from kingbus_node.cli.setup import hosts as parts
         from kingbus_node.cluster.transport.certificates import CertificatesError
         from kingbus_node.config import Address, ConfigError
         from kingbus_node.source.errors import SourceError
@@ -153,7 +153,7 @@ def _ask_source(
     """Prompt for the missing source settings, and check them. Prompt again after a failure, with the previous answers
     as defaults. `elsewhere` says that some nodes are on other machines.
     """
-    from kingbus_node.cli import hosts as parts
+    from kingbus_node.cli.setup import hosts as parts
     from kingbus_node.config import Address
     from kingbus_node.source.errors import SourceError
 

@@ -1,0 +1,1 @@
+"""``kingbus binlogs`` and its subcommands."""

@@ -1,0 +1,1 @@
+"""``kingbus setup``, for clusters without Kubernetes."""

@@ -1,0 +1,1 @@
+"""Clients that write to a source, for the demo and the tests."""
