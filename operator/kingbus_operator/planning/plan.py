@@ -61,17 +61,7 @@ from kingbus_operator.planning.actions import (
     SwitchSource,
     TransferLeadership,
 )
-from kingbus_operator.planning.belonging import (
-    asked_in_vain,
-    goes_on,
-    is_new,
-    last_users,
-    last_voters,
-    own_cluster,
-    pods_with_volumes,
-    strangers,
-)
-from kingbus_operator.planning.birth import birth, marks, problems_of_disks
+from kingbus_operator.planning.bootstrap import birth, marks, problems_of_disks
 from kingbus_operator.planning.difference import differences, stamped
 from kingbus_operator.planning.observed import (
     MOST_PODS,
@@ -86,6 +76,16 @@ from kingbus_operator.planning.observed import (
 )
 from kingbus_operator.planning.quorum import Quorum, quorum
 from kingbus_operator.planning.updates import as_before, present_release, why_not_now
+from kingbus_operator.planning.volume_ownership import (
+    asked_in_vain,
+    goes_on,
+    is_new,
+    last_users,
+    last_voters,
+    own_cluster,
+    pods_with_volumes,
+    strangers,
+)
 
 NOWHERE = "1"
 """A resourceVersion that no object has. An apply with it creates the object, or fails with 409 if it exists."""

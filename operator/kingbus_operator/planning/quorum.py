@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from kingbus_operator.planning.belonging import strangers
 from kingbus_operator.planning.observed import MemberView, NodeView, Observed
+from kingbus_operator.planning.volume_ownership import strangers
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,10 +24,10 @@ from typing import Final
 from kingbus_operator.api.types import Json
 from kingbus_operator.build.common import ADMIN_PORT, REPLACE_ANNOTATION, Names, selector
 from kingbus_operator.planning.actions import Problem, subject
-from kingbus_operator.planning.belonging import needed, own_cluster, strangers
 from kingbus_operator.planning.observed import ClaimView, Desired, Observed, PodView, dig
 from kingbus_operator.planning.plan import Plan
 from kingbus_operator.planning.quorum import Quorum, quorum
+from kingbus_operator.planning.volume_ownership import needed, own_cluster, strangers
 
 _LONGEST_SET = 4096
 """Maximum length of a GTID set in the status. Sets can have thousands of intervals, and objects must stay small."""

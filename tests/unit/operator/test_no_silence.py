@@ -12,9 +12,9 @@ from unit.operator.rafts import Raft
 from unit.operator.world import World, name, running
 
 from kingbus_operator.api.types import Json
-from kingbus_operator.planning.belonging import goes_on
 from kingbus_operator.planning.plan import plan
 from kingbus_operator.planning.status import status
+from kingbus_operator.planning.volume_ownership import goes_on
 
 NOW, LATER = "2026-01-01T00:00:00Z", "2026-01-01T00:05:00Z"
 

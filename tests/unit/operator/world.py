@@ -43,7 +43,6 @@ from kingbus_operator.planning.actions import (
     SwitchSource,
     TransferLeadership,
 )
-from kingbus_operator.planning.belonging import goes_on, own_cluster
 from kingbus_operator.planning.observed import (
     ClaimView,
     Desired,
@@ -56,6 +55,7 @@ from kingbus_operator.planning.observed import (
 )
 from kingbus_operator.planning.plan import Plan, plan
 from kingbus_operator.planning.quorum import quorum
+from kingbus_operator.planning.volume_ownership import goes_on, own_cluster
 
 NAME = "orders"
 

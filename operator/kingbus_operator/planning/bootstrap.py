@@ -6,7 +6,9 @@ from collections.abc import Iterator
 
 from kingbus_operator.api import KIND
 from kingbus_operator.planning.actions import Action, BeginCluster, MarkVolume, Problem, Step
-from kingbus_operator.planning.belonging import (
+from kingbus_operator.planning.observed import Desired, Observed
+from kingbus_operator.planning.quorum import Quorum
+from kingbus_operator.planning.volume_ownership import (
     all_are_empty,
     chosen,
     goes_on,
@@ -17,8 +19,6 @@ from kingbus_operator.planning.belonging import (
     remains,
     strangers,
 )
-from kingbus_operator.planning.observed import Desired, Observed
-from kingbus_operator.planning.quorum import Quorum
 
 
 def birth(desired: Desired, observed: Observed) -> Iterator[Step]:
