@@ -122,25 +122,25 @@ failover: venv servers ## lose sources and leaders under load, and look for miss
 
 .PHONY: switches
 switches: venv servers ## switch the source repeatedly under load (ARGS="--rounds 50 --flavor mariadb")
-	PYTHONPATH=tests $(PY) -m servers.switches $(ARGS)
+	PYTHONPATH=tests $(PY) -m stress.switches $(ARGS)
 
 .PHONY: archives
 archives: venv servers ## make uploads to an S3 server fail, and kill leaders meanwhile (ARGS="--rounds 30 --flavor mariadb")
-	PYTHONPATH=tests $(PY) -m servers.storing $(ARGS)
+	PYTHONPATH=tests $(PY) -m stress.archive_uploads $(ARGS)
 
 .PHONY: restores
 restores: venv servers ## restore to 50 random times and GTIDs, and compare with the source (ARGS="--flavor mariadb")
-	PYTHONPATH=tests $(PY) -m servers.restores $(ARGS)
+	PYTHONPATH=tests $(PY) -m stress.restores $(ARGS)
 
 # How long `make differential` and `make hostile` go on.
 MINUTES := 10
 .PHONY: differential
 differential: venv servers ## send the same random dump requests to a source and a node (MINUTES=30 ARGS="--seed 7")
-	PYTHONPATH=tests $(PY) -m servers.differential --minutes $(MINUTES) $(ARGS)
+	PYTHONPATH=tests $(PY) -m stress.differential --minutes $(MINUTES) $(ARGS)
 
 .PHONY: hostile
 hostile: venv servers ## run malformed sources, clients and API servers against Kingbus (MINUTES=30 ARGS="--seed 7")
-	PYTHONPATH=tests $(PY) -m hostile.run --minutes $(MINUTES) $(ARGS)
+	PYTHONPATH=tests $(PY) -m stress.hostile --minutes $(MINUTES) $(ARGS)
 
 .PHONY: fuzz
 fuzz: venv ## run the property tests with new examples, for longer
@@ -190,19 +190,19 @@ bench-promotion: venv servers ## how long writes stop during a promotion (ARGS="
 
 .PHONY: bench-archive
 bench-archive: venv servers ## restore speed, and what an archive costs (ARGS="restore")
-	PYTHONPATH=tests $(PY) -m servers.archive_speed $(ARGS)
+	PYTHONPATH=tests $(PY) -m bench.archive $(ARGS)
 
 .PHONY: bench-heartbeats
 bench-heartbeats: venv servers ## whether hundreds of readers delay Raft heartbeats (ARGS="--readers 500")
-	PYTHONPATH=tests $(PY) -m servers.heartbeats $(ARGS)
+	PYTHONPATH=tests $(PY) -m bench.heartbeats $(ARGS)
 
 .PHONY: bench-operator
 bench-operator: venv programs ## one operator managing hundreds of clusters (ARGS="--clusters 200")
-	PYTHONPATH=tests $(PY) -m kube.many $(ARGS)
+	PYTHONPATH=tests $(PY) -m bench.many_clusters $(ARGS)
 
 .PHONY: bench-sites
 bench-sites: venv servers ## a cluster across three distant sites, compared with plain TCP (root only)
-	PYTHONPATH=tests $(PY) -m sites.speed $(ARGS)
+	PYTHONPATH=tests $(PY) -m bench.sites $(ARGS)
 
 ##@ Generated files
 
@@ -237,12 +237,12 @@ compatibility: venv servers ## regenerate docs/compatibility.md by testing all c
 DIST := dist
 .PHONY: dist
 dist: venv ## build the wheel and the source distribution in dist/
-	@PYTHONPATH=tests $(PY) -m tools.release --only-python $(DIST)
+	@PYTHONPATH=tests $(PY) -m scripts.release.build --only-python $(DIST)
 
 .PHONY: image
 image: venv ## build the container image with Docker, or with buildah as root (ARGS="--archive kingbus.tar")
-	PYTHONPATH=tests $(PY) -m tools.image $(ARGS)
+	PYTHONPATH=tests $(PY) -m scripts.release.image $(ARGS)
 
 .PHONY: release
 release: venv ## build all release files in dist/ (root only; see docs/releasing.md)
-	@PYTHONPATH=tests $(PY) -m tools.release $(DIST) $(ARGS)
+	@PYTHONPATH=tests $(PY) -m scripts.release.build $(DIST) $(ARGS)

@@ -10,9 +10,10 @@ from pathlib import Path
 
 import yaml
 from manifests import containers, find, mappings, pod_spec
-from tools import helm, release
-from tools.image import VERSION
-from tools.sbom import bill
+from scripts.release import build
+from scripts.release.image import VERSION
+from scripts.release.sbom import bill
+from tools import helm
 
 IMAGE = f"registry.example.com/team/kingbus:{VERSION}"
 
@@ -23,9 +24,9 @@ def test_the_same_sources_make_the_same_bytes_and_manifests_that_pull_the_image(
         folder.mkdir()
         before = os.umask(mask)
         try:
-            release.distributions(folder)
-            release.manifests(folder, IMAGE.rpartition(":")[0])
-            release.sums(folder)
+            build.distributions(folder)
+            build.manifests(folder, IMAGE.rpartition(":")[0])
+            build.sums(folder)
         finally:
             os.umask(before)
     once, again = ((folder / "SHA256SUMS").read_text() for folder in made)
@@ -33,8 +34,8 @@ def test_the_same_sources_make_the_same_bytes_and_manifests_that_pull_the_image(
     assert len(once.splitlines()) == 6
     subprocess.run(["sha256sum", "--strict", "-c", "SHA256SUMS"], cwd=made[0], check=True)
 
-    by_helm = helm.template(made[0] / f"{release.NAME}-chart.tgz")
-    text = (made[0] / f"{release.NAME}-install.yaml").read_text()
+    by_helm = helm.template(made[0] / f"{build.NAME}-chart.tgz")
+    text = (made[0] / f"{build.NAME}-install.yaml").read_text()
     by_kubectl = [item for item in yaml.safe_load_all(text) if item]
     for objects in (by_helm, by_kubectl):
         (container,) = containers(pod_spec(find(objects, "Deployment", "kingbus-operator")))

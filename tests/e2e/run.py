@@ -28,9 +28,9 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import yaml
+from scripts.release.image import NAME, ROOT, Buildah, docker_answers
 from tools import ToolMissing
 from tools.fetch import fetch_all
-from tools.image import NAME, ROOT, Buildah, docker_answers
 
 from e2e import earlier
 from e2e.local import programs

@@ -16,9 +16,9 @@ import pytest
 from servers.documents import blocks
 from servers.fixtures import Pool
 from servers.raw import dumping, file_command
+from stress.failovers import play
 from tools import haproxy
 
-from failover.__main__ import play
 from failover.faults import acknowledges, promoted
 from failover.stage import MARIADB, MYSQL, MYSQL_8_0, Refusal, Stage, order, quietly, wait_told, waits
 from kingbus_node.demo.nodes.node_process import TOKEN

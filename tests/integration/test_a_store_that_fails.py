@@ -15,7 +15,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from servers import semi_sync, storing
+from servers import semi_sync
 from servers.archives import LITTLE, archived, kingbus, restoring, wait_gone, wait_stored
 from servers.chain import SOURCE, Chain
 from servers.files import assert_files_equal
@@ -23,8 +23,9 @@ from servers.fixtures import Pool
 from servers.gate import Fate, Gate
 from servers.object_store import ObjectStore
 from servers.raw import dump, file_command
-from servers.restores import wait_applied
 from servers.workload import Workload
+from stress import archive_uploads
+from stress.restores import wait_applied
 
 from kingbus_node.archive.bucket import Bucket, BucketError
 from kingbus_node.archive.format import name_of
@@ -73,7 +74,7 @@ def wait_verdict(node: NodeProcess, words: str) -> None:
 
 @pytest.mark.timeout(900)
 def test_each_entry_is_stored_once_whatever_happens_to_uploads_and_leaders(pool: Pool, store: ObjectStore) -> None:
-    storing.play(pool, store, Flavor.MYSQL, 3, 18, lambda _: None)
+    archive_uploads.play(pool, store, Flavor.MYSQL, 3, 18, lambda _: None)
 
 
 def test_a_store_that_writes_over_objects_is_refused(store: ObjectStore, gate: Gate) -> None:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from servers.differential import check
 from servers.fixtures import Pool
+from stress.differential import check
 
 from kingbus_node.demo.servers.releases import Flavor
 

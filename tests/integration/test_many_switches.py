@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from servers.fixtures import Pool
-from servers.switches import Switches
+from stress.switches import Switches
 
 from kingbus_node.demo.servers.releases import Flavor
 

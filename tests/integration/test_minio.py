@@ -13,7 +13,7 @@ from click.testing import CliRunner
 from servers.archives import archived, kingbus, restoring, wait_gone, wait_stored
 from servers.chain import Chain
 from servers.minio import Minio, make_certificates
-from servers.restores import wait_applied
+from stress.restores import wait_applied
 
 from kingbus_node.archive.bucket import Bucket, BucketError
 from kingbus_node.cli.app import main

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from bench.heartbeats import Stage, readers
 from servers.fixtures import Pool
-from servers.heartbeats import Stage, readers
 
 READERS = 80
 SECONDS = 16.0

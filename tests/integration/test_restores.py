@@ -18,9 +18,9 @@ from servers.chain import SOURCE, Chain
 from servers.documents import ROOT, blocks
 from servers.fixtures import Pool
 from servers.object_store import ObjectStore
-from servers.restores import Restores, last_gtid, stored, wait_applied
 from servers.shell import Shell
 from servers.switching import promote, purge, successor, switched
+from stress.restores import Restores, last_gtid, stored, wait_applied
 
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.ports import ReservedPort

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from chaos.record import Row, Told, Transaction, Verdict, compare
+from stress.chaos.record import Row, Told, Transaction, Verdict, compare
 
 ROWS = (Row(1, 7, 0, "a"), Row(1, 7, 1, "b"))
 BAD = ("lost", "repeated", "differing")

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 import yaml
 from manifests import Object, mapping, mappings, strings
-from tools.release import changes
+from scripts.release.build import changes
 
 from kingbus_operator.api.crd import definition
 

@@ -2,7 +2,7 @@
 
 How long the cluster takes to bring transactions of a stopped source to the second site (which makes the majority) and
 to the third, beside one plain TCP connection that carries as many bytes over the same line in the same run. Also run as
-``python -m sites.speed --receive`` and ``--send HOST:PORT BYTES`` in namespaces: the plain connection.
+``python -m bench.sites --receive`` and ``--send HOST:PORT BYTES`` in namespaces: the plain connection.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ from pathlib import Path
 from servers.ensemble import Ensemble
 from servers.fixtures import Pool
 from servers.semi_sync import OPTIONS, variable, wait_without_replicas
+from sites.router import Line
+from sites.sites import Sites
 
 from kingbus_node.demo.nodes.node_process import NodeProcess, Place
 from kingbus_node.demo.servers.instance import text
 from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import executed
 from kingbus_node.demo.waiting import wait_until
-from sites.router import Line
-from sites.sites import Sites
 
 NAMES = ("near", "next", "far")
 PRIORITIES = {"near": 10, "next": 5, "far": -1}
@@ -145,7 +145,7 @@ def plain(sites: Sites, source: str, target: str, count: int) -> float:
     """Bytes in a second of a TCP connection that carries `count`, from its beginning to its end."""
 
     def command(site: str, *arguments: str) -> list[str]:
-        return [*sites.places[site].command, sys.executable, "-m", "sites.speed", *arguments]
+        return [*sites.places[site].command, sys.executable, "-m", "bench.sites", *arguments]
 
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))}
     with subprocess.Popen(command(target, "--receive"), stdout=subprocess.PIPE, text=True, env=environment) as receiver:

@@ -1,6 +1,6 @@
 """Everything that a release consists of, in one folder; from the same commit and base image the same bytes each time.
 
-`python -m tools.release dist` (with `tests` on the path; `make release`). docs/releasing.md says what to do with it.
+`python -m scripts.release.build dist` (with `tests` on the path; `make release`). docs/releasing.md says what to do with it.
 Files have no owners and times of their own: what packs them here leaves both out, since neither setuptools' source
 distribution nor `helm package` does.
 """
@@ -20,9 +20,9 @@ import tarfile
 import tempfile
 from pathlib import Path
 
+from scripts.release.image import EPOCH, ROOT, VERSION, Buildah
+from scripts.release.sbom import bill
 from tools import ToolMissing
-from tools.image import EPOCH, ROOT, VERSION, Buildah
-from tools.sbom import bill
 
 NAME = f"kingbus-{VERSION}"
 _MACHINES = {"x86_64": "amd64", "aarch64": "arm64"}

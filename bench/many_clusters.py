@@ -20,6 +20,12 @@ from typing import Self
 from unittest.mock import patch
 
 from bench.figures import figure
+from kube.binaries import ensure
+from kube.cluster import control_plane, kubeconfig
+from kube.installed import NAMESPACE, operator_account
+from kube.players import FakeNodes, kubelet, statefulset_controller
+from kube.test_reconciling import secret
+from kube.world import changed, install_crd, plain
 
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_operator.api import KIND
@@ -27,12 +33,6 @@ from kingbus_operator.kube.client import Api, ApiError
 from kingbus_operator.kube.nodes import Target
 from kingbus_operator.main import main
 from kingbus_operator.planning.observed import dig
-from kube.binaries import ensure
-from kube.cluster import control_plane, kubeconfig
-from kube.installed import NAMESPACE, operator_account
-from kube.players import FakeNodes, kubelet, statefulset_controller
-from kube.test_reconciling import secret
-from kube.world import changed, install_crd, plain
 
 _EACH = 10
 """Clusters of a namespace."""
@@ -134,7 +134,7 @@ async def _measure(folder: Path, clusters: int, calm: float) -> None:
             await _make(api, where)
             port = ReservedPort()
             options = f"run --image kingbus:1 --identity one --namespace {NAMESPACE} --port {port.number}"
-            command = [sys.executable, "-m", "kube.many", "--operator", *options.split()]
+            command = [sys.executable, "-m", "bench.many_clusters", "--operator", *options.split()]
             with (folder / "operator.log").open("wb") as log:
                 environment = {**os.environ, "KUBECONFIG": str(folder / "kubeconfig")}
                 operator = subprocess.Popen(command, stdout=log, stderr=log, env=environment)

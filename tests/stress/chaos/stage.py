@@ -22,8 +22,8 @@ from servers.semi_sync import OPTIONS, wait_for_node, wait_without_replicas
 from servers.switching import restart_receiver
 from servers.workload import Workload
 from sites.sites import Sites
+from stress.chaos.clients import TABLE, Arrivals, Clients
 
-from chaos.clients import TABLE, Arrivals, Clients
 from kingbus_node.demo.nodes.forwarder import Forwarder
 from kingbus_node.demo.nodes.node_process import NodeProcess, Settings
 from kingbus_node.demo.servers.instance import Options

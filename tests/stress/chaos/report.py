@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
-from chaos.record import Verdict
+from stress.chaos.record import Verdict
 
 _PAIRS = "two at a time"
 BEGIN, END = "<!-- figures: written by `make chaos`; see testing.md -->", "<!-- end of the figures -->"

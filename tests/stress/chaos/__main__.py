@@ -24,11 +24,11 @@ from pathlib import Path
 
 from servers.running import Say, own_pool, teller
 from sites.sites import Sites
+from stress.chaos.faults import FAULTS
+from stress.chaos.play import deck, play, select
+from stress.chaos.report import Round, Run, table, write_into
+from stress.chaos.stage import Stage
 
-from chaos.faults import FAULTS
-from chaos.play import deck, play, select
-from chaos.report import Round, Run, table, write_into
-from chaos.stage import Stage
 from kingbus_node.demo.servers.releases import Flavor
 
 _ROUNDS_OF_A_CLUSTER = 40  # then another one begins: binlogs get long, and comparing them, too

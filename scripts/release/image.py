@@ -1,6 +1,6 @@
 """The container image, made from the project's own Dockerfile where there is no Docker and no registry; and run.
 
-`python -m tools.image` (with `tests` on the path; `make image`) builds it with Docker when Docker answers. Otherwise,
+`python -m scripts.release.image` (with `tests` on the path; `make image`) builds it with Docker when Docker answers. Otherwise,
 as root on Debian: buildah and debootstrap from Debian's packages, unpacked into the cache and not installed, and a base
 image of Debian's own Python 3.13 in the place of python:3.13-slim-bookworm. Nothing outside the cache is changed: the
 libraries that buildah needs are laid over /usr/lib in a mount namespace that ends with it.
@@ -22,10 +22,10 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from support.paths import ROOT
+from tools import ToolMissing, cache_folder
 
 from kingbus_node.demo.servers.packages import PackageError, system_mirrors, unpack
 from kingbus_node.demo.servers.releases import locked
-from tools import ToolMissing, cache_folder
 
 VERSION = str(tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"])
 NAME = f"localhost/kingbus:{VERSION}"

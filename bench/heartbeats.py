@@ -23,6 +23,11 @@ from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
 
+from servers.chain import Chain
+from servers.fixtures import Pool
+from servers.processes import children, processor_seconds
+from servers.raw import gtid_command
+from servers.workload import Workload
 from support.paths import TESTS
 
 from kingbus_node.binlog.gtid import GtidSet
@@ -35,11 +40,6 @@ from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.messages import Message
 from kingbus_node.store.log import Log
-from servers.chain import Chain
-from servers.fixtures import Pool
-from servers.processes import children, processor_seconds
-from servers.raw import gtid_command
-from servers.workload import Workload
 
 ELECTION_TIMEOUT = 4.0
 """Long enough that nobody else is elected on a busy machine; a heartbeat comes eight times as often."""
@@ -149,7 +149,7 @@ def readers(port: int, count: int, *, greedy: bool) -> Iterator[None]:
     and over; else they wait for what comes.
     """
     flags = ["--greedy"] * greedy
-    command = [sys.executable, "-m", "servers.heartbeats", "--read", str(port), str(count), *flags]
+    command = [sys.executable, "-m", "bench.heartbeats", "--read", str(port), str(count), *flags]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, cwd=TESTS) as process:
         assert process.stdin is not None
         assert process.stdout is not None

@@ -12,8 +12,8 @@ import pymysql
 from pymysql.connections import Connection
 from pymysql.cursors import Cursor
 from servers.repeating import repeating
+from stress.chaos.record import Row, Told, Transaction
 
-from chaos.record import Row, Told, Transaction
 from kingbus_node.demo.servers.instance import Server, text
 
 TABLE = "CREATE TABLE chaos.told (client INT, number INT, part INT, t VARCHAR(4000), KEY (client, number))"

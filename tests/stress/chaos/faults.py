@@ -18,11 +18,11 @@ from enum import Flag, auto
 
 from servers.processes import children
 from servers.repeating import repeating
+from stress.chaos import clocks, disks
+from stress.chaos.clients import rows_of
+from stress.chaos.record import Told
+from stress.chaos.stage import PATIENCE, Stage, members
 
-from chaos import clocks, disks
-from chaos.clients import rows_of
-from chaos.record import Told
-from chaos.stage import PATIENCE, Stage, members
 from kingbus_node.demo.nodes.node_process import NodeFailed, NodeProcess
 from kingbus_node.demo.waiting import wait_until
 
