@@ -7,7 +7,7 @@ SOURCES := $(wildcard node operator tests bench)
 # Parallel test processes; more than there are cores, because tests also wait. 0 runs them in one, for a debugger.
 WORKERS := 4
 PYTEST = $(PY) -m pytest -n $(WORKERS) --dist worksteal
-# Whose threads stop at random in `make test-stumbling`: see tests/stumbling/sitecustomize.py.
+# Whose threads stop at random in `make test-stumbling`: see tests/support/thread_jitter/sitecustomize.py.
 WHO := others
 # How many seeds `make soak` plays.
 SEEDS := 100000
@@ -34,7 +34,7 @@ servers: venv ## fetch MySQL and MariaDB into a cache folder outside the tree
 
 .PHONY: programs
 programs: venv ## fetch everything else that tests run (Kubernetes, helm, an S3 server and more) into the same cache
-	PYTHONPATH=tests $(PY) -m tools.fetch
+	PYTHONPATH=tests $(PY) -m support.tools.fetch
 
 .PHONY: clean
 clean: ## remove caches and build products (keeps .venv and the servers)
@@ -148,7 +148,7 @@ fuzz: venv ## run the property tests with new examples, for longer
 
 .PHONY: test-stumbling
 test-stumbling: venv servers $(if $(ARGS),,programs) ## look for races by pausing threads at random (WHO=tests pauses those of the tests)
-	PYTHONPATH=tests/stumbling KINGBUS_STUMBLING=$(WHO) $(PYTEST) --timeout=900 $(ARGS)
+	PYTHONPATH=tests/support/thread_jitter KINGBUS_STUMBLING=$(WHO) $(PYTEST) --timeout=900 $(ARGS)
 
 .PHONY: soak
 soak: venv ## run the Raft simulator on many seeds (SEEDS=100000 ARGS="--first 5000 --jobs 2")

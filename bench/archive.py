@@ -21,6 +21,16 @@ from unittest import mock
 from bench.failover import Failover, usage
 from bench.figures import settle
 from bench.promotion import commits
+from support.servers import semi_sync
+from support.servers.archives import LITTLE, archived, restoring, wait_gone, wait_stored
+from support.servers.chain import SOURCE, Chain
+from support.servers.fixtures import Pool
+from support.servers.gate import Gate
+from support.servers.object_store import ObjectStore
+from support.servers.processes import children, command_line, processor_seconds
+from support.servers.raw import Socket, dumping, file_command
+from support.servers.running import Say, own_pool, teller
+from support.servers.workload import Workload
 from unit.store.samples import Source, write
 
 from kingbus_node.archive import uploader
@@ -36,16 +46,6 @@ from kingbus_node.demo.workload.ledger import Ledger
 from kingbus_node.restore.select_archive import parcels_of
 from kingbus_node.store.log import Log
 from kingbus_node.store.watermark import Watermark
-from servers import semi_sync
-from servers.archives import LITTLE, archived, restoring, wait_gone, wait_stored
-from servers.chain import SOURCE, Chain
-from servers.fixtures import Pool
-from servers.gate import Gate
-from servers.object_store import ObjectStore
-from servers.processes import children, command_line, processor_seconds
-from servers.raw import Socket, dumping, file_command
-from servers.running import Say, own_pool, teller
-from servers.workload import Workload
 
 _MYSQL = SOURCE[Flavor.MYSQL]
 _CLIENTS = 8

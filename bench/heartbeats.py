@@ -23,12 +23,12 @@ from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
 
-from servers.chain import Chain
-from servers.fixtures import Pool
-from servers.processes import children, processor_seconds
-from servers.raw import gtid_command
-from servers.workload import Workload
 from support.paths import TESTS
+from support.servers.chain import Chain
+from support.servers.fixtures import Pool
+from support.servers.processes import children, processor_seconds
+from support.servers.raw import gtid_command
+from support.servers.workload import Workload
 
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.cluster.cluster import Cluster

@@ -10,9 +10,9 @@ import time
 from collections.abc import Callable
 
 from bench.figures import figure
-from servers import passthrough, raw
-from servers.processes import forget_peaks, peak_memory
-from servers.running import own_pool
+from support.servers import passthrough, raw
+from support.servers.processes import forget_peaks, peak_memory
+from support.servers.running import own_pool
 
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server

@@ -20,11 +20,11 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from servers.ensemble import Ensemble
-from servers.fixtures import Pool
-from servers.semi_sync import OPTIONS, variable, wait_without_replicas
-from sites.router import Line
-from sites.sites import Sites
+from support.servers.ensemble import Ensemble
+from support.servers.fixtures import Pool
+from support.servers.semi_sync import OPTIONS, variable, wait_without_replicas
+from support.sites.router import Line
+from support.sites.sites import Sites
 
 from kingbus_node.demo.nodes.node_process import NodeProcess, Place
 from kingbus_node.demo.servers.instance import text

@@ -14,7 +14,7 @@ import tempfile
 from pathlib import Path
 
 from bench.figures import figure
-from servers.processes import children, processor_seconds
+from support.servers.processes import children, processor_seconds
 
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server

@@ -16,7 +16,7 @@ from bench.live import semi_sync
 from bench.live.cases import Setup
 from bench.live.sysbench import DATABASE, TABLE, Sysbench
 from bench.live.usage import process_group, pss_megabytes
-from clusters.certificates import Authority
+from support.clusters.certificates import Authority
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.cluster_process import ClusterProcess

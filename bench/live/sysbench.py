@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Final, Self
 
 from bench.live.errors import BenchmarkError
-from tools import ToolMissing, unpacked
+from support.tools import ToolMissing, unpacked
 
 DATABASE: Final = "sbtest"
 TABLE: Final = f"{DATABASE}.sbtest1"

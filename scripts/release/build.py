@@ -22,7 +22,7 @@ from pathlib import Path
 
 from scripts.release.image import EPOCH, ROOT, VERSION, Buildah
 from scripts.release.sbom import bill
-from tools import ToolMissing
+from support.tools import ToolMissing
 
 NAME = f"kingbus-{VERSION}"
 _MACHINES = {"x86_64": "amd64", "aarch64": "arm64"}

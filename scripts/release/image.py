@@ -22,7 +22,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from support.paths import ROOT
-from tools import ToolMissing, cache_folder
+from support.tools import ToolMissing, cache_folder
 
 from kingbus_node.demo.servers.packages import PackageError, system_mirrors, unpack
 from kingbus_node.demo.servers.releases import locked

@@ -11,7 +11,7 @@ import os
 import subprocess
 from collections import defaultdict
 
-from servers.compatibility import name_of
+from support.servers.compatibility import name_of
 
 from clients.programs import java_tool
 from clients.shop import read_rows

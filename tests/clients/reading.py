@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from uuid import uuid4
 
-from servers.workload import Workload
+from support.servers.workload import Workload
 
 from clients.programs import Order, Program
 from kingbus_node.binlog.gtid import GtidSet

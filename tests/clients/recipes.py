@@ -6,7 +6,7 @@ import re
 from dataclasses import dataclass
 
 import yaml
-from servers.documents import blocks, statements
+from support.servers.documents import blocks, statements
 
 PAGE = "docs/cdc.md"
 USER = "cdc"

@@ -9,9 +9,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from servers.chain import Chain
-from servers.compatibility import Limit, Note
-from servers.raw import environment, remote
+from support.servers.chain import Chain
+from support.servers.compatibility import Limit, Note
+from support.servers.raw import environment, remote
 
 from clients.conftest import Chains
 from kingbus_node.demo.servers.releases import Flavor

@@ -7,8 +7,8 @@ from uuid import uuid4
 
 import pymysql
 import pytest
-from failover.stage import MARIADB, MYSQL, MYSQL_8_0, Stage
-from servers.compatibility import name_of
+from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, Stage
+from support.servers.compatibility import name_of
 
 from clients.cdc_tools import (
     Canal,

@@ -7,7 +7,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from servers.compatibility import Note
+from support.servers.compatibility import Note
 
 from clients.conftest import Chains
 from clients.programs import Order, debezium

@@ -13,13 +13,13 @@ from dataclasses import dataclass
 
 import pymysql
 import pytest
-from servers.chain import Chain
-from servers.compatibility import Note
-from servers.compressed import CompressedClient
-from servers.fixtures import Pool
-from servers.processes import peak_memory
-from servers.raw import file_command, gtid_command
-from servers.workload import Workload
+from support.servers.chain import Chain
+from support.servers.compatibility import Note
+from support.servers.compressed import CompressedClient
+from support.servers.fixtures import Pool
+from support.servers.processes import peak_memory
+from support.servers.raw import file_command, gtid_command
+from support.servers.workload import Workload
 
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 import pytest
-from servers.compatibility import Note
-from servers.fixtures import Pool
+from support.servers.compatibility import Note
+from support.servers.fixtures import Pool
 
 from clients.conftest import Chains
 from kingbus_node.demo.servers.compare import differences

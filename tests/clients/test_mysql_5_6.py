@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from servers.compatibility import Note, Reads
-from servers.fixtures import Pool
-from servers.mysql56 import VERSION, Mysql56
+from support.servers.compatibility import Note, Reads
+from support.servers.fixtures import Pool
+from support.servers.mysql56 import VERSION, Mysql56
 
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.compare import differences

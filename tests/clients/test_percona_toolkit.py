@@ -5,10 +5,10 @@ from __future__ import annotations
 import shlex
 
 import pytest
-from servers.chain import Chain
-from servers.documents import blocks, statements
-from servers.workload import Workload
-from tools import percona
+from support.servers.chain import Chain
+from support.servers.documents import blocks, statements
+from support.servers.workload import Workload
+from support.tools import percona
 
 SECTION = ("docs/clients.md", "## Percona Toolkit")
 DIFFERENCES_FOUND = 16

@@ -13,10 +13,10 @@ import pytest
 import yaml
 from pymysql.connections import Connection
 from pymysql.cursors import Cursor
-from servers.chain import Chain
-from servers.fixtures import Pool
-from servers.raw import file_command
-from servers.workload import Workload
+from support.servers.chain import Chain
+from support.servers.fixtures import Pool
+from support.servers.raw import file_command
+from support.servers.workload import Workload
 
 from clients.test_answers_to_statements import tell
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect

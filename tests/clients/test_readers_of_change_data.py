@@ -9,10 +9,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from servers.chain import Chain
-from servers.compatibility import OTHER_MYSQL, Limit, Note
-from servers.fixtures import Pool
-from servers.workload import Workload
+from support.servers.chain import Chain
+from support.servers.compatibility import OTHER_MYSQL, Limit, Note
+from support.servers.fixtures import Pool
+from support.servers.workload import Workload
 
 from clients.conftest import Chains
 from clients.programs import Order, Program, go_mysql, mysql_binlog_connector_java, python_mysql_replication

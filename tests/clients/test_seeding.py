@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 
 import pytest
-from servers.compatibility import Note
+from support.servers.compatibility import Note
 
 from clients.conftest import Chains
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import itertools
 
-from servers import semi_sync
-from servers.chain import Chain
-from servers.fixtures import Pool
-from servers.workload import Workload
+from support.servers import semi_sync
+from support.servers.chain import Chain
+from support.servers.fixtures import Pool
+from support.servers.workload import Workload
 
 from compatibility.observe import MYSQL, TIMEOUT, binlog_digests, call, local_status
 from compatibility.versions import Version, VersionedNode, cluster_of

@@ -15,13 +15,13 @@ from dataclasses import asdict
 from functools import partial
 from pathlib import Path
 
-from servers import semi_sync
-from servers.archives import wait_stored
-from servers.chain import Chain
-from servers.fixtures import Pool
-from servers.running import own_pool
-from servers.workload import Workload
 from support.paths import ROOT
+from support.servers import semi_sync
+from support.servers.archives import wait_stored
+from support.servers.chain import Chain
+from support.servers.fixtures import Pool
+from support.servers.running import own_pool
+from support.servers.workload import Workload
 
 from compatibility.observe import MYSQL, binlog_digests, call, local_status, query, verify_log
 from compatibility.recording import (

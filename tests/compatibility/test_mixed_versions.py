@@ -7,7 +7,7 @@ from contextlib import ExitStack, contextmanager
 from unittest.mock import MagicMock
 
 import pytest
-from servers.fixtures import Pool
+from support.servers.fixtures import Pool
 
 from compatibility.commands import SCENARIOS
 from compatibility.mixed_cluster import MixedCluster

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 import yaml
-from servers.archives import kingbus, restoring
-from servers.fixtures import Pool
-from tools import cache_folder
+from support.servers.archives import kingbus, restoring
+from support.servers.fixtures import Pool
+from support.tools import cache_folder
 
 from compatibility.observe import MYSQL, TIMEOUT, binlog_digests, call, has_copied_log, local_status, query, verify_log
 from compatibility.recording import ARCHIVES, SOURCE_PORT, UTC, Manifest, archive_settings, extract, recorded_nodes

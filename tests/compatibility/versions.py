@@ -11,10 +11,10 @@ from dataclasses import replace
 from enum import StrEnum
 from pathlib import Path
 
-from servers.fixtures import Pool
-from servers.processes import children
 from support.paths import ROOT
-from tools import cache_folder
+from support.servers.fixtures import Pool
+from support.servers.processes import children
+from support.tools import cache_folder
 
 from kingbus_node.demo.nodes.cluster_process import ClusterProcess
 from kingbus_node.demo.nodes.node_process import Listening, NodeProcess, Settings

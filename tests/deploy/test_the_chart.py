@@ -10,9 +10,9 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 import yaml
-from manifests import containers, find, grants, mapping, mappings, metadata, pod_spec, strings, violations
+from support.manifests import containers, find, grants, mapping, mappings, metadata, pod_spec, strings, violations
 from support.paths import ROOT
-from tools import helm
+from support.tools import helm
 
 CHART = ROOT / "deploy" / "helm" / "kingbus"
 EVERYTHING = (

@@ -11,7 +11,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from servers.documents import ROOT, blocks
+from support.servers.documents import ROOT, blocks
 
 from kingbus_node.demo.ports import ReservedPort
 

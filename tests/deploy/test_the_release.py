@@ -9,11 +9,11 @@ import tarfile
 from pathlib import Path
 
 import yaml
-from manifests import containers, find, mappings, pod_spec
 from scripts.release import build
 from scripts.release.image import VERSION
 from scripts.release.sbom import bill
-from tools import helm
+from support.manifests import containers, find, mappings, pod_spec
+from support.tools import helm
 
 IMAGE = f"registry.example.com/team/kingbus:{VERSION}"
 

@@ -8,7 +8,7 @@ from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
-from servers.fixtures import Pool
+from support.servers.fixtures import Pool
 
 from e2e.world import Machine, Refused, Release, Stage, environment, kubectl
 

@@ -8,7 +8,7 @@ import tarfile
 from pathlib import Path
 
 from scripts.release.image import ROOT
-from tools import cache_folder
+from support.tools import cache_folder
 
 IMAGE = "localhost/kingbus:0.1.0"
 COMMIT = "3321e335e94bec49b1a06e4ec674e5f5a75a4ffc"

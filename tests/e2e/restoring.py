@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import yaml
-from servers.documents import ROOT
+from support.servers.documents import ROOT
 
 from e2e.world import Stage, environment, items, kubectl, told
 from kingbus_operator.planning.observed import dig

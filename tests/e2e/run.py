@@ -29,8 +29,8 @@ from pathlib import Path
 
 import yaml
 from scripts.release.image import NAME, ROOT, Buildah, docker_answers
-from tools import ToolMissing
-from tools.fetch import fetch_all
+from support.tools import ToolMissing
+from support.tools.fetch import fetch_all
 
 from e2e import earlier
 from e2e.local import programs

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 import pytest
-from kube.world import changed
+from support.kube.api import changed
 
 from e2e.world import Release, Stage, items, kubectl
 

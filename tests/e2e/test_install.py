@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kube.world import changed
+from support.kube.api import changed
 
 from e2e.world import Release, Stage
 from kingbus_operator.planning.observed import dig

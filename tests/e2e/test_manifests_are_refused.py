@@ -6,7 +6,7 @@ import json
 
 import pytest
 from kube.test_the_schema import CHANGES, CREATION
-from kube.world import changed, plain
+from support.kube.api import changed, plain
 
 from e2e.world import Refused, Stage, default_storage_class, kubectl
 from kingbus_operator.api.types import Json

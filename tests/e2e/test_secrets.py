@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pymysql
-from servers.account import credentials
+from support.servers.account import credentials
 
 from e2e.world import PASSWORD, READER, Stage, connected, kubectl
 from kingbus_node.demo.servers.instance import REPLICATION_USER

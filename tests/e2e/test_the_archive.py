@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 import yaml
-from kube.world import changed
-from servers.documents import blocks
-from servers.object_store import ObjectStore
+from support.kube.api import changed
+from support.servers.documents import blocks
+from support.servers.object_store import ObjectStore
 
 from e2e import restoring
 from e2e.world import Stage, environment, items, kubectl

@@ -15,7 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from kube.world import changed
+from support.kube.api import changed
 
 from e2e.world import PASSWORD, READER, Refused, Stage, delete_namespace, environment, kubectl
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER

@@ -7,10 +7,10 @@ import subprocess
 from collections.abc import Iterator
 
 import pytest
-from kube.world import changed
-from servers.account import credentials
-from servers.documents import ROOT, blocks
-from tools import helm
+from support.kube.api import changed
+from support.servers.account import credentials
+from support.servers.documents import ROOT, blocks
+from support.tools import helm
 
 from e2e import earlier
 from e2e.world import CHART, SYSTEM, Release, Stage, kubectl

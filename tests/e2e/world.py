@@ -17,13 +17,13 @@ from pathlib import Path
 from typing import TypeVar
 
 import yaml
-from kube.world import changed
-from servers.account import credentials
-from servers.fixtures import Pool
-from servers.repeating import repeating
-from servers.workload import Workload
+from support.kube.api import changed
 from support.paths import ROOT
-from tools import helm
+from support.servers.account import credentials
+from support.servers.fixtures import Pool
+from support.servers.repeating import repeating
+from support.servers.workload import Workload
+from support.tools import helm
 
 from e2e.local.cluster import Cluster, folder
 from kingbus_node.demo.servers.compare import differences, table_sums

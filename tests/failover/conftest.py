@@ -1,8 +1,8 @@
 from __future__ import annotations
 
 import pytest
+from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, Stage
 
-from failover.stage import MARIADB, MYSQL, MYSQL_8_0, Stage
 from kingbus_node.demo.workload.ledger import Ledger
 
 

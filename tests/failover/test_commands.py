@@ -6,9 +6,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
+from support.failover.faults import promoted
+from support.failover.testbed import MYSQL, MYSQL_8_0, Refusal, Stage, order, quietly, wait_told
 
-from failover.faults import promoted
-from failover.stage import MYSQL, MYSQL_8_0, Refusal, Stage, order, quietly, wait_told
 from kingbus_node.demo.servers.instance import connect
 from kingbus_node.demo.servers.managed import APPLICATION
 from kingbus_node.demo.servers.replication import wait_caught_up

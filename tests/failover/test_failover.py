@@ -13,14 +13,14 @@ from pathlib import Path
 
 import pymysql
 import pytest
-from servers.documents import blocks
-from servers.fixtures import Pool
-from servers.raw import dumping, file_command
 from stress.failovers import play
-from tools import haproxy
+from support.failover.faults import acknowledges, promoted
+from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, Refusal, Stage, order, quietly, wait_told, waits
+from support.servers.documents import blocks
+from support.servers.fixtures import Pool
+from support.servers.raw import dumping, file_command
+from support.tools import haproxy
 
-from failover.faults import acknowledges, promoted
-from failover.stage import MARIADB, MYSQL, MYSQL_8_0, Refusal, Stage, order, quietly, wait_told, waits
 from kingbus_node.demo.nodes.node_process import TOKEN
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, connect

@@ -8,10 +8,10 @@ import threading
 from contextlib import closing
 
 import pytest
-from servers.documents import statements
+from support.failover.faults import promoted
+from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, wait_told, waits
+from support.servers.documents import statements
 
-from failover.faults import promoted
-from failover.stage import MARIADB, MYSQL, MYSQL_8_0, wait_told, waits
 from kingbus_node.demo.servers.replication import executed, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.ledger import TABLE

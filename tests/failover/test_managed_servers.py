@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pymysql
 import pytest
-from servers.chain import SOURCE
-from servers.documents import statements
-from servers.fixtures import Pool
+from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0
+from support.servers.chain import SOURCE
+from support.servers.documents import statements
+from support.servers.fixtures import Pool
 
-from failover.stage import MARIADB, MYSQL, MYSQL_8_0
 from kingbus_node.config import Address, Failover, SourceSettings
 from kingbus_node.demo.servers.instance import Server, connect
 from kingbus_node.demo.servers.managed import ADMINISTRATOR, ADMINISTRATORS_PASSWORD, APPLICATION, accounts

@@ -5,9 +5,9 @@ some minutes, so it is no part of `make test`.
 from __future__ import annotations
 
 import pytest
-from servers.ensemble import Ensemble
-from servers.fixtures import Pool
-from servers.processes import peak_memory
+from support.servers.ensemble import Ensemble
+from support.servers.fixtures import Pool
+from support.servers.processes import peak_memory
 
 from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import wait_caught_up

@@ -14,10 +14,10 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from servers.chain import Chain
-from servers.fixtures import Pool
-from servers.processes import peak_memory
-from servers.raw import fetch_files
+from support.servers.chain import Chain
+from support.servers.fixtures import Pool
+from support.servers.processes import peak_memory
+from support.servers.raw import fetch_files
 
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, connect, text
 from kingbus_node.demo.servers.releases import Flavor

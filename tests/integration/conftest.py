@@ -6,11 +6,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from servers.chain import SOURCE, Chain
-from servers.documents import statements
-from servers.fixtures import Pool
-from servers.object_store import ObjectStore
-from servers.shell import Shell
+from support.servers.chain import SOURCE, Chain
+from support.servers.documents import statements
+from support.servers.fixtures import Pool
+from support.servers.object_store import ObjectStore
+from support.servers.shell import Shell
 
 from kingbus_node.demo.servers.releases import Flavor
 

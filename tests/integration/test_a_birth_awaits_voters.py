@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from clusters.lab import Lab, soon, until
+from support.clusters.lab import Lab, soon, until
 
 from kingbus_node.cluster.leader_term import Reign
 from kingbus_node.raft.errors import ChangeRefusedError

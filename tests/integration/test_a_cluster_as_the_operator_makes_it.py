@@ -23,11 +23,11 @@ from typing import TypeVar
 
 import pymysql
 import pytest
-from manifests import Object, containers, find, mapping, mappings, pod_spec
 from pymysql.connections import Connection
 from pymysql.cursors import Cursor
-from servers.account import credentials
-from servers.fixtures import Pool
+from support.manifests import Object, containers, find, mapping, mappings, pod_spec
+from support.servers.account import credentials
+from support.servers.fixtures import Pool
 
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.compare import differences

@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from servers.archives import LITTLE, kingbus, wait_stored
-from servers.chain import SOURCE, Chain
-from servers.documents import blocks
-from servers.fixtures import Pool
-from servers.object_store import ObjectStore
-from servers.workload import Workload
+from support.servers.archives import LITTLE, kingbus, wait_stored
+from support.servers.chain import SOURCE, Chain
+from support.servers.documents import blocks
+from support.servers.fixtures import Pool
+from support.servers.object_store import ObjectStore
+from support.servers.workload import Workload
 
 from kingbus_node.cli.app import main
 from kingbus_node.demo.nodes.node_process import NodeProcess

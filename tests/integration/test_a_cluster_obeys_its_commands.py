@@ -10,8 +10,8 @@ from contextlib import closing
 
 import pymysql
 import pytest
-from servers.ensemble import Ensemble
-from servers.fixtures import Pool
+from support.servers.ensemble import Ensemble
+from support.servers.fixtures import Pool
 
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, connect, text

@@ -8,8 +8,8 @@ import time
 from contextlib import ExitStack
 
 import pytest
-from servers.ensemble import Ensemble
-from servers.fixtures import Pool
+from support.servers.ensemble import Ensemble
+from support.servers.fixtures import Pool
 
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.releases import Flavor

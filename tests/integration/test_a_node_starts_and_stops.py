@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from servers.processes import children
+from support.servers.processes import children
 
 from kingbus_node.config import load
 from kingbus_node.demo.nodes.node_process import NodeFailed, NodeProcess, Settings

@@ -12,7 +12,7 @@ from contextlib import closing
 import pymysql
 import pytest
 from pymysql.cursors import DictCursor
-from servers.chain import Chain
+from support.servers.chain import Chain
 
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, text

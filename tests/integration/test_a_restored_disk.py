@@ -5,8 +5,8 @@ from __future__ import annotations
 import shutil
 
 import pytest
-from servers.ensemble import Ensemble
-from servers.fixtures import Pool
+from support.servers.ensemble import Ensemble
+from support.servers.fixtures import Pool
 
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.releases import Flavor

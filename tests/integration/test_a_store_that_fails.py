@@ -15,17 +15,17 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from servers import semi_sync
-from servers.archives import LITTLE, archived, kingbus, restoring, wait_gone, wait_stored
-from servers.chain import SOURCE, Chain
-from servers.files import assert_files_equal
-from servers.fixtures import Pool
-from servers.gate import Fate, Gate
-from servers.object_store import ObjectStore
-from servers.raw import dump, file_command
-from servers.workload import Workload
 from stress import archive_uploads
 from stress.restores import wait_applied
+from support.servers import semi_sync
+from support.servers.archives import LITTLE, archived, kingbus, restoring, wait_gone, wait_stored
+from support.servers.chain import SOURCE, Chain
+from support.servers.files import assert_files_equal
+from support.servers.fixtures import Pool
+from support.servers.gate import Fate, Gate
+from support.servers.object_store import ObjectStore
+from support.servers.raw import dump, file_command
+from support.servers.workload import Workload
 
 from kingbus_node.archive.bucket import Bucket, BucketError
 from kingbus_node.archive.format import name_of

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from servers.fixtures import Pool
 from stress.differential import check
+from support.servers.fixtures import Pool
 
 from kingbus_node.demo.servers.releases import Flavor
 

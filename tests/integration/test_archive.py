@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import pytest
-from servers.archives import LITTLE, kingbus
-from servers.chain import Chain
-from servers.fixtures import Pool
-from servers.object_store import ObjectStore
+from support.servers.archives import LITTLE, kingbus
+from support.servers.chain import Chain
+from support.servers.fixtures import Pool
+from support.servers.object_store import ObjectStore
 
 from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import FilePosition

@@ -8,9 +8,9 @@ import sys
 from pathlib import Path
 
 import pytest
-from servers.chain import Chain
-from servers.files import first_difference
-from servers.raw import environment
+from support.servers.chain import Chain
+from support.servers.files import first_difference
+from support.servers.raw import environment
 
 from kingbus_node.demo.servers.instance import text
 from kingbus_node.demo.servers.releases import Flavor

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from binlogs.captured import split_file
-from servers.fixtures import Pool
-from servers.workload import Workload
+from support.binlogs.captured import split_file
+from support.servers.fixtures import Pool
+from support.servers.workload import Workload
 
 from kingbus_node.binlog.build import packetize
 from kingbus_node.binlog.checksum import BlockVerifier

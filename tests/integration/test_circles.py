@@ -6,7 +6,7 @@ import threading
 import urllib.error
 
 import pytest
-from servers.chain import Chain
+from support.servers.chain import Chain
 
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server

@@ -10,9 +10,9 @@ import pytest
 import yaml
 from pymysqlreplication import BinLogStreamReader
 from pymysqlreplication.row_event import WriteRowsEvent
-from servers.chain import Chain
-from servers.fixtures import Pool
-from servers.workload import Workload
+from support.servers.chain import Chain
+from support.servers.fixtures import Pool
+from support.servers.workload import Workload
 
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.ports import ReservedPort

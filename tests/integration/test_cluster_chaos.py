@@ -8,11 +8,11 @@ import random
 from collections.abc import Iterator
 
 import pytest
-from servers.fixtures import Pool
 from stress.chaos.clients import rows_of
 from stress.chaos.play import play
 from stress.chaos.record import compare
 from stress.chaos.stage import Stage
+from support.servers.fixtures import Pool
 
 from kingbus_node.demo.servers.releases import Flavor
 

@@ -7,8 +7,8 @@ no GTID of its own, and at the end the files of all nodes equal the source's byt
 from __future__ import annotations
 
 import pytest
-from servers.ensemble import Ensemble
-from servers.fixtures import Pool
+from support.servers.ensemble import Ensemble
+from support.servers.fixtures import Pool
 
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server

@@ -8,9 +8,9 @@ from collections.abc import Iterator
 
 import pytest
 from bench.sites import LINE, NAMES, ROUND_TRIPS, catch_up, commit_seconds, ensemble, far_apart, members
-from servers.ensemble import Ensemble
-from servers.fixtures import Pool
-from sites.sites import Sites
+from support.servers.ensemble import Ensemble
+from support.servers.fixtures import Pool
+from support.sites.sites import Sites
 
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.waiting import wait_until

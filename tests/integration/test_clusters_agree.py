@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from clusters.lab import Lab, Node, contents, note, notes, soon, until
+from support.clusters.lab import Lab, Node, contents, note, notes, soon, until
 from unit.store.samples import Source, executed
 
 from kingbus_node.cluster.journal import Draft

@@ -19,8 +19,8 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from clusters.certificates import Authority
-from clusters.lab import Lab, Node, notes, soon, until
+from support.clusters.certificates import Authority
+from support.clusters.lab import Lab, Node, notes, soon, until
 from unit.store.samples import Source
 
 from kingbus_node.cluster import rpc

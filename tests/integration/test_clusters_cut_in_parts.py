@@ -9,11 +9,11 @@ import random
 from collections.abc import Iterator
 
 import pytest
-from servers.fixtures import Pool
-from sites.sites import Sites
 from stress.chaos.faults import FAULTS, Scene, Touches
 from stress.chaos.play import play
 from stress.chaos.stage import PATIENCE, Stage
+from support.servers.fixtures import Pool
+from support.sites.sites import Sites
 
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.releases import Flavor

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
-from clusters.lab import Lab, Node, until
+from support.clusters.lab import Lab, Node, until
 
 from kingbus_node.cluster.transport.links import Link
 from kingbus_node.serve.read_lease import Fence

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Iterator
 
 import pytest
-from clusters.lab import soon, until
+from support.clusters.lab import soon, until
 
 from kingbus_node.cluster.transport import handshake, hello, transport
 from kingbus_node.cluster.transport.hello import Hello, Purpose

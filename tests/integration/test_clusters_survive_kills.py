@@ -14,8 +14,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from clusters.lab import contents, notes, until
-from clusters.together import belong_together
+from support.clusters.lab import contents, notes, until
+from support.clusters.together import belong_together
 from support.paths import TESTS
 
 from kingbus_node.demo.ports import ReservedPort
@@ -41,7 +41,7 @@ class Member:
 
     def start(self) -> None:
         port = self._address.rpartition(":")[2]
-        command = [sys.executable, "-m", "clusters.member", str(self.directory), self.name, self._address, port]
+        command = [sys.executable, "-m", "support.clusters.member", str(self.directory), self.name, self._address, port]
         self.process = subprocess.Popen(
             command,
             stdin=subprocess.PIPE,

@@ -17,8 +17,8 @@ from pathlib import Path
 
 import pytest
 import yaml
-from servers.fixtures import Pool
 from support.paths import ROOT
+from support.servers.fixtures import Pool
 
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.compare import differences

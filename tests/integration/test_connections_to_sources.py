@@ -7,11 +7,11 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from clusters.certificates import Authority
-from servers.compatibility import OTHER_MYSQL, Reads
-from servers.fixtures import Pool
-from servers.ingest import SEMI_SYNC, Ingest
-from servers.workload import PACKET_LIMIT, Workload
+from support.clusters.certificates import Authority
+from support.servers.compatibility import OTHER_MYSQL, Reads
+from support.servers.fixtures import Pool
+from support.servers.ingest import SEMI_SYNC, Ingest
+from support.servers.workload import PACKET_LIMIT, Workload
 
 from kingbus_node.demo.servers.instance import Options
 from kingbus_node.demo.servers.releases import Flavor

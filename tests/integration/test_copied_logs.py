@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 import pytest
-from clusters.lab import Lab, Node, soon, until
+from support.clusters.lab import Lab, Node, soon, until
 from unit.store.samples import Source
 
 from kingbus_node.cluster import log_transfer

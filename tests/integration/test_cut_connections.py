@@ -8,11 +8,11 @@ from collections.abc import Iterator
 from random import Random
 
 import pytest
-from servers.chain import SOURCE, Chain
-from servers.files import assert_files_equal
-from servers.fixtures import Pool
-from servers.proxy import CuttingProxy
-from servers.workload import Workload
+from support.servers.chain import SOURCE, Chain
+from support.servers.files import assert_files_equal
+from support.servers.fixtures import Pool
+from support.servers.proxy import CuttingProxy
+from support.servers.workload import Workload
 
 from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import Upstream, replicate

@@ -6,11 +6,11 @@ from contextlib import closing
 from itertools import product
 
 import pytest
-from binlogs.captured import split_file
-from binlogs.make import block
-from servers.chain import Chain
-from servers.files import assert_files_equal
-from servers.workload import Workload
+from support.binlogs.captured import split_file
+from support.binlogs.make import block
+from support.servers.chain import Chain
+from support.servers.files import assert_files_equal
+from support.servers.workload import Workload
 
 from kingbus_node.binlog.constants import GTID_EVENTS, ChecksumAlgorithm, Flavor
 from kingbus_node.binlog.transactions import TransactionTracker

@@ -6,9 +6,9 @@ import pytest
 from integration.test_runbook_source_moved import backup, from_backup
 from integration.test_the_source_moves import copy_of, kingbus
 from integration.test_what_no_binlog_tells import deleted, write_in
-from servers.chain import Chain
-from servers.fixtures import Pool
-from servers.switching import promote
+from support.servers.chain import Chain
+from support.servers.fixtures import Pool
+from support.servers.switching import promote
 
 from kingbus_node.demo.servers.instance import text
 from kingbus_node.demo.servers.releases import Flavor

@@ -6,10 +6,10 @@ import subprocess
 from collections.abc import Iterator
 
 import pytest
-from servers.chain import Chain
-from servers.files import assert_files_equal
-from servers.fixtures import Pool
-from servers.raw import environment, remote
+from support.servers.chain import Chain
+from support.servers.files import assert_files_equal
+from support.servers.fixtures import Pool
+from support.servers.raw import environment, remote
 
 from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.waiting import wait_until

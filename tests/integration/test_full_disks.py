@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
-from clusters.lab import Lab, Node, note, notes, until
+from support.clusters.lab import Lab, Node, note, notes, until
 
 from kingbus_node.raft.errors import ConsensusError
 

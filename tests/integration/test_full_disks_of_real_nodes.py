@@ -13,8 +13,8 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
-from servers.ensemble import Ensemble
-from servers.fixtures import Pool
+from support.servers.ensemble import Ensemble
+from support.servers.fixtures import Pool
 
 from kingbus_node.demo.nodes.node_process import NodeProcess, Settings
 from kingbus_node.demo.servers.releases import Flavor

@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 
 import pytest
-from servers.chain import Chain
-from servers.raw import Dump, dump, file_command
-from servers.switching import promote, purge, successor, word
+from support.servers.chain import Chain
+from support.servers.raw import Dump, dump, file_command
+from support.servers.switching import promote, purge, successor, word
 
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server, text

@@ -6,7 +6,7 @@ import os
 import signal
 
 import pytest
-from servers.chain import Chain
+from support.servers.chain import Chain
 
 from kingbus_node.demo.servers.instance import Server, text
 from kingbus_node.demo.servers.releases import Flavor

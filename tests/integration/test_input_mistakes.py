@@ -5,7 +5,7 @@ from __future__ import annotations
 import pymysql
 import pytest
 from click.testing import CliRunner
-from servers.chain import Chain
+from support.servers.chain import Chain
 
 from kingbus_node.cli import main
 from kingbus_node.demo.servers.releases import Flavor

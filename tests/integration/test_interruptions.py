@@ -7,8 +7,8 @@ replica, which refuses a transaction that it has already or that does not fit it
 from __future__ import annotations
 
 import pytest
-from servers.chain import Chain
-from servers.files import assert_files_equal
+from support.servers.chain import Chain
+from support.servers.files import assert_files_equal
 
 ROUNDS = 3
 

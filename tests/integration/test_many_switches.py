@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from servers.fixtures import Pool
 from stress.switches import Switches
+from support.servers.fixtures import Pool
 
 from kingbus_node.demo.servers.releases import Flavor
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextlib import closing
 
 import pytest
-from servers.chain import Chain
-from servers.workload import Workload
+from support.servers.chain import Chain
+from support.servers.workload import Workload
 
 from kingbus_node.config import Address, Failover, SourceSettings
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import subprocess
 
-from tools.prometheus import ensure
+from support.tools.prometheus import ensure
 from unit.admin.fakes import STATUS, FakeNode
 
 from kingbus_node.admin.metrics import Metrics

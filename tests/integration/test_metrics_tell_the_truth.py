@@ -12,10 +12,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from prometheus_client.parser import text_string_to_metric_families
-from servers.chain import Chain
-from servers.fixtures import Pool
-from servers.processes import children, command_line
-from servers.raw import gtid_command
+from support.servers.chain import Chain
+from support.servers.fixtures import Pool
+from support.servers.processes import children, command_line
+from support.servers.raw import gtid_command
 
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect, text

@@ -10,10 +10,10 @@ import shutil
 
 import pytest
 from click.testing import CliRunner
-from servers.archives import archived, kingbus, restoring, wait_gone, wait_stored
-from servers.chain import Chain
-from servers.minio import Minio, make_certificates
 from stress.restores import wait_applied
+from support.servers.archives import archived, kingbus, restoring, wait_gone, wait_stored
+from support.servers.chain import Chain
+from support.servers.minio import Minio, make_certificates
 
 from kingbus_node.archive.bucket import Bucket, BucketError
 from kingbus_node.cli.app import main

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import yaml
 from support.paths import ROOT
-from tools.prometheus import promtool
+from support.tools.prometheus import promtool
 
 MONITORING = ROOT / "deploy" / "monitoring"
 

@@ -13,11 +13,11 @@ from dataclasses import dataclass
 
 import pytest
 import yaml
-from servers.ensemble import Ensemble
-from servers.fixtures import Pool
-from servers.semi_sync import OPTIONS
 from support.paths import ROOT
-from tools import prometheus
+from support.servers.ensemble import Ensemble
+from support.servers.fixtures import Pool
+from support.servers.semi_sync import OPTIONS
+from support.tools import prometheus
 
 from kingbus_node.cluster.transport.certificates import CERTIFICATE, KEY, make
 from kingbus_node.demo.servers.releases import Flavor

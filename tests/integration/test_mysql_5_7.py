@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import pytest
-from servers.chain import Chain
-from servers.compatibility import name_of
-from servers.files import assert_files_equal
-from servers.semi_sync import NEVER, variable, wait_for_node
-from servers.switching import switched
-from servers.workload import Workload
+from support.servers.chain import Chain
+from support.servers.compatibility import name_of
+from support.servers.files import assert_files_equal
+from support.servers.semi_sync import NEVER, variable, wait_for_node
+from support.servers.switching import switched
+from support.servers.workload import Workload
 
 from kingbus_node.demo.servers.replication import FilePosition, Upstream, replicate
 from kingbus_node.demo.waiting import wait_until

@@ -5,13 +5,13 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from servers.chain import Chain
-from servers.compatibility import Reads
-from servers.files import assert_files_equal
-from servers.fixtures import Pool
-from servers.semi_sync import OPTIONS, variable, wait_for_node
-from servers.switching import switched
-from servers.workload import Workload
+from support.servers.chain import Chain
+from support.servers.compatibility import Reads
+from support.servers.files import assert_files_equal
+from support.servers.fixtures import Pool
+from support.servers.semi_sync import OPTIONS, variable, wait_for_node
+from support.servers.switching import switched
+from support.servers.workload import Workload
 
 from kingbus_node.demo.servers.instance import text
 from kingbus_node.demo.servers.releases import Flavor, ensure

@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 
 from integration.test_the_source_moves import kingbus, wait_told
-from servers.chain import Chain
-from servers.fixtures import Pool
-from servers.switching import restart_receiver, restore, snapshot
+from support.servers.chain import Chain
+from support.servers.fixtures import Pool
+from support.servers.switching import restart_receiver, restore, snapshot
 
 from kingbus_node.demo.servers.instance import Server, text
 from kingbus_node.demo.servers.releases import Flavor

@@ -12,7 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from clusters.lab import Lab, Node, note, notes, soon, until
+from support.clusters.lab import Lab, Node, note, notes, soon, until
 from support.paths import TESTS
 
 from kingbus_node.raft.configuration import Configuration

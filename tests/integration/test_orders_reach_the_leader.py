@@ -12,7 +12,7 @@ from http import HTTPStatus
 from pathlib import Path
 
 import pytest
-from clusters.lab import Lab, Node, soon, until
+from support.clusters.lab import Lab, Node, soon, until
 
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster

@@ -14,10 +14,10 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
 import pytest
-from servers.chain import SOURCE, Chain
-from servers.fixtures import Pool
-from servers.raw import NON_BLOCK, SEND_ANNOTATE_ROWS, Dump, Packet, dump, file_command, gtid_command
-from servers.workload import PACKET_LIMIT, Workload
+from support.servers.chain import SOURCE, Chain
+from support.servers.fixtures import Pool
+from support.servers.raw import NON_BLOCK, SEND_ANNOTATE_ROWS, Dump, Packet, dump, file_command, gtid_command
+from support.servers.workload import PACKET_LIMIT, Workload
 
 from kingbus_node.binlog.constants import HEADER_LENGTH, EventFlag, EventType, type_name
 from kingbus_node.binlog.gtid import GtidSet

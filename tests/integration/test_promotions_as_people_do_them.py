@@ -11,9 +11,9 @@ import subprocess
 import pytest
 from integration.test_runbook_source_moved import GIVE_BACK, Runbook
 from integration.test_the_source_moves import kingbus
-from servers.chain import SOURCE, Chain
-from servers.fixtures import Pool
-from servers.switching import follow, promote, successor, word
+from support.servers.chain import SOURCE, Chain
+from support.servers.fixtures import Pool
+from support.servers.switching import follow, promote, successor, word
 
 from kingbus_node.demo.servers.instance import Options, Server, text
 from kingbus_node.demo.servers.releases import Flavor

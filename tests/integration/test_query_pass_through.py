@@ -10,11 +10,11 @@ from contextlib import closing
 import pymysql
 import pytest
 from pymysql.constants import CLIENT
-from servers import passthrough, raw
-from servers.chain import SOURCE, Chain
-from servers.passthrough import ONE_WORKER, PASSWORD, SOURCE_PASSWORD, SOURCE_USER, USER, connect, query, rows
-from servers.processes import forget_peaks, peak_memory
-from servers.switching import successor, switched
+from support.servers import passthrough, raw
+from support.servers.chain import SOURCE, Chain
+from support.servers.passthrough import ONE_WORKER, PASSWORD, SOURCE_PASSWORD, SOURCE_USER, USER, connect, query, rows
+from support.servers.processes import forget_peaks, peak_memory
+from support.servers.switching import successor, switched
 
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
 from kingbus_node.demo.servers.releases import Flavor

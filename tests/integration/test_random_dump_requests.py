@@ -1,6 +1,6 @@
 """A log made of a real server's binlog files answers any dump request with the server's own packets.
 
-Requests are made at random from a seed (`servers.requests`).
+Requests are made at random from a seed (`support.servers.requests`).
 Permitted differences:
 
 1. The order of the domains in an artificial GTID_LIST: MariaDB's is that of a hash table in its memory.
@@ -18,9 +18,9 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from servers.fixtures import Pool
-from servers.raw import Dump, Packet, dump
-from servers.requests import (
+from support.servers.fixtures import Pool
+from support.servers.raw import Dump, Packet, dump
+from support.servers.requests import (
     Request,
     in_order,
     mariadb_by_gtid,
@@ -28,7 +28,7 @@ from servers.requests import (
     mysql_by_gtid,
     mysql_by_position,
 )
-from servers.workload import PACKET_LIMIT, Workload
+from support.servers.workload import PACKET_LIMIT, Workload
 from unit.serve.binlogs import events_of
 from unit.serve.dumps import Served
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import pytest
-from servers.chain import SOURCE, Chain
-from servers.compatibility import Reads
-from servers.fixtures import Pool
-from servers.workload import Workload
+from support.servers.chain import SOURCE, Chain
+from support.servers.compatibility import Reads
+from support.servers.fixtures import Pool
+from support.servers.workload import Workload
 
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server

@@ -8,10 +8,10 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from servers.chain import Chain
-from servers.raw import dump, fetch_files, file_command
-from servers.repeating import repeating
-from servers.switching import follow, restart_receiver, successor, switched
+from support.servers.chain import Chain
+from support.servers.raw import dump, fetch_files, file_command
+from support.servers.repeating import repeating
+from support.servers.switching import follow, restart_receiver, successor, switched
 
 from kingbus_node.binlog.constants import FIRST_POSITION
 from kingbus_node.demo.nodes.node_process import NodeProcess

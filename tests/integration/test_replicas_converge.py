@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import pytest
-from servers.chain import Chain
-from servers.compatibility import Reads
-from servers.fixtures import Pool
-from servers.processes import peak_memory
-from servers.workload import PACKET_LIMIT
+from support.servers.chain import Chain
+from support.servers.compatibility import Reads
+from support.servers.fixtures import Pool
+from support.servers.processes import peak_memory
+from support.servers.workload import PACKET_LIMIT
 
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import Server

@@ -13,14 +13,14 @@ from pathlib import Path
 
 import pytest
 import yaml
-from servers.archives import LITTLE, kingbus, restoring, wait_stored
-from servers.chain import SOURCE, Chain
-from servers.documents import ROOT, blocks
-from servers.fixtures import Pool
-from servers.object_store import ObjectStore
-from servers.shell import Shell
-from servers.switching import promote, purge, successor, switched
 from stress.restores import Restores, last_gtid, stored, wait_applied
+from support.servers.archives import LITTLE, kingbus, restoring, wait_stored
+from support.servers.chain import SOURCE, Chain
+from support.servers.documents import ROOT, blocks
+from support.servers.fixtures import Pool
+from support.servers.object_store import ObjectStore
+from support.servers.shell import Shell
+from support.servers.switching import promote, purge, successor, switched
 
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.ports import ReservedPort

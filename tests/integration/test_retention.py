@@ -9,9 +9,9 @@ import sys
 import pymysql
 import pytest
 from pymysql.err import MySQLError as ClientError
-from servers.archives import wait_gone
-from servers.chain import SOURCE, Chain
-from servers.fixtures import Pool
+from support.servers.archives import wait_gone
+from support.servers.chain import SOURCE, Chain
+from support.servers.fixtures import Pool
 
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, text

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from clusters.lab import Lab, Node, note, soon, until
+from support.clusters.lab import Lab, Node, note, soon, until
 from unit.store.samples import Source
 
 from kingbus_node.admin.commands import Orders

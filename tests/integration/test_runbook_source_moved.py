@@ -12,10 +12,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from servers.chain import SOURCE, Chain
-from servers.documents import blocks
-from servers.fixtures import Pool
-from servers.switching import begin_binlogs_anew, restore, snapshot
+from support.servers.chain import SOURCE, Chain
+from support.servers.documents import blocks
+from support.servers.fixtures import Pool
+from support.servers.switching import begin_binlogs_anew, restore, snapshot
 
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, Server
 from kingbus_node.demo.servers.releases import Flavor

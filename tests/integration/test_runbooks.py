@@ -11,10 +11,10 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from servers.chain import SOURCE
-from servers.documents import ROOT, blocks
-from servers.fixtures import Pool
-from servers.shell import MACHINES, Shell
+from support.servers.chain import SOURCE
+from support.servers.documents import ROOT, blocks
+from support.servers.fixtures import Pool
+from support.servers.shell import MACHINES, Shell
 
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import Server

@@ -8,11 +8,11 @@ from concurrent.futures import ThreadPoolExecutor
 from urllib.request import urlopen
 
 import pytest
-from servers.chain import Chain
-from servers.compatibility import Reads
-from servers.ensemble import Ensemble
-from servers.fixtures import Pool
-from servers.semi_sync import OPTIONS, variable, wait_for_node, wait_without_replicas
+from support.servers.chain import Chain
+from support.servers.compatibility import Reads
+from support.servers.ensemble import Ensemble
+from support.servers.fixtures import Pool
+from support.servers.semi_sync import OPTIONS, variable, wait_for_node, wait_without_replicas
 
 from kingbus_node.demo.nodes.node_process import Settings
 from kingbus_node.demo.servers.instance import text

@@ -13,10 +13,10 @@ from pathlib import Path
 import pytest
 import yaml
 from click.testing import CliRunner, Result
-from servers.documents import blocks
-from servers.fixtures import Pool
-from servers.shell import MACHINES, Shell
-from tools import haproxy
+from support.servers.documents import blocks
+from support.servers.fixtures import Pool
+from support.servers.shell import MACHINES, Shell
+from support.tools import haproxy
 
 from kingbus_node.cli import main
 from kingbus_node.cli.setup.hosts import Common, known_hosts, write

@@ -7,8 +7,8 @@ from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
-from servers.chain import Chain
-from servers.switching import successor, switched
+from support.servers.chain import Chain
+from support.servers.switching import successor, switched
 
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
 from kingbus_node.demo.servers.releases import Flavor

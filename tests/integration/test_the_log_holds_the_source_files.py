@@ -10,10 +10,10 @@ import random
 from pathlib import Path
 
 import pytest
-from servers.compatibility import OTHER_MYSQL, Reads
-from servers.fixtures import Pool
-from servers.ingest import SEMI_SYNC, Ingest, Running
-from servers.workload import PACKET_LIMIT, Workload
+from support.servers.compatibility import OTHER_MYSQL, Reads
+from support.servers.fixtures import Pool
+from support.servers.ingest import SEMI_SYNC, Ingest, Running
+from support.servers.workload import PACKET_LIMIT, Workload
 
 from kingbus_node.binlog.constants import FIRST_POSITION, HEADER_LENGTH
 from kingbus_node.binlog.scan import EVENT_AT

@@ -14,12 +14,12 @@ import urllib.request
 from pathlib import Path
 
 import pytest
-from servers.chain import SOURCE, Chain
-from servers.compatibility import Reads
-from servers.fixtures import Pool
-from servers.ingest import Ingest
-from servers.switching import promote, purge
-from servers.workload import Workload
+from support.servers.chain import SOURCE, Chain
+from support.servers.compatibility import Reads
+from support.servers.fixtures import Pool
+from support.servers.ingest import Ingest
+from support.servers.switching import promote, purge
+from support.servers.workload import Workload
 
 from kingbus_node.config import Address
 from kingbus_node.demo.nodes.node_process import NodeProcess

@@ -9,9 +9,9 @@ import os
 from pathlib import Path
 
 import pytest
-from servers.ensemble import Ensemble
-from servers.fixtures import Pool
-from tools.browser import Page, browser
+from support.servers.ensemble import Ensemble
+from support.servers.fixtures import Pool
+from support.tools.browser import Page, browser
 
 from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.waiting import wait_until

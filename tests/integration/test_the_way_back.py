@@ -6,8 +6,8 @@ import urllib.error
 from collections.abc import Callable
 
 import pytest
-from servers.chain import SOURCE, Chain
-from servers.switching import purge, word
+from support.servers.chain import SOURCE, Chain
+from support.servers.switching import purge, word
 
 from kingbus_node.demo.servers.instance import Server, text
 from kingbus_node.demo.servers.releases import Flavor

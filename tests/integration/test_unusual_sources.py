@@ -9,11 +9,11 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from servers.chain import SOURCE, Chain
-from servers.compatibility import Reads
-from servers.files import assert_files_equal
-from servers.fixtures import Pool
-from servers.workload import Workload
+from support.servers.chain import SOURCE, Chain
+from support.servers.compatibility import Reads
+from support.servers.files import assert_files_equal
+from support.servers.fixtures import Pool
+from support.servers.workload import Workload
 
 from kingbus_node.demo.nodes.node_process import Settings
 from kingbus_node.demo.servers.instance import Options, Server

@@ -6,10 +6,10 @@ import struct
 from collections.abc import Sequence
 
 import pymysql
-from servers.chain import SOURCE, Chain
-from servers.fixtures import Pool
-from servers.raw import Dump, dump, file_command, gtid_command
-from servers.switching import follow, promote, successor
+from support.servers.chain import SOURCE, Chain
+from support.servers.fixtures import Pool
+from support.servers.raw import Dump, dump, file_command, gtid_command
+from support.servers.switching import follow, promote, successor
 
 from kingbus_node.binlog.constants import HEADER_LENGTH, EventType
 from kingbus_node.binlog.errors import BinlogError

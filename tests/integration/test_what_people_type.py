@@ -9,9 +9,9 @@ from __future__ import annotations
 import re
 import signal
 
-from servers.documents import blocks, statements
-from servers.fixtures import Pool
-from servers.shell import Shell
+from support.servers.documents import blocks, statements
+from support.servers.fixtures import Pool
+from support.servers.shell import Shell
 
 from kingbus_node.demo.servers.replication import wait_caught_up
 from kingbus_node.demo.waiting import wait_until

@@ -15,9 +15,9 @@ from contextlib import closing
 from urllib.parse import urlencode
 
 import pytest
-from servers.chain import Chain
-from servers.raw import environment
-from servers.switching import successor, switched
+from support.servers.chain import Chain
+from support.servers.raw import environment
+from support.servers.switching import successor, switched
 
 from kingbus_node.cli.output import utc
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Row, connect, text

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import pytest
-from servers.chain import SOURCE, Chain
-from servers.compatibility import Reads
-from servers.files import assert_files_equal
-from servers.fixtures import Pool
-from servers.workload import Workload
+from support.servers.chain import SOURCE, Chain
+from support.servers.compatibility import Reads
+from support.servers.files import assert_files_equal
+from support.servers.fixtures import Pool
+from support.servers.workload import Workload
 
 from kingbus_node.demo.servers.instance import text
 from kingbus_node.demo.servers.releases import Flavor

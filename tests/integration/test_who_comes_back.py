@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from clusters.lab import Lab, Node, note, notes, soon, until
+from support.clusters.lab import Lab, Node, note, notes, soon, until
 
 from kingbus_node.raft.errors import RestoredError
 

@@ -7,10 +7,10 @@ import urllib.request
 from dataclasses import dataclass
 
 import pytest
-from servers.chain import SOURCE, Chain
-from servers.fixtures import Pool
-from servers.raw import Dump, dump, file_command, gtid_command
-from servers.workload import Workload
+from support.servers.chain import SOURCE, Chain
+from support.servers.fixtures import Pool
+from support.servers.raw import Dump, dump, file_command, gtid_command
+from support.servers.workload import Workload
 
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.demo.nodes.cluster_process import ClusterProcess

@@ -1,6 +1,6 @@
 """`make test-pods` (root): the deployed operator and real nodes on a real API server, with a real source and replica.
 
-Two long stories, because their parts build on one another. What stands in for the kubelet is described in `kube.pods`.
+Two long stories, because their parts build on one another. What stands in for the kubelet is described in `support.kube.pods`.
 """
 
 from __future__ import annotations
@@ -12,18 +12,18 @@ from pathlib import Path
 
 import pytest
 from kubernetes.aio.client import Configuration
-from servers.account import credentials
-from servers.fixtures import Pool
+from support.kube.api import Namespace, changed, plain
+from support.kube.fake_controllers import delete_claim, delete_now, garbage_collector
+from support.kube.pods import NAME, Pods
+from support.servers.account import credentials
+from support.servers.fixtures import Pool
 
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.replication import Upstream, executed, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_operator.api.types import Json
 from kingbus_operator.planning.observed import dig
-from kube.players import delete_claim, delete_now, garbage_collector
-from kube.pods import NAME, Pods
 from kube.test_the_deployed_operator import Running, account, installed, started
-from kube.world import Namespace, changed, plain
 
 __all__ = ["account", "installed"]
 

@@ -8,10 +8,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-
-from kube.binaries import ensure
-from kube.cluster import ControlPlane, control_plane
-from kube.world import Namespace, install_crd
+from support.kube.api import Namespace, install_crd
+from support.kube.binaries import ensure
+from support.kube.control_plane import ControlPlane, control_plane
 
 _numbers = itertools.count(1)
 

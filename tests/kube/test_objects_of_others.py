@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 from kubernetes.aio.client import Configuration
+from support.kube.api import Namespace, plain
 
 from kingbus_node.demo.waiting import wait_until
 from kingbus_operator.api.quantity import quantity
@@ -15,7 +16,6 @@ from kingbus_operator.kube import client
 from kingbus_operator.kube.client import Api
 from kingbus_operator.planning.observed import dig
 from kube.test_the_deployed_operator import account, installed, operator_container, started
-from kube.world import Namespace, plain
 
 __all__ = ["account", "installed"]
 

@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 import yaml
+from support.kube.api import Namespace, changed, plain
 
 from kingbus_node.config import ConfigError, parse
 from kingbus_operator.api.types import Cluster, Json
@@ -17,7 +18,6 @@ from kingbus_operator.build.objects import objects
 from kingbus_operator.kube.client import Api, ApiError
 from kingbus_operator.planning.difference import differences, stamped
 from kingbus_operator.planning.observed import dig
-from kube.world import Namespace, changed, plain
 
 _SOURCE: Json = {"endpoints": [{"host": "a"}], "credentialsSecretRef": {"name": "s"}}
 _UUID = "3E11FA47-71CA-11E1-9E33-C80AA9429562"

@@ -11,15 +11,15 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+from support.kube.api import Namespace, install_crd, plain
+from support.kube.binaries import ensure
+from support.kube.control_plane import ControlPlane, control_plane, kubeconfig
 
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.waiting import wait_until
 from kingbus_operator.api.types import Json
 from kingbus_operator.kube.client import ApiError
 from kingbus_operator.planning.observed import dig
-from kube.binaries import ensure
-from kube.cluster import ControlPlane, control_plane, kubeconfig
-from kube.world import Namespace, install_crd, plain
 
 _DEADLINE = 120.0
 

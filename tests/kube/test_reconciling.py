@@ -12,6 +12,9 @@ from functools import partial
 from typing import Any
 
 import pytest
+from support.kube.api import Namespace, changed, eventually, plain, until_allowed
+from support.kube.fake_controllers import FakeNodes, kubelet, statefulset_controller
+from support.kube.operator_account import operator_account
 
 from kingbus_operator.api.crd import definition
 from kingbus_operator.api.types import Json
@@ -23,9 +26,6 @@ from kingbus_operator.planning.observed import dig
 from kingbus_operator.shell.metrics import Metrics
 from kingbus_operator.shell.observe import values
 from kingbus_operator.shell.reconcile import Fenced, Reconciler, Settings
-from kube.installed import operator_account
-from kube.players import FakeNodes, kubelet, statefulset_controller
-from kube.world import Namespace, changed, eventually, plain, until_allowed
 
 PARTS = [
     ("ServiceAccount", "orders"),

@@ -6,14 +6,14 @@ from pathlib import Path
 
 import pytest
 import yaml
-from servers.documents import ROOT, blocks
+from support.kube.api import Namespace, changed, plain
+from support.servers.documents import ROOT, blocks
 
 from kingbus_node.config import load_reading
 from kingbus_operator.api.types import Cluster
 from kingbus_operator.build.common import Certificates, Inputs
 from kingbus_operator.build.configmap import FILE, node_config
 from kingbus_operator.kube.resources import RESOURCES
-from kube.world import Namespace, changed, plain
 
 
 @pytest.mark.parametrize("name", ["pod", "drill"])

@@ -8,10 +8,11 @@ import subprocess
 import sys
 from pathlib import Path
 
+from support.kube.api import Namespace, plain
+from support.kube.control_plane import ControlPlane, kubeconfig
+
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.waiting import wait_until
-from kube.cluster import ControlPlane, kubeconfig
-from kube.world import Namespace, plain
 
 _DEADLINE = 120.0
 

@@ -8,6 +8,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from support.kube.api import changed, plain, until_allowed
 
 from kingbus_node.config import Address
 from kingbus_node.demo.waiting import wait_until
@@ -18,7 +19,6 @@ from kingbus_operator.kube.resources import path
 from kingbus_operator.planning.observed import dig
 from kube.test_reconciling import scene
 from kube.test_the_leader_service import reign
-from kube.world import changed, plain, until_allowed
 
 FAILS_OVER = changed(plain(replicas=1), "spec.source.failover", {"mode": "Manual", "candidates": [{"host": "db2"}]})
 DB1, DB2 = Address("db1.test", 3306), Address("db2.test", 3306)

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 from kubernetes.aio.client import Configuration
+from support.kube.api import Namespace, changed, eventually, plain, until_allowed
+from support.kube.control_plane import ControlPlane
+from support.kube.operator_account import operator_account
 
 from kingbus_operator.api.types import MAX_QUERY_USERS, Json
 from kingbus_operator.kube.client import Api, ApiError
 from kingbus_operator.kube.resources import path
 from kingbus_operator.planning.observed import dig
-from kube.cluster import ControlPlane
-from kube.installed import operator_account
-from kube.world import Namespace, changed, eventually, plain, until_allowed
 
 _RBAC = "rbac.authorization.k8s.io"
 _HIS = ["orders-source", "orders-replicas", "mine"]

@@ -23,7 +23,10 @@ from pathlib import Path
 import pytest
 import yaml
 from kubernetes.aio.client import Configuration
-from manifests import containers, find, mapping, mappings, metadata, pod_spec
+from support.kube.api import Namespace, plain
+from support.kube.control_plane import ControlPlane, kubeconfig
+from support.kube.operator_account import until_operator
+from support.manifests import containers, find, mapping, mappings, metadata, pod_spec
 from support.paths import ROOT
 
 from kingbus_node.demo.ports import ReservedPort
@@ -31,9 +34,6 @@ from kingbus_node.demo.waiting import wait_until
 from kingbus_operator.api.types import Json
 from kingbus_operator.kube.client import Api, ApiError
 from kingbus_operator.planning.observed import dig
-from kube.cluster import ControlPlane, kubeconfig
-from kube.installed import until_operator
-from kube.world import Namespace, plain
 
 KUSTOMIZE = ROOT / "deploy" / "kustomize"
 MONITORING = KUSTOMIZE.parent / "monitoring"

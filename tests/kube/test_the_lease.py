@@ -6,10 +6,11 @@ import asyncio
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 
+from support.kube.api import Namespace
+
 from kingbus_operator.kube.client import Api
 from kingbus_operator.planning.observed import dig
 from kingbus_operator.shell.lease import NAME, Lease
-from kube.world import Namespace
 
 
 @dataclass(slots=True)

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import pytest
+from support.kube.api import Namespace, changed, plain
 
 from kingbus_operator.api.types import Cluster, Json, Reclaim
 from kingbus_operator.planning.observed import dig
-from kube.world import Namespace, changed, plain
 
 UUID = "3E11FA47-71CA-11E1-9E33-C80AA9429562"
 SOURCE: Json = {"endpoints": [{"host": "a"}], "credentialsSecretRef": {"name": "b"}}

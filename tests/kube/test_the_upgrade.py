@@ -8,11 +8,10 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from servers.documents import ROOT, blocks
-from tools import helm
-
-from kube.binaries import ensure, kubernetes
-from kube.cluster import control_plane, kubeconfig
+from support.kube.binaries import ensure, kubernetes
+from support.kube.control_plane import control_plane, kubeconfig
+from support.servers.documents import ROOT, blocks
+from support.tools import helm
 
 RELEASED = ROOT / "tests/unit/operator/data/released-crd.yaml"
 

@@ -6,13 +6,14 @@ import asyncio
 import contextlib
 from datetime import timedelta
 
+from support.kube.api import Namespace, changed, eventually, plain
+from support.kube.fake_controllers import delete_now, kubelet, set_phase, statefulset_controller
+
 from kingbus_operator.api.types import Json
 from kingbus_operator.kube.client import ApiError
 from kingbus_operator.kube.resources import RESOURCES, path
 from kingbus_operator.planning.observed import dig
-from kube.players import delete_now, kubelet, set_phase, statefulset_controller
 from kube.test_reconciling import HEALTHY, Scene, scene
-from kube.world import Namespace, changed, eventually, plain
 
 _POLICIES = "admissionregistration.k8s.io/v1"
 

@@ -19,19 +19,20 @@ import time
 from collections import Counter
 from contextlib import closing, suppress
 
+from support.servers import semi_sync
+from support.servers.archives import LITTLE, kingbus, wait_gone, wait_stored
+from support.servers.chain import SOURCE, Chain
+from support.servers.files import assert_files_equal
+from support.servers.fixtures import Pool
+from support.servers.gate import Fate, Gate
+from support.servers.object_store import ObjectStore
+from support.servers.processes import peak_memory
+from support.servers.running import Say, own_pool, teller
+from support.servers.workload import Workload
+
 from kingbus_node.demo.nodes.cluster_process import ClusterProcess
 from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.waiting import wait_until
-from servers import semi_sync
-from servers.archives import LITTLE, kingbus, wait_gone, wait_stored
-from servers.chain import SOURCE, Chain
-from servers.files import assert_files_equal
-from servers.fixtures import Pool
-from servers.gate import Fate, Gate
-from servers.object_store import ObjectStore
-from servers.processes import peak_memory
-from servers.running import Say, own_pool, teller
-from servers.workload import Workload
 
 _BAD = (Fate.LOST, Fate.UNANSWERED, Fate.CUT, Fate.LATE, Fate.CONFLICT, Fate.THROTTLED)
 _AWAY = (Fate.HANGS, Fate.THROTTLED, Fate.FULL, Fate.LOST)

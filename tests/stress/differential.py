@@ -33,6 +33,20 @@ from pathlib import Path
 from random import Random, randrange
 
 import pymysql
+from support.servers.chain import SOURCE, Chain
+from support.servers.fixtures import Pool
+from support.servers.raw import NON_BLOCK, SEND_ANNOTATE_ROWS, Dump, dump, file_command
+from support.servers.requests import (
+    Request,
+    in_order,
+    mariadb_by_gtid,
+    mariadb_by_position,
+    mysql_by_gtid,
+    mysql_by_position,
+)
+from support.servers.running import Say, teller
+from support.servers.switching import begin_binlogs_anew, promote
+from support.servers.workload import Workload
 
 from kingbus_node.binlog.constants import HEADER_LENGTH, EventFlag, EventType
 from kingbus_node.binlog.event import Gtid, MariadbGtidEvent
@@ -41,13 +55,6 @@ from kingbus_node.demo.servers.instance import Server, text
 from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import Upstream, executed, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
-from servers.chain import SOURCE, Chain
-from servers.fixtures import Pool
-from servers.raw import NON_BLOCK, SEND_ANNOTATE_ROWS, Dump, dump, file_command
-from servers.requests import Request, in_order, mariadb_by_gtid, mariadb_by_position, mysql_by_gtid, mysql_by_position
-from servers.running import Say, teller
-from servers.switching import begin_binlogs_anew, promote
-from servers.workload import Workload
 
 Look = Callable[[Dump], object]
 """What of an answer has to be equal."""

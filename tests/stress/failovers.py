@@ -12,11 +12,11 @@ import time
 from collections import Counter
 from pathlib import Path
 
-from servers.chain import SOURCE
-from servers.running import own_pool, teller
+from support.failover.faults import FAULTS
+from support.failover.testbed import Stage
+from support.servers.chain import SOURCE
+from support.servers.running import own_pool, teller
 
-from failover.faults import FAULTS
-from failover.stage import Stage
 from kingbus_node.demo.servers.managed import APPLICATION
 from kingbus_node.demo.servers.releases import RELEASES, Flavor
 from kingbus_node.demo.waiting import wait_until

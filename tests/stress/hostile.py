@@ -14,15 +14,15 @@ from pathlib import Path
 from random import Random, randrange
 from tempfile import TemporaryDirectory
 
-from servers.files import assert_files_equal
-from servers.processes import peak_memory
-from servers.running import Say, own_pool, teller
+from security.lies import LIES, noise
+from security.test_a_source_that_lies import deceived, tell
+from security.test_secrets_stay_secret import live_and_look
+from security.test_visitors import bother, bothered
+from security.visitors import HARMS
+from support.servers.files import assert_files_equal
+from support.servers.processes import peak_memory
+from support.servers.running import Say, own_pool, teller
 
-from hostile.lies import LIES, noise
-from hostile.test_a_source_that_lies import deceived, tell
-from hostile.test_secrets_stay_secret import live_and_look
-from hostile.test_visitors import bother, bothered
-from hostile.visitors import HARMS
 from kingbus_node.demo.servers.releases import Flavor
 
 _NOISES = 50

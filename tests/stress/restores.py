@@ -17,18 +17,19 @@ from contextlib import ExitStack, closing
 from datetime import UTC, datetime
 from typing import NamedTuple
 
+from support.servers.archives import LITTLE, restoring, wait_stored
+from support.servers.chain import SOURCE
+from support.servers.fixtures import Pool
+from support.servers.object_store import ObjectStore
+from support.servers.running import own_pool, teller
+from support.servers.switching import promote
+
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.compare import TableSum, table_sums
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import Upstream, caught_up, executed, replicate, status
 from kingbus_node.demo.waiting import wait_until
-from servers.archives import LITTLE, restoring, wait_stored
-from servers.chain import SOURCE
-from servers.fixtures import Pool
-from servers.object_store import ObjectStore
-from servers.running import own_pool, teller
-from servers.switching import promote
 
 CLIENTS = 4
 

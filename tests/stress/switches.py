@@ -15,14 +15,15 @@ import threading
 from collections.abc import Callable
 from contextlib import ExitStack
 
+from support.servers.chain import SOURCE
+from support.servers.ensemble import Ensemble
+from support.servers.fixtures import Pool
+from support.servers.running import own_pool, teller
+from support.servers.switching import promote
+
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import Upstream, replicate, status, wait_caught_up
-from servers.chain import SOURCE
-from servers.ensemble import Ensemble
-from servers.fixtures import Pool
-from servers.running import own_pool, teller
-from servers.switching import promote
 
 WRITERS = 3
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import yaml
-from kube.binaries import APISERVER_OPTIONS
+from support.kube.binaries import APISERVER_OPTIONS
 
 from e2e.local.images import write_archive
 from e2e.local.node import CONTROL_PLANE, Node, NodeFailed

@@ -1,6 +1,6 @@
 """Collects the programs of a local cluster in one cached folder.
 
-Kubernetes and etcd are those of `kube.binaries`. containerd, the CNI plugins, runc and nft come from Debian. CoreDNS
+Kubernetes and etcd are those of `support.kube.binaries`. containerd, the CNI plugins, runc and nft come from Debian. CoreDNS
 and the pause container are built with Go, because no package has a suitable version.
 """
 
@@ -12,8 +12,8 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from kube.binaries import KUBERNETES, etcd, kubernetes
-from tools import ToolMissing, cache_folder, golang
+from support.kube.binaries import KUBERNETES, etcd, kubernetes
+from support.tools import ToolMissing, cache_folder, golang
 
 from kingbus_node.demo.servers.packages import PackageError, unpack
 from kingbus_node.demo.servers.releases import locked

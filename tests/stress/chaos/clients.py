@@ -11,8 +11,8 @@ from contextlib import closing, contextmanager, suppress
 import pymysql
 from pymysql.connections import Connection
 from pymysql.cursors import Cursor
-from servers.repeating import repeating
 from stress.chaos.record import Row, Told, Transaction
+from support.servers.repeating import repeating
 
 from kingbus_node.demo.servers.instance import Server, text
 

@@ -16,12 +16,12 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, field
 from enum import Flag, auto
 
-from servers.processes import children
-from servers.repeating import repeating
 from stress.chaos import clocks, disks
 from stress.chaos.clients import rows_of
 from stress.chaos.record import Told
 from stress.chaos.stage import PATIENCE, Stage, members
+from support.servers.processes import children
+from support.servers.repeating import repeating
 
 from kingbus_node.demo.nodes.node_process import NodeFailed, NodeProcess
 from kingbus_node.demo.waiting import wait_until

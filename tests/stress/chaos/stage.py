@@ -13,16 +13,16 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from clusters.certificates import Authority
-from servers.chain import SOURCE
-from servers.ensemble import Ensemble
-from servers.fixtures import Pool
-from servers.running import Say
-from servers.semi_sync import OPTIONS, wait_for_node, wait_without_replicas
-from servers.switching import restart_receiver
-from servers.workload import Workload
-from sites.sites import Sites
 from stress.chaos.clients import TABLE, Arrivals, Clients
+from support.clusters.certificates import Authority
+from support.servers.chain import SOURCE
+from support.servers.ensemble import Ensemble
+from support.servers.fixtures import Pool
+from support.servers.running import Say
+from support.servers.semi_sync import OPTIONS, wait_for_node, wait_without_replicas
+from support.servers.switching import restart_receiver
+from support.servers.workload import Workload
+from support.sites.sites import Sites
 
 from kingbus_node.demo.nodes.forwarder import Forwarder
 from kingbus_node.demo.nodes.node_process import NodeProcess, Settings

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import pytest
-from binlogs import captured, make
 from hypothesis import given
 from hypothesis import strategies as st
+from support.binlogs import captured, make
 
 from kingbus_node.binlog.build import (
     fix_format_description,

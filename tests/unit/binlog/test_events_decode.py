@@ -6,7 +6,7 @@ import struct
 from collections.abc import Callable
 
 import pytest
-from binlogs import captured, make
+from support.binlogs import captured, make
 
 from kingbus_node.binlog.constants import ChecksumAlgorithm, EventType, Flavor, MariadbGtidFlag, type_name
 from kingbus_node.binlog.errors import BinlogError

@@ -10,9 +10,9 @@ import tracemalloc
 from collections.abc import Callable
 
 import pytest
-from binlogs import captured, make
 from hypothesis import given
 from hypothesis import strategies as st
+from support.binlogs import captured, make
 
 from kingbus_node.binlog import event as decode
 from kingbus_node.binlog.build import fix_format_description

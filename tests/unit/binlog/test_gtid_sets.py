@@ -6,9 +6,9 @@ import time
 
 import numpy as np
 import pytest
-from binlogs import captured
 from hypothesis import given
 from hypothesis import strategies as st
+from support.binlogs import captured
 
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.gtid import MAX_NUMBER, GtidSet, format_uuid, normalize_tag, parse_uuid

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import pytest
-from binlogs.make import decode_executed
 from hypothesis import given
 from hypothesis import strategies as st
+from support.binlogs.make import decode_executed
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.errors import BinlogError

@@ -6,9 +6,9 @@ import struct
 
 import numpy as np
 import pytest
-from binlogs import captured, make
 from hypothesis import given
 from hypothesis import strategies as st
+from support.binlogs import captured, make
 
 from kingbus_node.binlog.build import packetize
 from kingbus_node.binlog.constants import MAX_PACKET, ChecksumAlgorithm, Flavor

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import pytest
-from binlogs import make
 from hypothesis import given
 from hypothesis import strategies as st
+from support.binlogs import make
 
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.gtid import MAX_NUMBER

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import numpy as np
 import pytest
-from binlogs import captured, make
-from binlogs.make import decode_executed
-from binlogs.streams import Stream, executed, streams
 from hypothesis import given
 from hypothesis import strategies as st
+from support.binlogs import captured, make
+from support.binlogs.make import decode_executed
+from support.binlogs.streams import Stream, executed, streams
 
 from kingbus_node.binlog.constants import ChecksumAlgorithm, EventType, Flavor
 from kingbus_node.binlog.errors import BinlogError

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import yaml
 from click.testing import CliRunner, Result
-from saved_files import in_every_encoding
+from support.saved_files import in_every_encoding
 from unit.admin.fakes import FakeNode
 from unit.admin.test_admin_http import serving
 from unit.admin.test_certificates_are_followed import write_certificate

@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
-from saved_files import in_every_encoding
+from support.saved_files import in_every_encoding
 
 from kingbus_node.cli import main
 from kingbus_node.cluster.transport import certificates

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from clusters.lab import Lab, note, notes, until
 from integration.test_clusters_with_bad_disks import CALM, Disks
+from support.clusters.lab import Lab, note, notes, until
 
 from kingbus_node.cluster.feed import Offer
 

@@ -6,7 +6,7 @@ from functools import reduce
 
 import pytest
 import yaml
-from saved_files import in_every_encoding
+from support.saved_files import in_every_encoding
 
 from kingbus_node import config as module
 from kingbus_node.config import Address, ConfigError, load, parse, with_source

@@ -9,7 +9,7 @@ import sys
 import tomllib
 
 import yaml
-from manifests import Object, containers, find, grants, mapping, mappings, pod_spec, strings, violations
+from support.manifests import Object, containers, find, grants, mapping, mappings, pod_spec, strings, violations
 from support.paths import ROOT
 
 from kingbus_node import __version__

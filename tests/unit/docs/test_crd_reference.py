@@ -6,7 +6,7 @@ import json
 
 import golden
 import yaml
-from servers.documents import ROOT
+from support.servers.documents import ROOT
 
 INTRODUCTION = """\
 # BinlogCluster reference

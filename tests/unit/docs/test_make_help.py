@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import subprocess
 
-from servers.documents import ROOT
+from support.servers.documents import ROOT
 
 
 def test_help_lists_every_target():

@@ -7,7 +7,7 @@ import typing
 
 import golden
 import pytest
-from servers.documents import ROOT
+from support.servers.documents import ROOT
 from unit.serve.fakes import FakeNeighbours, FakeView
 
 from kingbus_node.ingest import variable_refresh

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from clusters.lab import Lab, soon
+from support.clusters.lab import Lab, soon
 from support.single_node import lead_alone
 from unit.leader.played import PlayedReign
 from unit.source.harness import MemoryLog

@@ -13,8 +13,8 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
-from kube.cluster import kubeconfig
 from kubernetes.aio.client import Configuration
+from support.kube.control_plane import kubeconfig
 from unit.operator.test_the_api_client import Answer
 
 from kingbus_node.kube.api import ApiError as NodeApiError

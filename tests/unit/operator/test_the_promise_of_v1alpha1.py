@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 import yaml
-from manifests import Object, mapping, mappings, strings
 from scripts.release.build import changes
+from support.manifests import Object, mapping, mappings, strings
 
 from kingbus_operator.api.crd import definition
 

@@ -8,8 +8,8 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from binlogs.captured import events
-from servers.keys import install_keys
+from support.binlogs.captured import events
+from support.servers.keys import install_keys
 from unit.serve.binlogs import Importer
 from unit.serve.clients import PASSWORD, USERS, Client
 

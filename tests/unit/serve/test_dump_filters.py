@@ -9,9 +9,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from binlogs.make import GTID_FLAGS_STANDALONE, Maker
 from hypothesis import given
 from hypothesis import strategies as st
+from support.binlogs.make import GTID_FLAGS_STANDALONE, Maker
 from unit.serve.dumps import CAPABLE, Served, beyond, names, placed
 from unit.serve.dumps import at as from_file
 from unit.serve.reference import File, MariadbDump, mysql_stream

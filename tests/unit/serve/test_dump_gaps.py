@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from binlogs.make import UUID, Maker
+from support.binlogs.make import UUID, Maker
 from unit.serve.dumps import SERVER_ID, Served, at, beyond, placed
 
 from kingbus_node.binlog.build import fix_format_description, rotate_event

@@ -12,8 +12,8 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from binlogs.captured import MARIADB, events
-from binlogs.make import UUID, Maker
+from support.binlogs.captured import MARIADB, events
+from support.binlogs.make import UUID, Maker
 from unit.serve.dumps import CAPABLE, CRC32, SECONDS, SERVER_ID, Client, Served, at, beyond, placed
 from unit.store.samples import append
 

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from binlogs.captured import MARIADB, MYSQL, events
-from binlogs.make import UUID, Maker
+from support.binlogs.captured import MARIADB, MYSQL, events
+from support.binlogs.make import UUID, Maker
 from unit.serve.dumps import CAPABLE, CRC32, NONE, SERVER_ID, Served, at, beyond, names, placed
 
 from kingbus_node.binlog.checksum import with_checksum

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from binlogs.captured import events
+from support.binlogs.captured import events
 from unit.serve.binlogs import Importer
 from unit.store.samples import append
 

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from binlogs.captured import events
+from support.binlogs.captured import events
 from unit.serve.dumps import CAPABLE, Served, at, beyond
 from unit.store.samples import append
 

@@ -6,8 +6,8 @@ import struct
 from pathlib import Path
 
 import pytest
-from binlogs.captured import MARIADB, MYSQL, events
-from binlogs.make import UUID, Maker
+from support.binlogs.captured import MARIADB, MYSQL, events
+from support.binlogs.make import UUID, Maker
 from unit.serve.dumps import CAPABLE, CRC32, Served, at, beyond, placed
 
 from kingbus_node.binlog.constants import EventType, Flavor

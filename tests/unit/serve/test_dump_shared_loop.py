@@ -11,7 +11,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from binlogs.make import UUID, Maker
+from support.binlogs.make import UUID, Maker
 from unit.serve.dumps import CAPABLE, CRC32, SECONDS, Client, Served, at, beyond, placed
 from unit.serve.test_dump_live import MAKER, Growing, uuid
 from unit.store.samples import append

@@ -9,7 +9,7 @@ from itertools import islice
 from pathlib import Path
 
 import pytest
-from binlogs.captured import events
+from support.binlogs.captured import events
 from unit.serve.binlogs import Importer
 
 from kingbus_node.binlog.constants import EventType, Flavor

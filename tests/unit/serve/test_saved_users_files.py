@@ -7,7 +7,7 @@ import shutil
 
 import pymysql
 import pytest
-from saved_files import in_every_encoding
+from support.saved_files import in_every_encoding
 from unit.serve.clients import Keys, TestServer
 
 from kingbus_node.serve import users as module

@@ -5,10 +5,10 @@ from __future__ import annotations
 from itertools import accumulate, chain, cycle
 
 import pytest
-from binlogs import captured
-from binlogs.make import block
 from hypothesis import given
 from hypothesis import strategies as st
+from support.binlogs import captured
+from support.binlogs.make import block
 from unit.source.harness import FLAVORS, SEMI_SYNC, Harness, assert_holds
 from unit.source.origin import Origin, stream
 from unit.store.samples import examples

@@ -6,7 +6,7 @@ import time
 from pathlib import Path
 
 import pytest
-from clusters.certificates import Authority
+from support.clusters.certificates import Authority
 
 from kingbus_node.util import certificates
 

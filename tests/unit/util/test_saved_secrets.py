@@ -9,7 +9,7 @@ import ssl
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
-from saved_files import in_every_encoding
+from support.saved_files import in_every_encoding
 
 from kingbus_node.cluster.options import TlsFiles
 from kingbus_node.cluster.transport import certificates

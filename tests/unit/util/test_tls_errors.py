@@ -9,7 +9,7 @@ import threading
 from pathlib import Path
 
 import pytest
-from clusters.certificates import Authority
+from support.clusters.certificates import Authority
 
 from kingbus_node.cluster.transport import links
 from kingbus_node.cluster.transport.links import Lane

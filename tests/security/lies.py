@@ -1,0 +1,206 @@
+"""What a source may say that is not so. The words that the node has for each are part of it: they are for people."""
+
+from __future__ import annotations
+
+import itertools
+import random
+import time
+from collections.abc import Callable, Iterable
+
+from kingbus_node.binlog.build import heartbeat_event, rotate_event
+from kingbus_node.binlog.checksum import with_checksum
+from kingbus_node.binlog.constants import FIRST_POSITION, HEADER_LENGTH, MAX_PACKET, EventType
+from security.forger import Lie, Moment, Stage
+
+_GTIDS = (EventType.GTID, EventType.GTID_TAGGED, EventType.MARIADB_GTID)
+_SIZE, _LOG_POS = slice(9, 13), slice(13, 17)
+_SERVER_ID = 4711
+Change = Callable[[bytes], Iterable[bytes]]
+
+
+def sealed(event: bytes | bytearray) -> bytes:
+    """With the checksum that belongs to it: a liar can do that."""
+    return with_checksum(bytes(event[:-4]))
+
+
+def field(event: bytes, where: slice, value: int) -> bytes:
+    changed = bytearray(event)
+    changed[where] = value.to_bytes(where.stop - where.start, "little")
+    return sealed(changed)
+
+
+def instead(change: Change, *kinds: int) -> Callable[[Stage], None]:
+    """In place of each new event, of one of `kinds` if any are given, what `change` makes of it."""
+
+    def play(stage: Stage) -> None:
+        for event in stage.new_events():
+            for forged in [event] if kinds and event[4] not in kinds else change(event):
+                stage.tell(forged)
+
+    return play
+
+
+def of_size(event: bytes, value: int) -> bytes:
+    """The same event at its place, as if it had so many bytes."""
+    begin = int.from_bytes(event[_LOG_POS], "little") - len(event)
+    return field(field(event, _SIZE, value), _LOG_POS, (begin + value) % (1 << 32))
+
+
+def size(value: int) -> Callable[[Stage], None]:
+    return instead(lambda event: [of_size(event, value)])
+
+
+def endless_event(stage: Stage) -> None:
+    """An event whose packets do not end, whatever its size field says."""
+    begin = b"\0" + b"\xef\0" * stage.semi_sync + of_size(next(stage.new_events()), 100)
+    stage.packet(begin + bytes(MAX_PACKET - len(begin)))
+    endless_packet(stage)
+
+
+def big_event(stage: Stage) -> None:
+    """An event of 50 MB, and its checksum is wrong."""
+    event = next(stage.new_events())
+    stage.tell(of_size(event, 50_000_000) + bytes(50_000_000 - len(event)))
+    stage.wait()
+
+
+def short_event(event: bytes) -> Iterable[bytes]:
+    """The header alone."""
+    yield sealed(of_size(event, HEADER_LENGTH + 4)[:HEADER_LENGTH] + bytes(4))
+
+
+def twice(stage: Stage) -> None:
+    """Each transaction comes again, as if it followed."""
+    told: list[bytes] = []
+    for event in stage.new_events():
+        stage.tell(event)
+        told.append(event)
+        if event[4] == EventType.XID:
+            for again in told:
+                stage.tell(again)
+
+
+def file_named(name: str) -> Callable[[Stage], None]:
+    """In place of what is new another file begins, with a name that no file has."""
+
+    def play(stage: Stage) -> None:
+        next(stage.new_events())
+        stage.tell(rotate_event(name, server_id=_SERVER_ID, checksum=True))
+        stage.tell(field(stage.head, _LOG_POS, FIRST_POSITION + len(stage.head)))
+        stage.wait()
+
+    return play
+
+
+def another_format(change: Change) -> Callable[[Stage], None]:
+    return instead_of_heads(change, EventType.FORMAT_DESCRIPTION)
+
+
+def instead_of_heads(change: Change, kind: int) -> Callable[[Stage], None]:
+    def play(stage: Stage) -> None:
+        for event in stage.events():
+            for forged in change(event) if event[4] == kind else [event]:
+                stage.tell(forged)
+
+    return play
+
+
+def version(name: bytes) -> Change:
+    return lambda event: [sealed(event[: HEADER_LENGTH + 2] + name.ljust(50, b"\0") + event[HEADER_LENGTH + 52 :])]
+
+
+def body(data: bytes) -> Change:
+    """The same kind of event, at the same place, with something else in it."""
+
+    def change(event: bytes) -> Iterable[bytes]:
+        room = len(event) - HEADER_LENGTH - 4
+        yield sealed(event[:HEADER_LENGTH] + (data * room)[:room] + event[-4:])
+
+    return change
+
+
+def heartbeat(name: str, position: int) -> Callable[[Stage], None]:
+    """Before each new event: a file that is not ours is here or there."""
+    beat = heartbeat_event(name, position, server_id=_SERVER_ID, version=1, checksum=True)
+    return instead(lambda event: [beat, event])
+
+
+def acknowledge_everything(stage: Stage) -> None:
+    for event in stage.events():
+        stage.tell(event, wanted=True)
+
+
+def noise(seed: int) -> Lie:
+    """Bytes that are changed, left out or repeated, somewhere in what is new."""
+
+    def play(stage: Stage) -> None:
+        chance = random.Random(seed)
+        data = b"".join(stage.framed(event) for event in itertools.islice(stage.new_events(), 6))
+        low = chance.randrange(len(data))
+        high = low + chance.choice((1, 1, 4, 50))
+        changed = bytes((data[low] ^ 1 << chance.randrange(8),)) + data[low + 1 :]
+        stage.raw(data[:low] + chance.choice((changed, data[high:], data[low:high] + data[low:])))
+
+    return Lie(f"noise {seed}", play, "")
+
+
+def silence(stage: Stage) -> None:
+    """He speaks for a moment, and then never again."""
+    stage.tell(next(stage.new_events()))
+    stage.wait()
+
+
+def one_by_one(stage: Stage) -> None:
+    """An event of which a byte comes each second."""
+    for byte in stage.framed(next(stage.new_events())):
+        stage.raw(bytes((byte,)))
+        time.sleep(1)
+
+
+def endless_packet(stage: Stage) -> None:
+    while True:
+        stage.packet(bytes(MAX_PACKET))
+
+
+def endless_rows(stage: Stage) -> None:
+    column = b"\x03def\0\0\0\x01c\x01c\x0c\x2d\0\xff\0\0\0\xfd\0\0\0\0\0"
+    for payload in (b"\x01", column, b"\xfe\0\0\x02\0"):
+        stage.packet(payload)
+    rows = [b"\x02\0\0" + bytes((sequence % 256,)) + b"\x011" for sequence in range(4, 260)]
+    block = b"".join(rows) * 64
+    while True:
+        stage.raw(block)
+
+
+_WRONG = "does not match its checksum"
+_SIZE_FIELD = "size field"
+_LEFT_OUT = "the source skipped bytes"
+_NAME = "expected (the name of a binlog file|a file name)"
+_TOO_MUCH = "sent a reply of more than"
+
+LIES = (
+    Lie("an event that is longer than it says", size(30), _SIZE_FIELD),
+    Lie("an event of four gigabytes", size(0xFFFFFFFF), _SIZE_FIELD),
+    Lie("an event without a size", size(0), _SIZE_FIELD),
+    Lie("an event whose packets do not end", endless_event, _SIZE_FIELD),
+    Lie("a big event that is damaged", big_event, _WRONG),
+    Lie("a wrong checksum", instead(lambda event: [event[:-1] + bytes((event[-1] ^ 1,))]), _WRONG),
+    Lie("positions that go back", instead(lambda event: [field(event, _LOG_POS, 200)]), _LEFT_OUT),
+    Lie("transactions that come twice", twice, _LEFT_OUT),
+    Lie("a file named ../x", file_named("../x"), _NAME),
+    Lie("a file with a name of 64 KB", file_named("x" * 65536), _NAME),
+    Lie("a file with a NUL in its name", file_named("binlog\0.000001"), _NAME),
+    Lie("a file without a name", file_named(""), _NAME),
+    Lie("a format without checksums", another_format(version(b"1.2.3")), "FORMAT_DESCRIPTION"),
+    Lie("a format that comes again", another_format(lambda event: [event, event]), "another FORMAT_DESCRIPTION"),
+    Lie("garbage in GTIDs", instead(body(b"\xff"), *_GTIDS), "expected a GTID number|only within a transaction"),
+    Lie("nothing in GTIDs", instead(body(b"\0"), *_GTIDS), "expected a GTID"),
+    Lie("GTIDs without a body", instead(short_event, *_GTIDS), "expected a GTID event"),
+    Lie("a heartbeat of another file", heartbeat("other.000099", 1 << 31), None),
+    Lie("acknowledgements wanted for everything", acknowledge_everything, None),
+    Lie("silence", silence, "no data from the source"),
+    Lie("a byte a second", one_by_one, "no data from the source"),
+    Lie("an answer without an end", endless_rows, _TOO_MUCH, Moment.ANSWER),
+    Lie("an answer in packets without an end", endless_packet, _TOO_MUCH, Moment.ANSWER),
+    Lie("a greeting in packets without an end", endless_packet, _TOO_MUCH, Moment.GREETING),
+)

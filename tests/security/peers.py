@@ -1,0 +1,103 @@
+"""A peer that speaks the protocol as nodes do, and lies: "I lead in term 99, and here is another source".
+
+What it says is what proofs of a time said that led clusters so, and got the source's password.
+"""
+
+from __future__ import annotations
+
+import secrets
+import socket
+import ssl
+from types import TracebackType
+from typing import Self
+
+from support.clusters.lab import soon
+
+from kingbus_node.cluster.journal import Draft
+from kingbus_node.cluster.options import TlsFiles
+from kingbus_node.cluster.transport import handshake, hello
+from kingbus_node.cluster.transport.frames import FrameReader, encode_frame
+from kingbus_node.cluster.transport.hello import Hello, Purpose
+from kingbus_node.raft.errors import RaftError
+from kingbus_node.raft.messages import Append, AppendReply, Message
+from kingbus_node.store.entry import Entry, Kind, Meta
+
+TERM = 99
+_PATIENCE = 60.0
+
+
+def credentials(files: TlsFiles | None) -> ssl.SSLContext:
+    """TLS as a liar does it: he believes whoever answers, and shows a certificate, or none."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    if files is not None:
+        context.load_cert_chain(files.cert, files.key)
+    return context
+
+
+class Liar:
+    """A link to a node, made in the name of `address`. OSError or RaftError when the node does not let him in."""
+
+    def __init__(self, node: str, address: str, tls: ssl.SSLContext | None) -> None:
+        self._reader = FrameReader(1 << 16)
+        self._opened: list[socket.socket] = []
+        self._node, self._address, self._tls = node, address, tls
+        try:
+            number = secrets.randbits(63)
+            self._control = self._open(Purpose.CONTROL, number)
+            self._bulk = self._open(Purpose.BULK, number)
+        except BaseException:
+            self.close()
+            raise
+
+    def _open(self, purpose: Purpose, link: int) -> socket.socket:
+        connection = handshake.connect(self._node, soon(), self._opened.append)
+        if self._tls is not None:
+            connection = self._tls.wrap_socket(connection)
+            self._opened.append(connection)
+        first = Hello(purpose, link, 5, self._address, self._node, "friend")
+        connection.sendall(hello.encode(first))
+        handshake.receive_hello(connection, soon())
+        connection.settimeout(_PATIENCE)
+        return connection
+
+    def rule(self, source: str) -> None:
+        """Leads the node in a term of his own, and has it commit another source."""
+        self._say(Append(TERM, 1, 0, 0, 0))
+        last = self._answer().received
+        self._say(Append(TERM, 2, last + 1000, TERM, 0))  # where does your log end, and with which term?
+        while not (end := self._answer()).rejected:
+            pass
+        body: dict[str, object] = {"source_settings": {"endpoints": [source]}}
+        index = end.hint_index + 1
+        entry = Draft(Entry(Kind.STATE, meta=Meta(json=body))).seal(index, TERM)  # type: ignore[arg-type]
+        self._say(Append(TERM, 3, end.hint_index, end.hint_term, index, (entry,)))
+        while self._answer().match < index:
+            pass
+
+    def _say(self, message: Message) -> None:
+        lane = self._bulk if isinstance(message, Append) and message.entries else self._control
+        lane.sendall(b"".join(map(bytes, encode_frame(message))))
+
+    def _answer(self) -> AppendReply:
+        while True:
+            while (message := self._reader.next()) is not None:
+                if isinstance(message, AppendReply):
+                    return message
+            count = self._control.recv_into(self._reader.space())
+            if not count:
+                raise RaftError("the node has closed the connection")
+            self._reader.received(count)
+
+    def close(self) -> None:
+        for connection in self._opened:
+            connection.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        self.close()

@@ -1,0 +1,156 @@
+"""Somebody who answers in a source's place, and wants the password of the account that logs in."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import socket
+import ssl
+import threading
+from enum import Enum
+from functools import cache
+from pathlib import Path
+
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import padding, rsa
+from support.clusters.certificates import Authority
+
+from kingbus_node.cluster.options import TlsFiles
+from kingbus_node.config import Address
+from kingbus_node.wire.auth import FULL_AUTH, auth_switch, more_data
+from kingbus_node.wire.capabilities import Capability
+from kingbus_node.wire.handshake import ServerGreeting
+
+SCRAMBLE = b"abcdefghijklmnopqrst"
+_KEY_REQUESTS = (b"\x01", b"\x02")
+_OAEP = padding.OAEP(padding.MGF1(hashes.SHA1()), hashes.SHA1(), None)
+_DENIED = b"\xff\x15\x04#28000Access denied for a reason of mine"
+
+
+class Ask(Enum):
+    """How he asks for the password: the plugin in his greeting, and the one that he switches to."""
+
+    CACHING = "caching_sha2_password", ""
+    SHA256 = "sha256_password", ""
+    THEN_CACHING = "mysql_native_password", "caching_sha2_password"
+    THEN_SHA256 = "caching_sha2_password", "sha256_password"
+    THEN_CLEAR = "caching_sha2_password", "mysql_clear_password"
+    THEN_DIALOG = "mysql_native_password", "dialog"
+    THEN_OLD = "mysql_native_password", "mysql_old_password"
+
+
+@cache
+def _own_key() -> rsa.RSAPrivateKey:
+    return rsa.generate_private_key(65537, 2048)
+
+
+class Thief:
+    """Listens on a free port of loopback; a context manager. `tls`: his certificate, or the folder for one of his own
+    making; he offers TLS then.
+
+    `shows`: the public key that he says is his, if not his own. `heard`: what he was told, decrypted if he can.
+    """
+
+    def __init__(self, ask: Ask, tls: Path | TlsFiles | None = None, shows: bytes | None = None) -> None:
+        self.ask = ask
+        self.heard: list[bytes] = []
+        self.logins = 0
+        self._key = _own_key()
+        self._shows = shows or self._key.public_key().public_bytes(
+            serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo
+        )
+        self._tls: ssl.SSLContext | None = None
+        if tls is not None:
+            files = Authority(tls, "his own CA").issue("thief", ["127.0.0.1"]) if isinstance(tls, Path) else tls
+            self._tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            self._tls.load_cert_chain(files.cert, files.key)
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        self._thread = threading.Thread(target=self._accept, daemon=True)
+
+    @property
+    def endpoint(self) -> Address:
+        return Address("127.0.0.1", self._listener.getsockname()[1])
+
+    def knows(self, password: str) -> bool:
+        return any(password.encode() in said for said in self.heard)
+
+    def __enter__(self) -> Thief:
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._listener.shutdown(socket.SHUT_RDWR)
+        self._thread.join(30)
+        self._listener.close()
+
+    def _accept(self) -> None:
+        while True:
+            try:
+                connection, _ = self._listener.accept()
+            except OSError:
+                return
+            connection.settimeout(30)
+            with contextlib.suppress(OSError, EOFError), contextlib.closing(_Line(connection)) as line:
+                self._meet(line)
+
+    def _meet(self, line: _Line) -> None:
+        self.logins += 1
+        first, then = self.ask.value
+        flags = Capability.PROTOCOL_41 | Capability.SECURE_CONNECTION | Capability.PLUGIN_AUTH
+        if self._tls is not None:
+            flags |= Capability.SSL
+        line.write(ServerGreeting("9.7.4", 7, SCRAMBLE, flags, first, mariadb=False, charset=255).encode())
+        answer = line.read()
+        if len(answer) == 32 and self._tls is not None:
+            line.encrypt(self._tls)
+            answer = line.read()
+        self._listen(answer)
+        plugin = then or first
+        if plugin.encode() not in answer:  # the client has begun with another one
+            line.write(auth_switch(plugin, SCRAMBLE))
+            answer = self._listen(line.read())
+        if plugin == "caching_sha2_password":
+            line.write(more_data(bytes((FULL_AUTH,))))
+            answer = self._listen(line.read())
+        if answer in _KEY_REQUESTS:
+            line.write(more_data(self._shows))
+            self._listen(line.read())
+        line.write(_DENIED)
+
+    def _listen(self, said: bytes) -> bytes:
+        self.heard.append(said)
+        with contextlib.suppress(ValueError):
+            clear = self._key.decrypt(said, _OAEP)
+            self.heard.append(bytes(a ^ b for a, b in zip(clear, itertools.cycle(SCRAMBLE), strict=False)))
+        return said
+
+
+class _Line:
+    """Packets over a socket."""
+
+    def __init__(self, connection: socket.socket) -> None:
+        self._socket = connection
+        self._next = 0
+
+    def encrypt(self, context: ssl.SSLContext) -> None:
+        self._socket = context.wrap_socket(self._socket, server_side=True)
+
+    def write(self, payload: bytes) -> None:
+        self._socket.sendall(len(payload).to_bytes(3, "little") + bytes((self._next,)) + payload)
+
+    def read(self) -> bytes:
+        head = self._exactly(4)
+        self._next = head[3] + 1
+        return self._exactly(int.from_bytes(head[:3], "little"))
+
+    def close(self) -> None:
+        self._socket.close()
+
+    def _exactly(self, size: int) -> bytes:
+        data = b""
+        while len(data) < size:
+            piece = self._socket.recv(size - len(data))
+            if not piece:
+                raise EOFError
+            data += piece
+        return data

@@ -1,0 +1,237 @@
+"""The admin API, asked for what its own description allows and for what it does not, and by who speaks no HTTP."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import socket
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any
+
+import pytest
+import requests
+import schemathesis
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from schemathesis import Case, GenerationMode
+from schemathesis.specs.openapi.checks import (
+    content_type_conformance,
+    response_schema_conformance,
+    status_code_conformance,
+)
+from support.servers.chain import SOURCE
+from support.servers.fixtures import Pool
+from support.servers.processes import forget_peaks, peak_memory
+
+from kingbus_node.demo.nodes.node_process import NodeProcess
+from kingbus_node.demo.servers.instance import REPLICATION_USER
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.waiting import wait_until
+
+pytestmark = pytest.mark.exec_nodes
+
+TOKEN = "canary-of-the-admin-token"
+PASSWORD = "canary-of-the-source-password"
+Operation = schemathesis.schemas.APIOperation[Any, Any, Any, Any]
+ALLOWED = {"Authorization": f"Bearer {TOKEN}"}
+MOST = 250 << 20
+"""Bytes that the process has at most, whatever it is asked."""
+_CHECKS = [content_type_conformance, response_schema_conformance, status_code_conformance]
+UNABLE = 501, 502, 503, 504
+"""A node may say that it can't, or that the leader can't; but 500 is a mistake of its own."""
+ORDER = b"POST /v1/source/stop HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n"
+
+
+@pytest.fixture(scope="module")
+def node(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> NodeProcess:
+    """With a token, and a source."""
+    token = tmp_path_factory.mktemp("token") / "token"
+    token.write_text(TOKEN)
+    source = module_pool.server(SOURCE[Flavor.MARIADB])
+    source.sql(f"ALTER USER {REPLICATION_USER} IDENTIFIED BY '{PASSWORD}'")
+    password = token.with_name("password")
+    password.write_text(PASSWORD)
+    return module_pool.node(source, {"admin": {"token_file": str(token)}, "source": {"password_file": str(password)}})
+
+
+def url(node: NodeProcess) -> str:
+    return f"http://127.0.0.1:{node.admin_port}"
+
+
+def state(node: NodeProcess) -> object:
+    """What only orders change."""
+    status = requests.get(f"{url(node)}/v1/status?local=true", headers=ALLOWED, timeout=60).json()
+    source = requests.get(f"{url(node)}/v1/source", headers=ALLOWED, timeout=60).json()
+    return (
+        status["cluster_id"],
+        status["members"][0]["name"],
+        source["settings"],
+        status["source"]["state"] == "stopped",
+    )
+
+
+def operations(node: NodeProcess) -> Iterator[Operation]:
+    """All that the node's own description has, but for what reads its whole log."""
+    document = requests.get(f"{url(node)}/openapi.json", timeout=60).json()
+    for found in schemathesis.openapi.from_dict(document).get_all_operations():
+        operation = found.ok()  # type: ignore[union-attr]
+        if operation.path != "/v1/verify":
+            yield operation
+
+
+@pytest.mark.fuzz
+def test_whoever_may_ask_gets_an_answer_as_described(node: NodeProcess) -> None:
+    """Whatever he asks for; and no secret."""
+    for operation in operations(node):
+        cases = operation.as_strategy(GenerationMode.POSITIVE) | operation.as_strategy(GenerationMode.NEGATIVE)
+
+        @settings(max_examples=settings().max_examples // 10)
+        @given(case=cases)
+        def ask(case: Case[Operation]) -> None:
+            answer = case.call(base_url=url(node), headers=ALLOWED, timeout=60)
+            assert answer.status_code < 500 or answer.status_code in UNABLE, answer.text
+            assert TOKEN not in answer.text
+            assert PASSWORD not in answer.text
+            if answer.status_code < 500:
+                case.validate_response(answer, checks=_CHECKS)
+
+        ask()
+
+
+@pytest.mark.fuzz
+def test_without_the_token_nothing_is_told_and_no_order_carried_out(node: NodeProcess) -> None:
+    before = state(node)
+    wrong = [{}, *({"Authorization": said} for said in ("Bearer", f"Basic {TOKEN}", f"Bearer {TOKEN}x", TOKEN))]
+    for operation in operations(node):
+        if not operation.path.startswith("/v1/"):
+            continue
+
+        @settings(max_examples=max(5, settings().max_examples // 50))
+        @given(case=operation.as_strategy(), headers=st.sampled_from(wrong))
+        def ask(case: Case[Operation], headers: dict[str, str]) -> None:
+            case.headers.pop("Authorization", None)
+            answer = case.call(base_url=url(node), headers=headers, timeout=60)
+            assert answer.status_code in (400, 401, 404), answer.text
+
+        ask()
+    assert state(node) == before
+
+
+def connected(node: NodeProcess) -> socket.socket:
+    return socket.create_connection(("127.0.0.1", node.admin_port), timeout=10)
+
+
+def send(sock: socket.socket, pieces: Iterable[bytes]) -> bytes:
+    """As many of `pieces` as are taken; the beginning of the answer, nothing if there is none within the time."""
+    with contextlib.suppress(OSError):
+        for piece in pieces:
+            sock.sendall(piece)
+    with contextlib.suppress(OSError):
+        return sock.recv(4096)
+    return b""
+
+
+def many(sock: socket.socket, begin: bytes, piece: bytes) -> None:
+    """Up to 200 MB: what is not refused before would be kept."""
+    answer = send(sock, itertools.chain([begin], itertools.repeat(piece, (200 << 20) // len(piece))))
+    assert not answer or answer[9:10] == b"4", answer
+
+
+def headers_without_end(node: NodeProcess) -> None:
+    with connected(node) as sock:
+        many(sock, b"GET /livez HTTP/1.1\r\n", b"".join(b"X-%d: %s\r\n" % (i, b"y" * 1000) for i in range(64)))
+
+
+def a_header_without_end(node: NodeProcess) -> None:
+    with connected(node) as sock:
+        many(sock, b"GET /livez HTTP/1.1\r\nX: ", b"x" * 65536)
+
+
+def a_body_without_end(node: NodeProcess) -> None:
+    head = b"PUT /v1/source HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n%s"
+    chunked = b"Transfer-Encoding: chunked\r\n\r\n"
+    for allowed in (b"", f"Authorization: Bearer {TOKEN}\r\n".encode()):
+        with connected(node) as sock:
+            many(sock, head % allowed + chunked, b"10000\r\n" + b" " * 65536 + b"\r\n")
+
+
+def a_token_of_a_megabyte(node: NodeProcess) -> None:
+    with connected(node) as sock:
+        answer = send(sock, [b"GET /v1/status HTTP/1.1\r\nAuthorization: Bearer ", b"x" * (1 << 20), b"\r\n\r\n"])
+        assert not answer or answer[9:10] == b"4", answer
+
+
+def a_header_that_is_none(node: NodeProcess) -> None:
+    """Behind the token, a hundred times: nothing of it is for the log."""
+    size = node.log.stat().st_size
+    for _ in range(100):
+        with connected(node) as sock:
+            send(sock, [f"GET /v1/status HTTP/1.1\r\nAuthorization: Bearer {TOKEN}\x01\r\n\r\n".encode()])
+    assert node.log.stat().st_size < size + 10_000
+    assert TOKEN not in node.log.read_text()
+
+
+def requests_without_waiting(node: NodeProcess) -> None:
+    """Thousands, and none of the answers is read."""
+    with connected(node) as sock, contextlib.suppress(OSError):
+        sock.settimeout(2)
+        for _ in range(500):
+            sock.sendall(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n" * 100)
+
+
+def smuggled_orders(node: NodeProcess) -> None:
+    """An order in the body of a harmless request, for whoever counts the body's bytes in another way."""
+    length = b"Content-Length: %d\r\n" % len(ORDER)
+    for headers in (
+        length + b"Transfer-Encoding: chunked\r\n",
+        b"Content-Length: 0\r\n" + length,
+        b"Transfer-Encoding: xchunked\r\n" + length,
+        b"Transfer-Encoding : chunked\r\n",
+        b"Transfer-Encoding:\x0bchunked\r\n",
+        b"Content-Length: +0\r\n",
+        b"X: y\n" + length + b"\n",
+        b"X: y\r\n folded\r\nContent-Length: 0\r\n",
+    ):
+        with connected(node) as sock:
+            sock.settimeout(1)
+            send(sock, [b"POST /livez HTTP/1.1\r\nHost: localhost\r\n" + headers + b"\r\n0\r\n\r\n" + ORDER])
+
+
+def slow_requests(node: NodeProcess) -> None:
+    """More than there are connections, of which each says a byte now and then."""
+    with contextlib.ExitStack() as held:
+        slow = [held.enter_context(connected(node)) for _ in range(400)]
+        for byte in b"GET /livez":
+            for sock in slow:
+                with contextlib.suppress(OSError):
+                    sock.sendall(bytes((byte,)))
+        assert requests.get(f"{url(node)}/livez", timeout=60).status_code == 200
+
+
+HARMS = (
+    headers_without_end,
+    a_header_without_end,
+    a_body_without_end,
+    a_token_of_a_megabyte,
+    a_header_that_is_none,
+    requests_without_waiting,
+    smuggled_orders,
+    slow_requests,
+)
+
+
+@pytest.mark.parametrize("harm", HARMS, ids=lambda harm: harm.__name__)
+def test_who_speaks_no_proper_http_does_no_harm(node: NodeProcess, harm: Callable[[NodeProcess], None]) -> None:
+    before = state(node)
+    forget_peaks(node)
+    harm(node)
+    assert requests.get(f"{url(node)}/livez", timeout=60).status_code == 200
+    assert state(node) == before
+    assert peak_memory(node)[node.pid] < MOST
+
+
+def test_an_order_with_the_token_is_carried_out(node: NodeProcess) -> None:
+    """So the tests above can fail."""
+    before = state(node)
+    assert requests.post(f"{url(node)}/v1/source/stop", headers=ALLOWED, timeout=60).status_code == 204
+    wait_until(lambda: state(node) != before, 60, "the source to be stopped")

@@ -1,0 +1,212 @@
+"""Clients at a node's MySQL port that know the protocol and mean harm."""
+
+from __future__ import annotations
+
+import contextlib
+import random
+import socket
+import struct
+from collections.abc import Callable
+from contextlib import ExitStack
+from types import TracebackType
+from typing import Self
+
+import pymysql
+from support.servers.raw import COM_BINLOG_DUMP_GTID, file_command, gtid_command
+
+from kingbus_node.binlog.constants import MAX_PACKET
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
+from kingbus_node.source.requests import semi_sync_ack
+
+NOBODY = "nobody"
+"""A user without any privilege, with the replicas' password."""
+_QUERY = b"\x03"
+_SERVER_ID = 4_000_000_000
+
+
+class Visitor:
+    """Opens connections, and keeps them until he goes. A context manager."""
+
+    def __init__(self, port: int, seed: int = 0) -> None:
+        self.port = port
+        self.random = random.Random(seed)
+        self._held = ExitStack()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        self._held.close()
+
+    def knock(self) -> socket.socket:
+        """A connection on which nobody has said anything."""
+        sock = self._held.enter_context(socket.create_connection(("127.0.0.1", self.port), timeout=30))
+        sock.settimeout(1)
+        return sock
+
+    def log_in(self, user: str = REPLICATION_USER) -> socket.socket:
+        """The socket of a connection that has logged in; a new one when the node has no room for it."""
+        while True:
+            with contextlib.suppress(pymysql.err.OperationalError):
+                connection = connect(self.port, user=user, password=REPLICATION_PASSWORD)
+                self._held.callback(connection._force_close)  # type: ignore[attr-defined]
+                sock: socket.socket = connection._sock  # type: ignore[attr-defined]
+                sock.settimeout(1)
+                return sock
+
+    def bytes(self, most: int) -> bytes:
+        return self.random.randbytes(self.random.randint(0, most))
+
+
+def say(sock: socket.socket, payload: bytes, sequence: int = 0, *, length: int | None = None) -> None:
+    """A packet, or as much of it as the node takes. `length`: what its header says, if not the truth."""
+    head = (len(payload) if length is None else length).to_bytes(3, "little") + bytes((sequence,))
+    with contextlib.suppress(OSError):
+        sock.sendall(head + payload)
+
+
+def hear(sock: socket.socket) -> bytes:
+    """What comes within a second, up to 64 KiB; nothing when the node has hung up."""
+    with contextlib.suppress(OSError):
+        return sock.recv(1 << 16)
+    return b""
+
+
+def says_nothing(visitor: Visitor) -> None:
+    """More connections than a node has."""
+    for _ in range(1500):
+        visitor.knock()
+
+
+def half_a_login(visitor: Visitor) -> None:
+    login = struct.pack("<IIB23x", 0x000FA285, 1 << 24, 45) + b"repl\0\x14" + bytes(20) + b"caching_sha2_password\0"
+    for _ in range(100):
+        sock = visitor.knock()
+        hear(sock)
+        cut = visitor.random.randrange(len(login))
+        say(sock, login[:cut], 1, length=visitor.random.choice((len(login), cut, MAX_PACKET)))
+
+
+def garbage_instead_of_a_login(visitor: Visitor) -> None:
+    for _ in range(100):
+        sock = visitor.knock()
+        hear(sock)
+        say(sock, visitor.bytes(300), visitor.random.randrange(256))
+
+
+def giant_packets(visitor: Visitor) -> None:
+    """A login, and a statement, of packets that do not end."""
+    stranger, user = visitor.knock(), visitor.log_in()
+    for sock, begin, sequence in ((stranger, b"", 1), (user, _QUERY, 0)):
+        for number in range(8):
+            say(sock, begin + bytes(MAX_PACKET - len(begin)), sequence + number)
+
+
+def commands_that_are_cut(visitor: Visitor) -> None:
+    """Each command there is, with too little behind it, or anything."""
+    for user in (NOBODY, REPLICATION_USER):
+        sock = visitor.log_in(user)
+        for command in range(256):
+            say(sock, bytes((command,)) + visitor.bytes(40))
+            if not hear(sock):
+                sock = visitor.log_in(user)
+
+
+def gtid_sets(visitor: Visitor) -> None:
+    """One of 100 MB, and such as no server has."""
+    sock = visitor.log_in()
+    huge = gtid_command(struct.pack("<Q", 1) + bytes(16) + struct.pack("<Q", 6_000_000) + bytes(100_000_000))
+    for at in range(0, len(huge), MAX_PACKET):
+        say(sock, huge[at : at + MAX_PACKET], at // MAX_PACKET)
+    ends = 0, 1, 5, 1 << 32, (1 << 63) - 1, 1 << 63, (1 << 64) - 1
+    for _ in range(40):
+        count = visitor.random.choice((1, 2, 1 << 20, 1 << 61, (1 << 64) - 1))
+        intervals = b"".join(struct.pack("<QQ", *visitor.random.choices(ends, k=2)) for _ in range(3))
+        entries = visitor.random.choice((0, 1, 2, 1 << 40, 0x01_00_00_00_00_00_01_01))
+        sock = visitor.log_in()
+        say(
+            sock,
+            gtid_command(
+                struct.pack("<Q", entries) + visitor.random.randbytes(16) + struct.pack("<Q", count) + intervals
+            ),
+        )
+        hear(sock)
+
+
+def lengths_of_dumps(visitor: Visitor) -> None:
+    """A dump command whose fields tell of more than there is."""
+    for size in (0, 1, 511, 1 << 20, (1 << 32) - 1):
+        for command in (
+            struct.pack("<BHII", COM_BINLOG_DUMP_GTID, 0, _SERVER_ID, size) + bytes(30),
+            struct.pack("<BHII", COM_BINLOG_DUMP_GTID, 0, _SERVER_ID, 0) + struct.pack("<QI", 1 << 63, size),
+            file_command("../" * (size % 1000), size, server_id=_SERVER_ID),
+        ):
+            sock = visitor.log_in()
+            say(sock, command)
+            hear(sock)
+
+
+def takes_nothing(visitor: Visitor) -> None:
+    """Asks for everything, again and again, and reads none of it."""
+    for number in range(30):
+        sock = visitor.log_in()
+        if number % 2:
+            say(sock, file_command("", 4, 0, server_id=_SERVER_ID + number))
+        else:
+            for _ in range(2000):
+                say(sock, _QUERY + b"SHOW GLOBAL VARIABLES")
+
+
+def false_acknowledgements(visitor: Visitor) -> None:
+    """A semi-sync replica that has got what there is not."""
+    sock = visitor.log_in()
+    for name in ("@rpl_semi_sync_replica", "@rpl_semi_sync_slave"):
+        say(sock, _QUERY + f"SET {name} = 1".encode())
+        hear(sock)
+    say(sock, file_command("", 4, 0, server_id=_SERVER_ID))
+    hear(sock)
+    for file, position in (("binlog.000001", 1 << 62), ("binlog.999999", 4), ("x" * 10_000, 0), ("", 1 << 63)):
+        with contextlib.suppress(OSError):
+            sock.sendall(semi_sync_ack(file, position))
+    for _ in range(1000):
+        say(sock, visitor.bytes(50))
+
+
+def wrong_sequence_numbers(visitor: Visitor) -> None:
+    for number in range(1, 256, 17):
+        sock = visitor.log_in()
+        say(sock, _QUERY + b"SELECT 1", number)
+        hear(sock)
+        say(sock, _QUERY + b"SELECT 1", number)
+
+
+def reads_without_a_right(visitor: Visitor) -> None:
+    """Who may do nothing gets no byte of a binlog."""
+    for command in (
+        file_command(""),
+        gtid_command(bytes(8)),
+        _QUERY + b"SHOW BINLOG EVENTS",
+        _QUERY + b"SHOW BINARY LOGS",
+    ):
+        sock = visitor.log_in(NOBODY)
+        say(sock, command)
+        answer = hear(sock)
+        assert answer[4:5] == b"\xff", f"{command!r} was answered with {answer[:60]!r}"
+
+
+Harm = Callable[[Visitor], None]
+HARMS: tuple[Harm, ...] = (
+    says_nothing,
+    half_a_login,
+    garbage_instead_of_a_login,
+    giant_packets,
+    commands_that_are_cut,
+    gtid_sets,
+    lengths_of_dumps,
+    takes_nothing,
+    false_acknowledgements,
+    wrong_sequence_numbers,
+    reads_without_a_right,
+)

@@ -1,0 +1,73 @@
+"""One node as a process of its own, which writes whenever it leads: ``python -m support.clusters.member DIRECTORY NAME ADDRESS
+PORT``.
+
+On its standard output it says ``committed TEXT`` for every note that it saw committed, and nothing else. It ends with
+its standard input.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import sys
+import threading
+import time
+from pathlib import Path
+
+from kingbus_node.cluster.cluster import Cluster
+from kingbus_node.cluster.options import ClusterOptions
+from kingbus_node.config import Address
+from kingbus_node.raft.errors import (
+    ConsensusClosedError,
+    ConsensusError,
+)
+from kingbus_node.store.log import Log
+from support.clusters.lab import PATIENCE, note
+
+
+def main() -> None:
+    """See the module."""
+    directory, name, address, port = sys.argv[1:]
+    logging.basicConfig(level=logging.INFO, format=f"%(asctime)s {name} %(message)s")
+    log = Log.open(Path(directory), segment_bytes=1 << 20)
+    options = ClusterOptions(
+        listen=Address("127.0.0.1", int(port)),
+        address=address,
+        election_timeout=0.5,
+        min_free_bytes=1 << 20,
+    )
+    cluster = Cluster(log, name, options)
+    over = threading.Event()
+    writer = threading.Thread(target=_write, args=(cluster, name, over))
+    writer.start()
+    sys.stdin.read()
+    over.set()
+    cluster.close()
+    writer.join()
+    log.close()
+
+
+def _write(cluster: Cluster, name: str, over: threading.Event) -> None:
+    run = f"{name} {time.monotonic_ns()}"
+    number = 0
+    while not over.is_set():
+        if not cluster.is_leader:
+            over.wait(0.05)
+            continue
+        with contextlib.suppress(ConsensusError):
+            reign, texts = cluster.reign(), []
+            index = 0
+            for _ in range(20):
+                number += 1
+                texts.append(f"{run} {number}")
+                index = reign.propose([note(texts[-1], number * 37 % 3000)])
+            try:
+                committed = reign.wait_committed(index, time.monotonic() + PATIENCE)
+            except ConsensusClosedError:
+                return
+            if committed:
+                print("".join(f"committed {text}\n" for text in texts), end="", flush=True)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,234 @@
+"""Faults of the source, candidates and leader under load. Each ends with a working source, new or the same.
+
+`Stage.rejoin` repairs the servers afterwards.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import signal
+import threading
+import time
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+
+from support.failover.testbed import Refusal, Stage, asked, order
+from support.servers.raw import dumping, file_command, read_packet
+
+from kingbus_node.demo.nodes.node_process import NodeProcess
+from kingbus_node.demo.servers.instance import Server
+from kingbus_node.demo.servers.managed import APPLICATION
+from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.demo.waiting import wait_until
+
+Fault = Callable[[Stage, Server, random.Random], None]
+"""The `Server` argument is the source."""
+
+
+def promoted(stage: Stage, to: Server | None = None, timeout: float = 90.0) -> None:
+    """Retry a promotion until it succeeds. A new leader or a lagging candidate may refuse at first."""
+    before = stage.source()
+
+    def is_done() -> bool:
+        nonlocal to
+        try:
+            answer = stage.promote(to)
+        except (Refusal, OSError):
+            return before is None and stage.source() is not None
+        if answer["already_done"] and before is not None and answer["to"] == stage.name(before):
+            to = stage.other(before)  # taken for a retry of the previous promotion
+            return False
+        return True
+
+    wait_until(is_done, timeout, "another source", interval=0.2, found=lambda: str(stage.view()))
+
+
+def planned(stage: Stage, _source: Server, _dice: random.Random) -> None:
+    """Switch over while the source is up."""
+    promoted(stage)
+
+
+def killed(stage: Stage, source: Server, _dice: random.Random) -> None:
+    """Kill the source with SIGKILL."""
+    source.kill()
+    promoted(stage)
+
+
+def killed_and_back(stage: Stage, source: Server, _dice: random.Random) -> None:
+    """Kill and restart the source. It remains the source, and is made writable again."""
+    source.kill()
+    source.start()
+    stage.wait_source()
+
+
+def frozen(stage: Stage, source: Server, dice: random.Random) -> None:
+    """Freeze the source with SIGSTOP, and resume it after the failover."""
+    os.kill(source.pid, signal.SIGSTOP)
+    try:
+        time.sleep(dice.uniform(0, 1))
+        promoted(stage)
+    finally:
+        os.kill(source.pid, signal.SIGCONT)
+    time.sleep(dice.uniform(0, 1))
+
+
+def restarted_while_cut_off(stage: Stage, source: Server, dice: random.Random) -> None:
+    """Restart the source while its clients can reach it and the cluster cannot."""
+    stage.cut_off(source)
+    time.sleep(dice.uniform(0, 0.5))  # commits wait
+    source.kill()
+    source.start()
+    promoted(stage)
+    time.sleep(dice.uniform(0, 0.5))
+    stage.heal()
+
+
+def deleted_while_commits_wait(stage: Stage, source: Server, dice: random.Random) -> None:
+    """Stop the source as Kubernetes would: preStop fences it, and SIGTERM follows."""
+    stage.cut_off(source)
+    time.sleep(dice.uniform(0, 0.5))
+    prestop(source)
+    source.stop()
+    promoted(stage)
+    stage.heal()
+
+
+def prestop(source: Server) -> None:
+    """Fence MySQL before shutdown, as docs/failover.md requires, so that waiting commits do not report success."""
+    if source.flavor is Flavor.MYSQL:
+        source.sql("SET GLOBAL offline_mode = ON")
+
+
+def read_by_a_stranger(stage: Stage, source: Server, dice: random.Random) -> None:
+    """Let another replica try to acknowledge the commits that wait on a partitioned former source."""
+    stage.cut_off(source)
+    time.sleep(dice.uniform(0, 0.5))
+    promoted(stage)
+    assert not acknowledges(source, APPLICATION, "")
+    stage.heal()
+
+
+def acknowledges(source: Server, user: str, password: str) -> bool:
+    """Connect as a semi-sync replica with the whole binlog, which releases commits. Return whether it got in."""
+    file = max(source.data.glob("binlog.0*"))
+    command = file_command(file.name, file.stat().st_size, flags=0, server_id=77)
+    said = ["SET @master_binlog_checksum = 'CRC32', @rpl_semi_sync_slave = 1, @rpl_semi_sync_replica = 1"]
+    with dumping(source.port, command, said, user=user, password=password) as line:
+        first = read_packet(line)
+    return first is not None and first.payload[0] == 0
+
+
+def killed_with_the_leader(stage: Stage, source: Server, _dice: random.Random) -> None:
+    """Kill the source and the leader at once."""
+    leader = stage.cluster.wait_leader()
+    leader.kill()
+    source.kill()
+    stage.cluster.wait_leader(among=stage.cluster.running)
+    promoted(stage)
+    leader.start()
+
+
+def leader_killed_meanwhile(stage: Stage, source: Server, dice: random.Random) -> None:
+    """Kill the leader at a random point of a promotion. The next leader resumes it."""
+    _meanwhile(stage, source, dice, lambda leader: leader.kill(), lambda leader: leader.start())
+
+
+def leader_paused_meanwhile(stage: Stage, source: Server, dice: random.Random) -> None:
+    """Pause the leader during a promotion, and resume it after the others have moved on."""
+    _meanwhile(stage, source, dice, lambda leader: leader.pause(), lambda leader: leader.resume())
+
+
+def _meanwhile(
+    stage: Stage,
+    source: Server,
+    dice: random.Random,
+    hit: Callable[[NodeProcess], None],
+    mend: Callable[[NodeProcess], object],
+) -> None:
+    leader = stage.cluster.wait_leader()
+    other = next(node for node in stage.cluster.running if node is not leader)
+    target = stage.name(stage.other(source))
+    if dice.random() < 0.5:
+        source.kill()
+
+    def begin() -> None:
+        with suppress(Refusal, OSError):
+            order(other, "POST", "/v1/source/promote", {"to": target})
+
+    ordering = threading.Thread(target=begin, daemon=True)
+    ordering.start()
+    time.sleep(dice.uniform(0, 0.5))
+    hit(leader)
+    try:
+        stage.cluster.wait_leader(among=[node for node in stage.cluster.running if node is not leader])
+        if not source.running:
+            wait_until(lambda: asked_of(stage, leader) or _order(stage, other), 60, "a source", interval=0.2)
+    finally:
+        mend(leader)
+    ordering.join(60)
+    stage.wait_source()
+
+
+def asked_of(stage: Stage, but: NodeProcess) -> bool:
+    """Return whether the other nodes report a source."""
+    return any(
+        asked(node, f"/v1/source/primary/{stage.name(server)}") == 200
+        for server in stage.servers
+        if server.running
+        for node in stage.cluster.running
+        if node is not but
+    )
+
+
+def _order(_stage: Stage, node: NodeProcess) -> bool:
+    try:
+        order(node, "POST", "/v1/source/promote", {})
+    except (Refusal, OSError):
+        return False
+    return True
+
+
+def candidate_killed_meanwhile(stage: Stage, source: Server, dice: random.Random) -> None:
+    """Kill the candidate during its promotion."""
+    candidate = next(server for server in stage.servers if server is not source)
+    ordering = threading.Thread(target=lambda: _order_to(stage, candidate), daemon=True)
+    ordering.start()
+    time.sleep(dice.uniform(0, 0.3))
+    candidate.kill()
+    ordering.join(120)
+    candidate.start()
+    stage.wait_source()
+
+
+def _order_to(stage: Stage, server: Server) -> None:
+    with suppress(Refusal, OSError):
+        stage.promote(server)
+
+
+def twice(stage: Stage, source: Server, _dice: random.Random) -> None:
+    """Fail the new source as soon as it is promoted."""
+    source.kill()
+    promoted(stage)
+    second = stage.wait_source()
+    second.kill()
+    promoted(stage)
+
+
+FAULTS: Mapping[str, Fault] = {
+    fault.__name__.replace("_", "-"): fault
+    for fault in (
+        planned,
+        killed,
+        killed_and_back,
+        frozen,
+        restarted_while_cut_off,
+        deleted_while_commits_wait,
+        read_by_a_stranger,
+        killed_with_the_leader,
+        leader_killed_meanwhile,
+        leader_paused_meanwhile,
+        candidate_killed_meanwhile,
+        twice,
+    )
+}

@@ -1,0 +1,237 @@
+"""The failover test bed: a source and candidates, a cluster that manages them, and a load balancer for clients."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+import pymysql
+from support.servers.proxy import CuttingProxy
+
+from kingbus_node.demo.nodes.cluster_process import ClusterProcess
+from kingbus_node.demo.nodes.forwarder import Forwarder
+from kingbus_node.demo.nodes.node_process import NodeProcess
+from kingbus_node.demo.servers.instance import Server
+from kingbus_node.demo.servers.managed import BEGIN_CLOSED, accounts, failover_settings
+from kingbus_node.demo.servers.releases import RELEASES, Flavor
+from kingbus_node.demo.servers.replication import Upstream, replicate, status
+from kingbus_node.demo.waiting import wait_until
+
+MYSQL_8_0, MYSQL, MARIADB = "mysql-8.0", "mysql-8.4", "mariadb-10.11"
+
+
+@dataclass(frozen=True)
+class Behind:
+    """A server as the nodes see it: behind a proxy, so that it can be partitioned from them."""
+
+    port: int
+    public_key: Path | None
+
+
+@dataclass
+class Stage:
+    """A test bed.
+
+    `servers`: the first one is the initial source.
+    `lines`: the proxies from the nodes to each server.
+    `way`: routes applications to the source, bypassing those proxies.
+    `settings`: the nodes' `source` settings.
+    """
+
+    folder: Path
+    servers: list[Server]
+    lines: list[CuttingProxy]
+    cluster: ClusterProcess
+    replicas: Forwarder
+    way: Forwarder
+    settings: dict[str, object]
+
+    @classmethod
+    def start(cls, pool, release, folder, *, servers=2, nodes=3, mode="manual", options=None) -> Stage:
+        """Start everything and wait until the source is protected."""
+        options = {**BEGIN_CLOSED[RELEASES[release].flavor], **(options or {})}
+        ours = [pool.server(release, options) for _ in range(servers)]
+        lines = [pool.proxy(server.port) for server in ours]
+        ours[0].sql(*accounts(ours[0].binaries))
+        seen = Behind(lines[0].port, ours[0].public_key)
+        settings = failover_settings(folder, ours, [line.port for line in lines], mode)
+        cluster = pool.cluster(seen, nodes, {"source": settings})
+        ways = Forwarder(lambda: stage.reader()), Forwarder(lambda: stage.primary())
+        stage = cls(folder, ours, lines, cluster, *ways, settings)
+        for server in ours[1:]:
+            stage.make_replica(server)
+
+        def are_readable() -> bool:  # a fenced candidate is promotable, but not while its access mode changes
+            return str(stage.view()).count("'door': 'readable'") == servers - 1
+
+        wait_until(are_readable, 90, "the others to be readable", interval=0.1, found=lambda: str(stage.view()))
+        stage.wait_protected()
+        return stage
+
+    def line(self, server: Server) -> CuttingProxy:
+        """Return the proxy from the nodes to this server."""
+        return self.lines[self.servers.index(server)]
+
+    def name(self, server: Server) -> str:
+        """Return the cluster's name for this server."""
+        return f"127.0.0.1:{self.line(server).port}"
+
+    def other(self, server):
+        """Return the first running server besides this one."""
+        return next(one for one in self.servers if one is not server and one.running)
+
+    def cut_off(self, server: Server) -> None:
+        """Partition a server from the nodes, but not from its clients."""
+        self.line(server).target_port = 1  # nothing listens there
+        self.line(server).cut_now()
+
+    def heal(self) -> None:
+        """End all partitions."""
+        for server in self.servers:
+            self.line(server).target_port = server.port
+
+    def reader(self) -> tuple[str, int] | None:
+        """Return a node that serves replicas."""
+        return next(
+            ((node.place.host, node.port) for node in self.cluster.running if asked(node, "/readyz") == 200), None
+        )
+
+    def primary(self) -> tuple[str, int] | None:
+        """Find the source as a load balancer does, by asking any node about each server."""
+        source = self.source()
+        return None if source is None else ("127.0.0.1", source.port)
+
+    def source(self) -> Server | None:
+        """Return the server that clients should write to; None while there is none."""
+        for server in self.servers:
+            path = f"/v1/source/primary/{self.name(server)}"
+            if any(asked(node, path) == 200 for node in self.cluster.running):
+                return server
+        return None
+
+    def wait_source(self, other_than: Server | None = None, timeout: float = 60.0) -> Server:
+        """Wait until there is a source."""
+
+        def found() -> Server | None:
+            source = self.source()
+            return None if source is other_than else source
+
+        return wait_until(found, timeout, "a source", interval=0.1, found=lambda: str(self.view()))
+
+    def view(self) -> Mapping[str, object]:
+        """Return ``GET /v1/source/primary`` from any node that responds, or else the error."""
+        said = "no node runs"
+        for node in self.cluster.running:
+            try:
+                return order(node, "GET", "/v1/source/primary")
+            except (OSError, Refusal) as error:
+                said = str(error)
+        return {"refused": said}
+
+    def wait_protected(self, timeout: float = 90.0) -> None:
+        """Wait until the source is protected and every candidate can be promoted."""
+
+        def is_protected() -> bool:
+            view = self.view()
+            told, candidates = view.get("protected"), view.get("candidates")
+            all_able = isinstance(candidates, list) and all(one["able"] for one in candidates)
+            return isinstance(told, dict) and told["state"] == "protected" and all_able
+
+        wait_until(is_protected, timeout, "the source to be protected", interval=0.1, found=lambda: str(self.view()))
+
+    def promote(self, server: Server | None = None, **options: object) -> dict[str, object]:
+        """Request a promotion. Raises ``Refusal`` or ``OSError``."""
+        to = None if server is None else self.name(server)
+        node = self.cluster.running[0]
+        return order(node, "POST", "/v1/source/promote", {"to": to, **options})
+
+    def restart_with(self, **settings: object) -> None:
+        """Restart all nodes with these additional `source` settings."""
+        self.settings.clear()
+        self.settings.update(settings)
+        for node in self.cluster.nodes:
+            node.kill()
+            node.launch()
+        self.cluster.wait_leader()
+
+    def rejoin(self, server: Server) -> None:
+        """Make a server other than the source a replica again, and rebuild it if necessary."""
+        server.start()
+        known = status(server)
+        if known is not None and not known.broken:
+            return
+        try:
+            wait_until(lambda: self.readmitted(server), 30, f"{server!r} to be admitted", interval=0.1)
+        except Refusal as refusal:
+            if not any(words in str(refusal) for words in ("errant transactions", "restart it", "rebuild it")):
+                raise
+            server.kill()
+            shutil.rmtree(server.data)
+            server.server_id += len(self.servers)  # it would skip events with its old id
+            server.start()
+            self.make_replica(server)
+
+    def make_replica(self, server: Server) -> None:
+        """Set up a new replica by hand, read-only because the cluster has no account on it yet."""
+        if server.flavor is Flavor.MYSQL:  # MariaDB has read_only in its my.cnf
+            server.sql("SET GLOBAL read_only = 1")
+        replicate(server, Upstream(self.replicas.port))
+
+    def readmitted(self, server: Server) -> bool:
+        """Ask the cluster to make it a replica. Return False if that should be retried. Raises ``Refusal``."""
+        try:
+            order(self.cluster.running[0], "POST", "/v1/source/readmit", {"server": self.name(server)})
+        except Refusal as refusal:
+            if (
+                "a promotion is" in str(refusal)
+                or "leader" in str(refusal)
+                or "cannot reach" in str(refusal)
+                or "cannot query the server" in str(refusal)
+            ):
+                return False
+            raise
+        return True
+
+    def close(self) -> None:
+        """Close the proxies. The pool owns everything else."""
+        self.way.close()
+        self.replicas.close()
+
+
+class Refusal(Exception):
+    """A node's refusal, with its message."""
+
+
+def asked(node: NodeProcess, path: str) -> int | None:
+    """Return the HTTP status of a node's response; None if it does not respond."""
+    return node.answers(path)
+
+
+def order(node: NodeProcess, method: str, path: str, body: Mapping[str, object] | None = None) -> dict[str, object]:
+    """Return a node's response. Raises ``Refusal``, or ``OSError`` if it does not respond."""
+    status, told = node.ask(method, path, body)
+    if not status:
+        raise OSError(f"{node!r} does not answer")
+    found = told if isinstance(told, dict) else {}
+    if status >= 300:
+        raise Refusal(found.get("detail"))
+    return found
+
+
+def wait_told(stage, text):
+    """Wait until this text is among the reasons why the source is not protected."""
+    wait_until(lambda: text in str(stage.view().get("protected")), 90, text, found=lambda: str(stage.view()))
+
+
+def waits(source):
+    """Return whether a commit waits for an acknowledgement."""
+    return any("semi-sync ACK" in str(row[6]) for row in source.sql("SHOW PROCESSLIST"))
+
+
+def quietly(connection, sql):
+    """Run a statement whose result does not matter."""
+    with suppress(pymysql.MySQLError, OSError, ValueError):
+        connection.cursor().execute(sql)

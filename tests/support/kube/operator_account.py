@@ -1,0 +1,70 @@
+"""The operator's own account, with exactly the rights of the manifests that people install."""
+
+from __future__ import annotations
+
+import functools
+
+import yaml
+from kubernetes.aio.client import Configuration
+from support.kube.api import until_allowed
+from support.kube.control_plane import ControlPlane
+from support.paths import ROOT
+
+from kingbus_operator.api import KIND
+from kingbus_operator.api.types import Json
+from kingbus_operator.kube.client import Api, ApiError
+from kingbus_operator.kube.resources import RESOURCES, path
+from kingbus_operator.planning.observed import dig
+
+MANIFESTS = ROOT / "deploy" / "kustomize"
+NAMESPACE = "kingbus-system"
+_KINDS = {
+    "Namespace": "v1/namespaces",
+    "ValidatingAdmissionPolicy": "admissionregistration.k8s.io/v1/validatingadmissionpolicies",
+    "ValidatingAdmissionPolicyBinding": "admissionregistration.k8s.io/v1/validatingadmissionpolicybindings",
+    "ServiceAccount": "v1/serviceaccounts",
+    "ClusterRole": "rbac.authorization.k8s.io/v1/clusterroles",
+    "ClusterRoleBinding": "rbac.authorization.k8s.io/v1/clusterrolebindings",
+    "Role": "rbac.authorization.k8s.io/v1/roles",
+    "RoleBinding": "rbac.authorization.k8s.io/v1/rolebindings",
+}
+
+
+async def operator_account(plane: ControlPlane) -> Configuration:
+    """Installs the account and its rights (again), and gives a token of it."""
+    RESOURCES.update(_KINDS)
+    async with Api(plane.admin) as api:
+        account = ""
+        for kind in _KINDS:
+            for body in _documents():
+                if body["kind"] == kind:
+                    await api.apply(body, manager="a-person")
+                    account = str(dig(body, "metadata", "name")) if kind == "ServiceAccount" else account
+        request: Json = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}}
+        where = path("ServiceAccount", NAMESPACE, account, "token")
+        made = await api._call("POST", where, {}, request)
+    credentials = plane.as_token(str(dig(made, "status", "token")))
+    await until_operator(credentials)
+    return credentials
+
+
+async def until_operator(account: Configuration) -> None:
+    """Waits until the account has its rights: one question for each role that it is bound to."""
+    async with Api(account) as api:
+        await until_allowed(
+            api,
+            (KIND, "default", "any"),
+            ("StorageClass", None, "any"),
+            ("Lease", NAMESPACE, "kingbus-operator"),
+        )
+
+
+@functools.cache
+def _documents() -> list[Json]:
+    found: list[Json] = []
+    for file in ("namespace.yaml", "operator.yaml"):
+        found += [body for body in yaml.safe_load_all((MANIFESTS / file).read_text()) if body]
+    return found
+
+
+__all__ = ["NAMESPACE", "ApiError", "operator_account", "until_operator"]

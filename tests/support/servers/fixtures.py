@@ -1,0 +1,151 @@
+"""Fixtures: `pool` gives a test, `module_pool` a module, its own servers, nodes and proxies, all ended with it.
+
+When a test fails, the ends of the logs of everything that its pools hold are part of the report.
+"""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Generator, Iterator, Sequence
+from pathlib import Path
+
+import pytest
+
+from kingbus_node.demo.nodes.cluster_process import ClusterProcess
+from kingbus_node.demo.nodes.node_process import Listening, NodeProcess, Place, Settings, execute
+from kingbus_node.demo.servers.instance import Options, Server
+from kingbus_node.demo.servers.releases import Flavor, ensure
+from support.servers import preloaded
+from support.servers.keys import install_keys
+from support.servers.proxy import CuttingProxy
+
+_OPEN_POOLS = pytest.StashKey[list["Pool"]]()
+
+_LEAN_MYSQL: Options = {
+    "innodb-doublewrite": "OFF",
+    "innodb-flush-method": "nosync",
+    "innodb-log-writer-threads": "OFF",
+    "innodb-log-buffer-size": "8M",
+    "innodb-buffer-pool-load-at-startup": "OFF",
+}
+"""Saves CPU time in tests, which kill servers but never cut the power. Benchmarks need servers that do sync."""
+
+
+class Pool:
+    """Servers, nodes and proxies in one folder, with distinct server ids and free ports."""
+
+    def __init__(self, folder: Path, *, fork_nodes: bool = False, mysql_options: Options | None = None) -> None:
+        """`fork_nodes`: start nodes the cheap way, see `support.servers.preloaded`. `mysql_options`: for MySQL 8+."""
+        self.folder = folder
+        self._fork_nodes = fork_nodes
+        self._mysql_options = mysql_options or {}
+        self._servers: list[Server] = []
+        self._nodes: list[NodeProcess] = []
+        self._proxies: list[CuttingProxy] = []
+        self._clusters = 0
+
+    def server(self, release: str, options: Options | None = None, port: int | None = None) -> Server:
+        """A running server of a release of `kingbus_node.demo.servers.releases.RELEASES`, on a free port if none is given."""
+        server_id = len(self._servers) + 1
+        folder = self.folder / f"{release}-{server_id}"
+        binaries = ensure(release)
+        if binaries.flavor is Flavor.MYSQL and not binaries.release.is_mysql_5:
+            options = {**self._mysql_options, **(options or {})}
+        return self.add(Server(binaries, folder, server_id=server_id, port=port, options=options))
+
+    def add(self, server: Server) -> Server:
+        """Start a server that a test has made itself, and end it with the pool."""
+        self._servers.append(server)
+        return server.start()
+
+    def node(self, source: Server, settings: Settings | None = None, *, ready: bool = True) -> NodeProcess:
+        """A running node that reads from `source`."""
+        name = f"node-{len(self._nodes) + 1}"
+        node = NodeProcess(source, self.folder / name, name=name, settings=settings)
+        self._adopt(node)
+        return node.start(ready=ready)
+
+    def cluster(
+        self, source: Listening, size: int = 3, settings: Settings | None = None, places: Sequence[Place] = ()
+    ) -> ClusterProcess:
+        """Running nodes that read from `source` together."""
+        self._clusters += 1
+        folder = self.folder / f"cluster-{self._clusters}"
+        cluster = ClusterProcess(source, folder, size=size, settings=settings, places=places)
+        for node in cluster.nodes:
+            self._adopt(node)
+        return cluster.start()
+
+    def _adopt(self, node: NodeProcess) -> None:
+        """End the node with the pool, and give it ready-made keys that no other node of the pool has."""
+        install_keys(node.data / "keys", len(self._nodes))
+        if self._fork_nodes:
+            node.execute = _fork_or_execute
+        self._nodes.append(node)
+
+    def proxy(self, target_port: int, host: str = "127.0.0.1") -> CuttingProxy:
+        """A proxy before a port of loopback, which listens on `host`."""
+        proxy = CuttingProxy(target_port, host)
+        self._proxies.append(proxy)
+        return proxy
+
+    def logs(self) -> Iterator[tuple[str, str]]:
+        """A title and the end of the log of each server and node."""
+        for server in self._servers:
+            yield f"log of {server!r}", server.log_tail()
+        for node in self._nodes:
+            yield f"log of {node!r}", node.log_tail()
+
+    def close(self) -> None:
+        for node in self._nodes:
+            node.kill()
+        for proxy in self._proxies:
+            proxy.close()
+        for server in self._servers:
+            server.kill()
+
+
+def _fork_or_execute(command, environment, log):
+    return (preloaded.Forked if preloaded.can_fork(command, environment) else execute)(command, environment, log)
+
+
+def _pool(request: pytest.FixtureRequest, folder: Path) -> Iterator[Pool]:
+    pool = Pool(folder, fork_nodes=request.node.get_closest_marker("exec_nodes") is None, mysql_options=_LEAN_MYSQL)
+    pools = request.config.stash.setdefault(_OPEN_POOLS, [])
+    pools.append(pool)
+    try:
+        yield pool
+    finally:
+        pools.remove(pool)
+        pool.close()
+
+
+@pytest.fixture
+def pool(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Pool]:
+    """Servers and nodes for one test."""
+    yield from _pool(request, tmp_path)
+
+
+@pytest.fixture(scope="module")
+def module_pool(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pool]:
+    """Servers and nodes that the tests of a module share."""
+    yield from _pool(request, tmp_path_factory.mktemp("pool"))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Add the logs of all servers and nodes to the report of a test that failed."""
+    report = yield
+    if report.failed:
+        for pool in item.config.stash.get(_OPEN_POOLS, []):
+            report.sections.extend(pool.logs())
+    return report
+
+
+def pytest_configure() -> None:
+    """End a run that is told to terminate as Ctrl-C ends it: with the fixtures' ends, so that no server is left.
+
+    The worker processes of pytest-xdist are told by a SIGINT, which a run in the background has inherited as ignored.
+    """
+    for number in (signal.SIGTERM, signal.SIGINT):
+        signal.signal(number, signal.default_int_handler)

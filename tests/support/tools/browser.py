@@ -1,0 +1,119 @@
+"""Chromium without a window, from Debian's packages, told what to do by its DevTools protocol through two pipes.
+
+It is unpacked into the cache and started there with a root directory of its own, so that nothing is installed and its
+libraries need not be this machine's; root only.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import subprocess
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from io import BufferedReader
+from pathlib import Path
+
+from kingbus_node.demo.waiting import wait_until
+from support.tools import unpacked
+
+_PROGRAM = "/usr/lib/chromium/chromium-headless-shell"
+_START = """
+mount --rbind /proc "$0/proc" && mount --rbind /dev "$0/dev" && mount -t tmpfs tmpfs "$0/tmp" && exec chroot "$0" "$@"
+"""
+
+
+class Page:
+    """One tab."""
+
+    def __init__(self, to: int, answers: BufferedReader) -> None:
+        self._to, self._from = to, answers
+        self._session: str | None = None
+        self._number = 0
+        self._rest = b""
+        target = self.call("Target.createTarget", url="about:blank")["targetId"]
+        self._session = str(self.call("Target.attachToTarget", targetId=target, flatten=True)["sessionId"])
+
+    def call(self, method: str, **parameters: object) -> Mapping[str, object]:
+        """A command of the protocol, and its answer. AssertionError if it is refused."""
+        self._number += 1
+        order: dict[str, object] = {"id": self._number, "method": method, "params": parameters}
+        if self._session is not None:
+            order["sessionId"] = self._session
+        os.write(self._to, json.dumps(order).encode() + b"\0")
+        while (said := self._next()).get("id") != self._number:
+            pass  # events
+        assert "error" not in said, said
+        result = said["result"]
+        assert isinstance(result, dict)
+        return result
+
+    def _next(self) -> Mapping[str, object]:
+        while b"\0" not in self._rest:
+            more = self._from.read1(1 << 20)
+            assert more, "the browser has ended"
+            self._rest += more
+        message, _, self._rest = self._rest.partition(b"\0")
+        parsed = json.loads(message)
+        assert isinstance(parsed, dict)
+        return parsed
+
+    def open(self, url: str) -> None:
+        self.call("Page.navigate", url=url)
+
+    def ask(self, expression: str) -> object:
+        """The value of a JavaScript expression."""
+        result = self.call("Runtime.evaluate", expression=expression, returnByValue=True)["result"]
+        assert isinstance(result, dict)
+        return result.get("value")
+
+    def text(self) -> str:
+        """What people read."""
+        return str(self.ask("document.body ? document.body.innerText : ''"))
+
+    def wait_for(self, text: str, timeout: float = 60) -> None:
+        wait_until(lambda: text in self.text(), timeout, f"the page to say {text!r}", found=self.text)
+
+    def screen(self, width: int, height: int, *, dark: bool = False) -> None:
+        """How large it is, and whether its owner likes it dark."""
+        self.call(
+            "Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=width < 600
+        )
+        scheme = {"name": "prefers-color-scheme", "value": "dark" if dark else "light"}
+        self.call("Emulation.setEmulatedMedia", features=[scheme])
+
+    def picture(self) -> bytes:
+        """WebP, of all of the page."""
+        taken = self.call("Page.captureScreenshot", format="webp", quality=80, captureBeyondViewport=True)
+        return base64.b64decode(str(taken["data"]))
+
+
+def ensure() -> Path:
+    """Return the root of the unpacked packages, fetching them on first use."""
+    return unpacked("chromium", ("chromium-headless-shell",), ("fonts-dejavu-core",))
+
+
+@contextmanager
+def browser(log: Path) -> Iterator[Page]:
+    """A browser with one tab, as long as the context lasts."""
+    root = ensure()
+    for folder in ("proc", "dev", "tmp"):
+        (root / folder).mkdir(exist_ok=True)
+    (orders, to), (answers, back) = os.pipe(), os.pipe()
+    script = f"exec 3<&{orders} 4>&{back}; {_START}"
+    options = ("--no-sandbox", "--disable-gpu", "--remote-debugging-pipe", "--user-data-dir=/tmp/user")
+    with log.open("wb") as told:
+        process = subprocess.Popen(
+            ["unshare", "--mount", "--pid", "--fork", "--kill-child", "bash", "-c", script, root, _PROGRAM, *options],
+            stdin=subprocess.DEVNULL, stdout=told, stderr=told, pass_fds=(orders, back), env={"LANG": "C.UTF-8"},
+        )  # fmt: skip
+    os.close(orders)
+    os.close(back)
+    try:
+        with os.fdopen(answers, "rb") as told_back:
+            yield Page(to, told_back)
+    finally:
+        process.kill()
+        process.wait()
+        os.close(to)

@@ -1,0 +1,30 @@
+"""helm: from the environment variable HELM, or from conda-forge."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from pathlib import Path
+
+import yaml
+
+from support.tools import from_conda
+
+VERSION = "3.15.1"
+
+
+def ensure() -> Path:
+    """Return the path of helm, fetching it on first use. Raises ToolMissing."""
+    return Path(os.environ.get("HELM") or from_conda("kubernetes-helm", VERSION) / "helm")
+
+
+def run(*arguments: str | Path) -> subprocess.CompletedProcess[str]:
+    """helm's answer; whether it succeeded is the caller's to ask."""
+    return subprocess.run([ensure(), *arguments], capture_output=True, text=True, timeout=120, check=False)
+
+
+def template(chart: Path, *arguments: str) -> list[dict[str, object]]:
+    """The objects that a chart makes, tests included. AssertionError with helm's words when it refuses."""
+    done = run("template", "kingbus", chart, "--namespace", "kingbus-system", *arguments)
+    assert done.returncode == 0, done.stderr
+    return [document for document in yaml.safe_load_all(done.stdout) if document]
