@@ -3,7 +3,7 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 
 PY := .venv/bin/python
-SOURCES := $(wildcard node operator tests bench)
+SOURCES := $(wildcard node operator tests bench scripts/release)
 # Parallel test processes; more than there are cores, because tests also wait. 0 runs them in one, for a debugger.
 WORKERS := 4
 PYTEST = $(PY) -m pytest -n $(WORKERS) --dist worksteal
@@ -30,7 +30,7 @@ venv: ## create .venv with the locked dependencies and an editable install
 
 .PHONY: servers
 servers: venv ## fetch MySQL and MariaDB into a cache folder outside the tree
-	$(PY) -m kingbus_node.demo.servers.releases
+	$(PY) -m kingbus_node.demo.servers
 
 .PHONY: programs
 programs: venv ## fetch everything else that tests run (Kubernetes, helm, an S3 server and more) into the same cache
@@ -110,15 +110,15 @@ e2e-down: venv ## remove that Kubernetes
 
 .PHONY: chaos
 chaos: venv servers ## inject one or two faults at a time into a cluster under load (ARGS="--minutes 30 --seed 7 --flavor mariadb")
-	PYTHONPATH=tests $(PY) -m chaos $(ARGS)
+	PYTHONPATH=tests $(PY) -m stress.chaos $(ARGS)
 
 .PHONY: test-kills
 test-kills: venv servers ## kill, pause and partition a real cluster, comparing all data after each round (ARGS="--rounds 20")
-	PYTHONPATH=tests $(PY) -m chaos --kills --rounds 20 $(ARGS)
+	PYTHONPATH=tests $(PY) -m stress.chaos --kills --rounds 20 $(ARGS)
 
 .PHONY: failover
 failover: venv servers ## lose sources and leaders under load, and look for missing commits (ARGS="--rounds 100 --release mysql-8.0")
-	PYTHONPATH=tests $(PY) -m failover $(ARGS)
+	PYTHONPATH=tests $(PY) -m stress.failovers $(ARGS)
 
 .PHONY: switches
 switches: venv servers ## switch the source repeatedly under load (ARGS="--rounds 50 --flavor mariadb")

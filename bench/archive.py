@@ -34,12 +34,12 @@ from support.servers.workload import Workload
 from unit.store.samples import Source, write
 
 from kingbus_node.archive import uploader
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config import ArchiveSettings
 from kingbus_node.demo.nodes.node_process import NodeProcess, Settings
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import Server, text
 from kingbus_node.demo.servers.managed import accounts
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.ledger import Ledger

@@ -33,13 +33,13 @@ from support.servers.workload import Workload
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.options import ClusterOptions
-from kingbus_node.config import Address
 from kingbus_node.demo.nodes.node_process import NodeProcess, Place
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.messages import Message
 from kingbus_node.store.log import Log
+from kingbus_node.util.addresses import Address
 
 ELECTION_TIMEOUT = 4.0
 """Long enough that nobody else is elected on a busy machine; a heartbeat comes eight times as often."""

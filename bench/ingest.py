@@ -26,10 +26,11 @@ from bench.figures import figure, settle
 from bench.floor import floor_seconds
 from support.single_node import lead_alone
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.config import SourceSettings
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, Server
-from kingbus_node.demo.servers.releases import Flavor, ensure
+from kingbus_node.demo.servers.releases import ensure
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.source.checks import Replica
 from kingbus_node.source.reader import SourceReader

@@ -16,9 +16,10 @@ from collections.abc import Mapping
 from contextlib import ExitStack
 from pathlib import Path
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.managed import APPLICATION, Managed, accounts
-from kingbus_node.demo.servers.releases import Flavor, ServerBinaries, ensure
+from kingbus_node.demo.servers.releases import ServerBinaries, ensure
 from kingbus_node.demo.servers.replication import Upstream, replicate
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.ledger import Ledger

@@ -28,10 +28,11 @@ from pathlib import Path
 from bench.figures import figure
 from bench.ingest import _MARIADB_OPTIONS, _OPTIONS, WORKLOADS
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, connect, text
-from kingbus_node.demo.servers.releases import Flavor, ensure
+from kingbus_node.demo.servers.releases import ensure
 from kingbus_node.demo.servers.replication import executed
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.wire.commands import Command, DumpFlag

@@ -26,9 +26,9 @@ from support.servers.semi_sync import OPTIONS, variable, wait_without_replicas
 from support.sites.router import Line
 from support.sites.sites import Sites
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.node_process import NodeProcess, Place
 from kingbus_node.demo.servers.instance import text
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import executed
 from kingbus_node.demo.waiting import wait_until
 

@@ -10,8 +10,8 @@ from hypothesis import HealthCheck, settings
 
 from kingbus_node.util.startup import limit_blas_threads
 
-pytest.register_assert_rewrite("servers", "clusters")  # so that a failure there tells the values too
-pytest_plugins = ["servers.fixtures", "servers.compatibility", "costs"]
+pytest.register_assert_rewrite("support.servers", "support.clusters")  # so that a failure there tells the values too
+pytest_plugins = ["support.servers.fixtures", "support.servers.compatibility", "support.costs"]
 
 # `make test` tries the same examples on every run, so that what is red is red again; `make fuzz` looks for new ones.
 settings.register_profile(

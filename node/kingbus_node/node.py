@@ -48,7 +48,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.options import ClusterOptions, PeerTlsError
-from kingbus_node.config import Address, Config, ConfigError, load
+from kingbus_node.config import Config, ConfigError, load
 from kingbus_node.failover.controller import Failover
 from kingbus_node.failover.state import is_primary
 from kingbus_node.ingest.manager import LeaderWork
@@ -81,6 +81,7 @@ from kingbus_node.store.scrub import Damages, Scrub
 from kingbus_node.store.state import FACT_ARCHIVE
 from kingbus_node.store.transfer import CopyError
 from kingbus_node.util import logging_setup
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import Declined
 from kingbus_node.util.limits import allow_all_descriptors
 from kingbus_node.util.signals import Ending, told_to_end

@@ -1,6 +1,7 @@
 """Everything that a release consists of, in one folder; from the same commit and base image the same bytes each time.
 
-`python -m scripts.release.build dist` (with `tests` on the path; `make release`). docs/releasing.md says what to do with it.
+`python -m scripts.release.build dist` (with `tests` on the path; `make release`). docs/releasing.md says what to do
+with it.
 Files have no owners and times of their own: what packs them here leaves both out, since neither setuptools' source
 distribution nor `helm package` does.
 """

@@ -1,6 +1,7 @@
 """The container image, made from the project's own Dockerfile where there is no Docker and no registry; and run.
 
-`python -m scripts.release.image` (with `tests` on the path; `make image`) builds it with Docker when Docker answers. Otherwise,
+`python -m scripts.release.image` (with `tests` on the path; `make image`) builds it with Docker when Docker answers.
+Otherwise,
 as root on Debian: buildah and debootstrap from Debian's packages, unpacked into the cache and not installed, and a base
 image of Debian's own Python 3.13 in the place of python:3.13-slim-bookworm. Nothing outside the cache is changed: the
 libraries that buildah needs are laid over /usr/lib in a mount namespace that ends with it.
@@ -204,7 +205,9 @@ def _say(text: str) -> None:
 
 def main() -> int:
     """Builds it, and writes an archive when asked to."""
-    parser = argparse.ArgumentParser(prog="tools.image", description="builds the container image from the Dockerfile")
+    parser = argparse.ArgumentParser(
+        prog="make image", description="builds the container image from the Dockerfile"
+    )
     parser.add_argument("--archive", type=Path, help="also write it to this file, for docker load and ctr import")
     parser.add_argument(
         "--base", help="base image (BASE_IMAGE); without Docker the default is made from Debian packages"

@@ -15,7 +15,7 @@ from support.servers.compatibility import name_of
 
 from clients.programs import java_tool
 from clients.shop import read_rows
-from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.replication import ReplicationBroken, status
 
 

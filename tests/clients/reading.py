@@ -21,10 +21,10 @@ from uuid import uuid4
 from support.servers.workload import Workload
 
 from clients.programs import Order, Program
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, text
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import executed
 
 SECONDS = 240

@@ -14,7 +14,7 @@ from support.servers.compatibility import Limit, Note
 from support.servers.raw import environment, remote
 
 from clients.conftest import Chains
-from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.replication import executed
 from kingbus_node.demo.waiting import wait_until
 

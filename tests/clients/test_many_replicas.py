@@ -21,9 +21,9 @@ from support.servers.processes import peak_memory
 from support.servers.raw import file_command, gtid_command
 from support.servers.workload import Workload
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.wire.compression import Algorithm
 

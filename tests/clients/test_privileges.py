@@ -19,8 +19,8 @@ from support.servers.raw import file_command
 from support.servers.workload import Workload
 
 from clients.test_answers_to_statements import tell
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
-from kingbus_node.demo.servers.releases import Flavor
 
 PASSWORD = "a password"
 USERS = {

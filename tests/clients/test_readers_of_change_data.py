@@ -17,7 +17,7 @@ from support.servers.workload import Workload
 from clients.conftest import Chains
 from clients.programs import Order, Program, go_mysql, mysql_binlog_connector_java, python_mysql_replication
 from clients.reading import Read, ReaderFailed, assert_equal, mark, order, reading
-from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.binlog.constants import Flavor
 
 RELEASES = ("mysql-8.4", "mariadb-10.11", "mariadb-11.8")
 NOTHING = "11111111-2222-3333-4444-555555555555:1"

@@ -8,8 +8,8 @@ import pytest
 from support.servers.compatibility import Note
 
 from clients.conftest import Chains
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import replicate
 
 pytestmark = pytest.mark.thorough

@@ -10,8 +10,8 @@ import pytest
 from support.servers.raw import Socket, dumping, file_command, gtid_command, read_packet
 
 from clients.conftest import Chains
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.waiting import wait_until
 
 pytestmark = pytest.mark.thorough

@@ -11,10 +11,10 @@ from support.servers.workload import Workload
 
 from compatibility.observe import MYSQL, TIMEOUT, binlog_digests, call, local_status
 from compatibility.versions import Version, VersionedNode, cluster_of
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.managed import BEGIN_CLOSED, accounts, failover_settings
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import Upstream, executed, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 

@@ -36,9 +36,9 @@ from compatibility.recording import (
     recorded_nodes,
 )
 from compatibility.versions import Version, VersionedNode, cluster_of
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import text
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import executed
 
 

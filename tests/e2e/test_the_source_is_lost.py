@@ -18,6 +18,7 @@ import pytest
 from support.kube.api import changed
 
 from e2e.world import PASSWORD, READER, Refused, Stage, delete_namespace, environment, kubectl
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
 from kingbus_node.demo.servers.managed import (
     ADMINISTRATOR,
@@ -26,7 +27,7 @@ from kingbus_node.demo.servers.managed import (
     BEGIN_CLOSED,
     accounts,
 )
-from kingbus_node.demo.servers.releases import Flavor, ServerBinaries, ensure
+from kingbus_node.demo.servers.releases import ServerBinaries, ensure
 from kingbus_node.demo.workload.ledger import TABLE, Ledger
 from kingbus_operator.api.types import Json
 

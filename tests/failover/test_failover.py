@@ -21,11 +21,11 @@ from support.servers.fixtures import Pool
 from support.servers.raw import dumping, file_command
 from support.tools import haproxy
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.node_process import TOKEN
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, connect
 from kingbus_node.demo.servers.managed import ADMINISTRATOR, APPLICATION, accounts
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import Upstream, executed, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.ledger import TABLE, Ledger

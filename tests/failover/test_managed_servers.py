@@ -12,12 +12,13 @@ from support.servers.chain import SOURCE
 from support.servers.documents import statements
 from support.servers.fixtures import Pool
 
-from kingbus_node.config import Address, Failover, SourceSettings
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.config import Failover, SourceSettings
 from kingbus_node.demo.servers.instance import Server, connect
 from kingbus_node.demo.servers.managed import ADMINISTRATOR, ADMINISTRATORS_PASSWORD, APPLICATION, accounts
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.failover.managed import Door, ManagedServer
+from kingbus_node.util.addresses import Address
 
 
 def managed(server: Server, folder: Path) -> ManagedServer:

@@ -9,7 +9,7 @@ from support.servers.ensemble import Ensemble
 from support.servers.fixtures import Pool
 from support.servers.processes import peak_memory
 
-from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.replication import wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 

@@ -19,8 +19,8 @@ from support.servers.fixtures import Pool
 from support.servers.processes import peak_memory
 from support.servers.raw import fetch_files
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, connect, text
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import FilePosition, executed, replicate, wait_caught_up
 
 pytestmark = pytest.mark.exec_nodes

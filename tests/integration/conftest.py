@@ -12,7 +12,7 @@ from support.servers.fixtures import Pool
 from support.servers.object_store import ObjectStore
 from support.servers.shell import Shell
 
-from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.binlog.constants import Flavor
 
 
 @pytest.fixture(params=list(Flavor), ids=str)

@@ -16,11 +16,11 @@ from support.servers.fixtures import Pool
 from support.servers.object_store import ObjectStore
 from support.servers.workload import Workload
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cli.app import main
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.managed import BEGIN_CLOSED, accounts, failover_settings
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import FilePosition, Upstream, executed, replicate, status
 from kingbus_node.demo.waiting import wait_until
 

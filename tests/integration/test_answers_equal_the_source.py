@@ -6,7 +6,7 @@ import pytest
 from stress.differential import check
 from support.servers.fixtures import Pool
 
-from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.binlog.constants import Flavor
 
 
 @pytest.mark.long(but="mariadb")

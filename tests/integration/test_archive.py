@@ -8,7 +8,7 @@ from support.servers.chain import Chain
 from support.servers.fixtures import Pool
 from support.servers.object_store import ObjectStore
 
-from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.replication import FilePosition
 from kingbus_node.demo.waiting import wait_until
 

@@ -12,8 +12,8 @@ from support.servers.chain import Chain
 from support.servers.files import first_difference
 from support.servers.raw import environment
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import text
-from kingbus_node.demo.servers.releases import Flavor
 
 
 def kingbus(chain: Chain, *arguments: str) -> bytes:

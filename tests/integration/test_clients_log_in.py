@@ -14,10 +14,11 @@ from support.servers.chain import Chain
 from support.servers.fixtures import Pool
 from support.servers.workload import Workload
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.instance import Server
-from kingbus_node.demo.servers.releases import Flavor, ServerBinaries, ensure
+from kingbus_node.demo.servers.releases import ServerBinaries, ensure
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.wire.auth import native_hash, sha256_crypt
 

@@ -14,7 +14,7 @@ from stress.chaos.record import compare
 from stress.chaos.stage import Stage
 from support.servers.fixtures import Pool
 
-from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.binlog.constants import Flavor
 
 ROUNDS = (
     ["kill -9 of source and leader at once"],

@@ -10,9 +10,9 @@ import pytest
 from support.servers.ensemble import Ensemble
 from support.servers.fixtures import Pool
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import FilePosition, Upstream, replicate, status
 from kingbus_node.demo.waiting import wait_until
 

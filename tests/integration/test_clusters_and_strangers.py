@@ -25,11 +25,11 @@ from unit.store.samples import Source
 
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.forwarding import ByLeader
-from kingbus_node.cluster.options import TlsFiles
+from kingbus_node.cluster.options import PeerTlsError, TlsFiles
 from kingbus_node.cluster.transport import handshake, hello
 from kingbus_node.cluster.transport.frames import encode_frame
 from kingbus_node.cluster.transport.hello import Hello, Purpose, Refusal
-from kingbus_node.cluster.transport.tls import PeerTls, PeerTlsError
+from kingbus_node.cluster.transport.tls import PeerTls
 from kingbus_node.raft.errors import ChangeRefusedError
 from kingbus_node.raft.messages import TimeoutNow
 from kingbus_node.retention.controller import RetentionKeeper

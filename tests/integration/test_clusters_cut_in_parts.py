@@ -15,8 +15,8 @@ from stress.chaos.stage import PATIENCE, Stage
 from support.servers.fixtures import Pool
 from support.sites.sites import Sites
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.node_process import NodeProcess
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.waiting import wait_until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.timeout(600)]

@@ -14,9 +14,9 @@ from support.clusters.lab import soon, until
 from kingbus_node.cluster.transport import handshake, hello, transport
 from kingbus_node.cluster.transport.hello import Hello, Purpose
 from kingbus_node.cluster.transport.transport import MAX_HANDSHAKES, MAX_STREAMS, Connected, Transport
-from kingbus_node.config import Address
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.raft.errors import RaftError
+from kingbus_node.util.addresses import Address
 
 
 class End:

@@ -13,8 +13,8 @@ from support.servers.fixtures import Pool
 from support.servers.ingest import SEMI_SYNC, Ingest
 from support.servers.workload import PACKET_LIMIT, Workload
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Options
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.source.reader import SourceState
 
 RELEASES = ("mysql-8.4", "mariadb-10.11", "mariadb-11.8")

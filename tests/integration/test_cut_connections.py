@@ -14,7 +14,7 @@ from support.servers.fixtures import Pool
 from support.servers.proxy import CuttingProxy
 from support.servers.workload import Workload
 
-from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.replication import Upstream, replicate
 from kingbus_node.demo.waiting import wait_until
 

@@ -10,8 +10,8 @@ from support.servers.chain import Chain
 from support.servers.fixtures import Pool
 from support.servers.switching import promote
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import text
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import executed
 from kingbus_node.demo.waiting import wait_until
 

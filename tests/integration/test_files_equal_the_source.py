@@ -11,7 +11,7 @@ from support.servers.files import assert_files_equal
 from support.servers.fixtures import Pool
 from support.servers.raw import environment, remote
 
-from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.waiting import wait_until
 
 

@@ -16,8 +16,8 @@ import pytest
 from support.servers.ensemble import Ensemble
 from support.servers.fixtures import Pool
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.node_process import NodeProcess, Settings
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import executed
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.node import SET_ASIDE

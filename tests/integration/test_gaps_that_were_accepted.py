@@ -9,9 +9,9 @@ from support.servers.chain import Chain
 from support.servers.raw import Dump, dump, file_command
 from support.servers.switching import promote, purge, successor, word
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server, text
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import FilePosition, executed, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.source import names

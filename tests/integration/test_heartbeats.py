@@ -8,8 +8,8 @@ import signal
 import pytest
 from support.servers.chain import Chain
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server, text
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.waiting import wait_until
 
 

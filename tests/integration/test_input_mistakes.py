@@ -7,8 +7,8 @@ import pytest
 from click.testing import CliRunner
 from support.servers.chain import Chain
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cli import main
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.waiting import wait_until
 
 

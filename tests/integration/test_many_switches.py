@@ -6,7 +6,7 @@ import pytest
 from stress.switches import Switches
 from support.servers.fixtures import Pool
 
-from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.binlog.constants import Flavor
 
 SEED = 4
 

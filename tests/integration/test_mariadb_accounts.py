@@ -8,11 +8,12 @@ import pytest
 from support.servers.chain import Chain
 from support.servers.workload import Workload
 
-from kingbus_node.config import Address, Failover, SourceSettings
+from kingbus_node.config import Failover, SourceSettings
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD
 from kingbus_node.failover.managed import Door, ManagedServer
 from kingbus_node.source.connection import SourceConnection
 from kingbus_node.source.errors import Refused
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 
 PLUGINS = ("ed25519", "parsec")

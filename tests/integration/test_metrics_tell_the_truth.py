@@ -17,9 +17,9 @@ from support.servers.fixtures import Pool
 from support.servers.processes import children, command_line
 from support.servers.raw import gtid_command
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect, text
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import executed
 from kingbus_node.demo.waiting import wait_until
 

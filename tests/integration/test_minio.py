@@ -16,10 +16,10 @@ from support.servers.chain import Chain
 from support.servers.minio import Minio, make_certificates
 
 from kingbus_node.archive.bucket import Bucket, BucketError
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cli.app import main
 from kingbus_node.config import ArchiveSettings
 from kingbus_node.demo.ports import ReservedPort
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import Upstream, executed, replicate
 from kingbus_node.demo.waiting import wait_until
 

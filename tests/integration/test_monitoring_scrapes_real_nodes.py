@@ -19,8 +19,8 @@ from support.servers.fixtures import Pool
 from support.servers.semi_sync import OPTIONS
 from support.tools import prometheus
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster.transport.certificates import CERTIFICATE, KEY, make
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.waiting import wait_until
 
 MONITORING = ROOT / "deploy" / "monitoring"

@@ -13,8 +13,9 @@ from support.servers.semi_sync import OPTIONS, variable, wait_for_node
 from support.servers.switching import switched
 from support.servers.workload import Workload
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import text
-from kingbus_node.demo.servers.releases import Flavor, ensure
+from kingbus_node.demo.servers.releases import ensure
 from kingbus_node.demo.servers.replication import FilePosition, Upstream, replicate
 
 TLS = ", SOURCE_SSL = 1, GET_SOURCE_PUBLIC_KEY = 0, SOURCE_COMPRESSION_ALGORITHMS = 'zstd'"

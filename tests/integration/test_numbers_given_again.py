@@ -9,8 +9,8 @@ from support.servers.chain import Chain
 from support.servers.fixtures import Pool
 from support.servers.switching import restart_receiver, restore, snapshot
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server, text
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import executed, wait_caught_up
 
 RESTORED = "aaaaaaaa-0000-0000-0000-000000000001"

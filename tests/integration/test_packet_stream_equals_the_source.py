@@ -19,11 +19,10 @@ from support.servers.fixtures import Pool
 from support.servers.raw import NON_BLOCK, SEND_ANNOTATE_ROWS, Dump, Packet, dump, file_command, gtid_command
 from support.servers.workload import PACKET_LIMIT, Workload
 
-from kingbus_node.binlog.constants import HEADER_LENGTH, EventFlag, EventType, type_name
+from kingbus_node.binlog.constants import HEADER_LENGTH, EventFlag, EventType, Flavor, type_name
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.demo.nodes.node_process import Settings
 from kingbus_node.demo.servers.instance import text
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import executed
 
 HEARTBEAT_V2 = 0x02

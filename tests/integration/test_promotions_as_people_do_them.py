@@ -15,8 +15,8 @@ from support.servers.chain import SOURCE, Chain
 from support.servers.fixtures import Pool
 from support.servers.switching import follow, promote, successor, word
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Options, Server, text
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import FilePosition, Upstream, replicate, wait_caught_up
 
 LOGS = {Flavor.MYSQL: "log-replica-updates", Flavor.MARIADB: "log-slave-updates"}

@@ -16,8 +16,8 @@ from support.servers.passthrough import ONE_WORKER, PASSWORD, SOURCE_PASSWORD, S
 from support.servers.processes import forget_peaks, peak_memory
 from support.servers.switching import successor, switched
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import Upstream, executed, replicate
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.wire.capabilities import Capability

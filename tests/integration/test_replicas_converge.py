@@ -9,9 +9,9 @@ from support.servers.fixtures import Pool
 from support.servers.processes import peak_memory
 from support.servers.workload import PACKET_LIMIT
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import Server
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import FilePosition, Upstream, replicate, status, wait_caught_up
 
 BY_GTID = None

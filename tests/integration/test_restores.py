@@ -22,11 +22,11 @@ from support.servers.object_store import ObjectStore
 from support.servers.shell import Shell
 from support.servers.switching import promote, purge, successor, switched
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, Server, connect
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import Upstream, executed, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 

@@ -17,8 +17,8 @@ from support.servers.documents import blocks
 from support.servers.fixtures import Pool
 from support.servers.switching import begin_binlogs_anew, restore, snapshot
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, Server
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 
 RUNBOOK = "docs/operations.md"

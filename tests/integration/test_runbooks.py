@@ -16,9 +16,9 @@ from support.servers.documents import ROOT, blocks
 from support.servers.fixtures import Pool
 from support.servers.shell import MACHINES, Shell
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import Server
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import Upstream, executed, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 

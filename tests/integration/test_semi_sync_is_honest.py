@@ -14,9 +14,9 @@ from support.servers.ensemble import Ensemble
 from support.servers.fixtures import Pool
 from support.servers.semi_sync import OPTIONS, variable, wait_for_node, wait_without_replicas
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.node_process import Settings
 from kingbus_node.demo.servers.instance import text
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import executed
 from kingbus_node.demo.waiting import wait_until
 

@@ -18,9 +18,9 @@ from support.servers.fixtures import Pool
 from support.servers.shell import MACHINES, Shell
 from support.tools import haproxy
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cli import main
 from kingbus_node.cli.setup.hosts import Common, known_hosts, write
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 

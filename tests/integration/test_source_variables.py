@@ -10,8 +10,8 @@ import pytest
 from support.servers.chain import Chain
 from support.servers.switching import successor, switched
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.source_variables import NODE_VARIABLES, stored_variables

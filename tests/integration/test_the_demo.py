@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.waiting import wait_until
 
 KINGBUS = [sys.executable, "-m", "kingbus_node.cli"]

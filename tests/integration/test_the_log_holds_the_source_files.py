@@ -15,10 +15,9 @@ from support.servers.fixtures import Pool
 from support.servers.ingest import SEMI_SYNC, Ingest, Running
 from support.servers.workload import PACKET_LIMIT, Workload
 
-from kingbus_node.binlog.constants import FIRST_POSITION, HEADER_LENGTH
+from kingbus_node.binlog.constants import FIRST_POSITION, HEADER_LENGTH, Flavor
 from kingbus_node.binlog.scan import EVENT_AT
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, Server
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.source.reader import SourceState
 from kingbus_node.store.entry import Flag

@@ -21,14 +21,14 @@ from support.servers.ingest import Ingest
 from support.servers.switching import promote, purge
 from support.servers.workload import Workload
 
-from kingbus_node.config import Address
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server, text
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import Upstream, executed, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.source.names import comes_after
 from kingbus_node.source.reader import SourceState
+from kingbus_node.util.addresses import Address
 
 
 def copy_of(source: Server, pool: Pool) -> Server:

@@ -13,7 +13,7 @@ from support.servers.ensemble import Ensemble
 from support.servers.fixtures import Pool
 from support.tools.browser import Page, browser
 
-from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.waiting import wait_until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.timeout(600)]

@@ -9,8 +9,8 @@ import pytest
 from support.servers.chain import SOURCE, Chain
 from support.servers.switching import purge, word
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server, text
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import FilePosition, executed, status
 from kingbus_node.demo.waiting import wait_until
 

@@ -15,9 +15,10 @@ from support.servers.files import assert_files_equal
 from support.servers.fixtures import Pool
 from support.servers.workload import Workload
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.node_process import Settings
 from kingbus_node.demo.servers.instance import Options, Server
-from kingbus_node.demo.servers.releases import Flavor, ensure
+from kingbus_node.demo.servers.releases import ensure
 from kingbus_node.demo.servers.replication import Upstream, executed, replicate, wait_caught_up
 
 ENCRYPTED = "binlog encrypted at rest"

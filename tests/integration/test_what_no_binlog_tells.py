@@ -11,11 +11,10 @@ from support.servers.fixtures import Pool
 from support.servers.raw import Dump, dump, file_command, gtid_command
 from support.servers.switching import follow, promote, successor
 
-from kingbus_node.binlog.constants import HEADER_LENGTH, EventType
+from kingbus_node.binlog.constants import HEADER_LENGTH, EventType, Flavor
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.demo.servers.instance import Server, text
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import Upstream, executed, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 

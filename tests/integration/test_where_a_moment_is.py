@@ -19,9 +19,9 @@ from support.servers.chain import Chain
 from support.servers.raw import environment
 from support.servers.switching import successor, switched
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cli.output import utc
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Row, connect, text
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.waiting import wait_until
 
 Place = tuple[str, int]

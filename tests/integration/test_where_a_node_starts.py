@@ -9,8 +9,8 @@ from support.servers.files import assert_files_equal
 from support.servers.fixtures import Pool
 from support.servers.workload import Workload
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import text
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import Upstream, executed, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 

@@ -1,6 +1,7 @@
 """`make test-pods` (root): the deployed operator and real nodes on a real API server, with a real source and replica.
 
-Two long stories, because their parts build on one another. What stands in for the kubelet is described in `support.kube.pods`.
+Two long stories, because their parts build on one another. What stands in for the kubelet is described in
+`support.kube.pods`.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from kube.test_the_deployed_operator import Running, account, installed, started
 from kubernetes.aio.client import Configuration
 from support.kube.api import Namespace, changed, plain
 from support.kube.fake_controllers import delete_claim, delete_now, garbage_collector
@@ -23,7 +25,6 @@ from kingbus_node.demo.servers.replication import Upstream, executed, replicate,
 from kingbus_node.demo.waiting import wait_until
 from kingbus_operator.api.types import Json
 from kingbus_operator.planning.observed import dig
-from kube.test_the_deployed_operator import Running, account, installed, started
 
 __all__ = ["account", "installed"]
 

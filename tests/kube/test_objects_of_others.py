@@ -6,6 +6,7 @@ import asyncio
 from pathlib import Path
 
 import pytest
+from kube.test_the_deployed_operator import account, installed, operator_container, started
 from kubernetes.aio.client import Configuration
 from support.kube.api import Namespace, plain
 
@@ -15,7 +16,6 @@ from kingbus_operator.api.types import Json
 from kingbus_operator.kube import client
 from kingbus_operator.kube.client import Api
 from kingbus_operator.planning.observed import dig
-from kube.test_the_deployed_operator import account, installed, operator_container, started
 
 __all__ = ["account", "installed"]
 

@@ -6,6 +6,7 @@ import asyncio
 from datetime import timedelta
 
 import pytest
+from kube.test_reconciling import Scene, scene, secret
 from support.kube.api import Namespace, eventually
 
 from kingbus_operator.api.types import Json
@@ -15,7 +16,6 @@ from kingbus_operator.kube.resources import RESOURCES, path
 from kingbus_operator.planning.observed import dig
 from kingbus_operator.shell.metrics import Metrics
 from kingbus_operator.shell.reconcile import Reconciler, Settings
-from kube.test_reconciling import Scene, scene, secret
 
 _GROUP = "admissionregistration.k8s.io/v1beta1"
 _IMAGE = "object.spec.template.spec.containers[0].image"

@@ -8,17 +8,17 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from kube.test_reconciling import scene
+from kube.test_the_leader_service import reign
 from support.kube.api import changed, plain, until_allowed
 
-from kingbus_node.config import Address
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.kube.api import ServiceApi
 from kingbus_node.kube.source_service import SourceService
+from kingbus_node.util.addresses import Address
 from kingbus_operator.kube.client import Api
 from kingbus_operator.kube.resources import path
 from kingbus_operator.planning.observed import dig
-from kube.test_reconciling import scene
-from kube.test_the_leader_service import reign
 
 FAILS_OVER = changed(plain(replicas=1), "spec.source.failover", {"mode": "Manual", "candidates": [{"host": "db2"}]})
 DB1, DB2 = Address("db1.test", 3306), Address("db2.test", 3306)

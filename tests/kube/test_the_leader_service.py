@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
+from kube.test_reconciling import scene
 from support.kube.api import Namespace, until_allowed
 from unit.leader.played import PlayedReign
 from unit.source.harness import MemoryLog
@@ -21,7 +22,6 @@ from kingbus_node.kube.leader_service import LeaderService, point
 from kingbus_operator.kube.client import Api
 from kingbus_operator.kube.resources import path
 from kingbus_operator.planning.observed import dig
-from kube.test_reconciling import scene
 
 _DEADLINE = 60.0
 

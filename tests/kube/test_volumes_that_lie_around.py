@@ -6,12 +6,12 @@ import asyncio
 from datetime import timedelta
 
 import pytest
+from kube.test_reconciling import Scene, scene
 from support.kube.api import Namespace, changed, plain
 from support.kube.fake_controllers import set_phase
 
 from kingbus_operator.api.types import Json
 from kingbus_operator.planning.observed import dig
-from kube.test_reconciling import Scene, scene
 
 DELETING = changed(plain(), "spec.storage.reclaim", "Delete")
 

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 from datetime import timedelta
 
+from kube.test_reconciling import HEALTHY, Scene, scene
 from support.kube.api import Namespace, changed, eventually, plain
 from support.kube.fake_controllers import delete_now, kubelet, set_phase, statefulset_controller
 
@@ -13,7 +14,6 @@ from kingbus_operator.api.types import Json
 from kingbus_operator.kube.client import ApiError
 from kingbus_operator.kube.resources import RESOURCES, path
 from kingbus_operator.planning.observed import dig
-from kube.test_reconciling import HEALTHY, Scene, scene
 
 _POLICIES = "admissionregistration.k8s.io/v1"
 

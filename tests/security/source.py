@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from support.clusters.certificates import Authority
 
 from kingbus_node.cluster.options import TlsFiles
-from kingbus_node.config import Address
+from kingbus_node.util.addresses import Address
 from kingbus_node.wire.auth import FULL_AUTH, auth_switch, more_data
 from kingbus_node.wire.capabilities import Capability
 from kingbus_node.wire.handshake import ServerGreeting

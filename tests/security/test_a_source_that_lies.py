@@ -17,13 +17,14 @@ from support.servers.processes import forget_peaks, peak_memory
 from support.servers.semi_sync import OPTIONS
 from support.servers.workload import Workload
 
-from kingbus_node.config import Address, SourceSettings
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.config import SourceSettings
 from kingbus_node.demo.nodes.node_process import NodeProcess
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.source import connection
 from kingbus_node.source.connection import SourceConnection
 from kingbus_node.source.errors import Disconnected
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 from security.forger import Forger, Lie
 from security.lies import LIES

@@ -23,9 +23,9 @@ from support.servers.chain import SOURCE
 from support.servers.fixtures import Pool
 from support.servers.processes import forget_peaks, peak_memory
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import REPLICATION_USER
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.waiting import wait_until
 
 pytestmark = pytest.mark.exec_nodes

@@ -28,12 +28,13 @@ import yaml
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kingbus_node.config import Address, Config, ConfigError, SourceSettings, parse
+from kingbus_node.config import Config, ConfigError, SourceSettings, parse
 from kingbus_node.serve.dump.semisync import Acknowledgements
 from kingbus_node.serve.users import UsersError, load_users
 from kingbus_node.source.checks import Replica, introduce
 from kingbus_node.source.connection import QueryError, Row, SourceConnection
 from kingbus_node.source.errors import SourceError
+from kingbus_node.util.addresses import Address
 from kingbus_node.wire.errors import MalformedError
 
 pytestmark = pytest.mark.fuzz

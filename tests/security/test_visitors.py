@@ -16,8 +16,8 @@ from support.servers.fixtures import Pool
 from support.servers.processes import children, forget_peaks, peak_memory
 from support.servers.raw import dump, file_command
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.waiting import wait_until
 from security.visitors import HARMS, NOBODY, Harm, Visitor
 

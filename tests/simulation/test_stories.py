@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import golden
 import pytest
+from support import golden
 
 from .theatre import STORIES, Theatre
 

@@ -30,8 +30,8 @@ from support.servers.processes import peak_memory
 from support.servers.running import Say, own_pool, teller
 from support.servers.workload import Workload
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.cluster_process import ClusterProcess
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.waiting import wait_until
 
 _BAD = (Fate.LOST, Fate.UNANSWERED, Fate.CUT, Fate.LATE, Fate.CONFLICT, Fate.THROTTLED)

@@ -48,11 +48,10 @@ from support.servers.running import Say, teller
 from support.servers.switching import begin_binlogs_anew, promote
 from support.servers.workload import Workload
 
-from kingbus_node.binlog.constants import HEADER_LENGTH, EventFlag, EventType
+from kingbus_node.binlog.constants import HEADER_LENGTH, EventFlag, EventType, Flavor
 from kingbus_node.binlog.event import Gtid, MariadbGtidEvent
 from kingbus_node.binlog.gtid import GtidSet, format_uuid
 from kingbus_node.demo.servers.instance import Server, text
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import Upstream, executed, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 

@@ -17,8 +17,9 @@ from support.failover.testbed import Stage
 from support.servers.chain import SOURCE
 from support.servers.running import own_pool, teller
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.managed import APPLICATION
-from kingbus_node.demo.servers.releases import RELEASES, Flavor
+from kingbus_node.demo.servers.releases import RELEASES
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.ledger import Ledger
 

@@ -23,7 +23,7 @@ from support.servers.files import assert_files_equal
 from support.servers.processes import peak_memory
 from support.servers.running import Say, own_pool, teller
 
-from kingbus_node.demo.servers.releases import Flavor
+from kingbus_node.binlog.constants import Flavor
 
 _NOISES = 50
 _SECRETS_EVERY = 4

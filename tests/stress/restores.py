@@ -24,10 +24,10 @@ from support.servers.object_store import ObjectStore
 from support.servers.running import own_pool, teller
 from support.servers.switching import promote
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.compare import TableSum, table_sums
 from kingbus_node.demo.servers.instance import Server
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import Upstream, caught_up, executed, replicate, status
 from kingbus_node.demo.waiting import wait_until
 

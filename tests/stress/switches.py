@@ -21,8 +21,8 @@ from support.servers.fixtures import Pool
 from support.servers.running import own_pool, teller
 from support.servers.switching import promote
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import Upstream, replicate, status, wait_caught_up
 
 WRITERS = 3

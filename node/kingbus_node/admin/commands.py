@@ -17,7 +17,7 @@ from kingbus_node.cluster.cluster import Born, Cluster
 from kingbus_node.cluster.forwarding import ByLeader, LeaderlessError, leading
 from kingbus_node.cluster.leader_term import Reign
 from kingbus_node.cluster.members import MemberKind
-from kingbus_node.config import Address, Config
+from kingbus_node.config import Config
 from kingbus_node.failover.controller import Failover
 from kingbus_node.failover.state import Primary, Promoted
 from kingbus_node.ingest.manager import LeaderWork
@@ -32,6 +32,7 @@ from kingbus_node.source.resume import ReadableLog
 from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import LaterError
 from kingbus_node.store.state import FACT_SETTINGS
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import Declined
 from kingbus_node.util.tokens import TokenError, TokenFile
 

@@ -2,8 +2,8 @@
 
 - ``/``, ``/livez``, ``/readyz``, ``/metrics`` and ``/openapi.json`` need no token and reveal nothing private.
 - Everything under ``/v1`` needs the bearer token, if one is configured: see ``auth``.
-- Any node accepts any request. It forwards commands to the leader (`cluster.forwarding`), and merges lists from all nodes
-  (``peers``).
+- Any node accepts any request. It forwards commands to the leader (`cluster.forwarding`), and merges lists from all
+  nodes (``peers``).
 - Errors are RFC 9457 problem details: see ``problems``.
 """
 
@@ -51,13 +51,14 @@ from kingbus_node.admin.views import (
     Status,
 )
 from kingbus_node.cluster.forwarding import LeaderlessError
-from kingbus_node.config import Address, AdminSettings
+from kingbus_node.config import AdminSettings
 from kingbus_node.failover.state import Primary, Promoted
 from kingbus_node.ingest.status import SourceDetails
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.store.errors import LaterError, StoreError
 from kingbus_node.util import pem
 from kingbus_node.util.adapters import adapter
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import Declined
 from kingbus_node.util.files import stamp
 from kingbus_node.util.tokens import TokenError, TokenFile

@@ -29,7 +29,7 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.members import MemberStatus
-from kingbus_node.config import Address, Config
+from kingbus_node.config import Config
 from kingbus_node.failover.protection import Protection
 from kingbus_node.ingest.status import Source, source_view
 from kingbus_node.retention.disconnected_replicas import Losing
@@ -41,6 +41,7 @@ from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import FACT_SOURCE, LogState
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.certificates import first_end
 from kingbus_node.util.standalone import NO_ADDRESS
 

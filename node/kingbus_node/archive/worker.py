@@ -185,7 +185,7 @@ class Archivist:
         found: list[Json] = []
         with contextlib.suppress(ParcelError, ColdObjectError):
             for file in islice(self._opened().parcels.files_before(index, oldest), _FILES):
-                found.append(file.to_row())  # noqa: PERF401 - keeps the files found before an error
+                found.append([*file.to_row()])  # noqa: PERF401 - keeps the files found before an error
         return found
 
     # Writing

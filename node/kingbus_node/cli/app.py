@@ -21,7 +21,7 @@ from kingbus_node.util.startup import limit_blas_threads, loading_modules
 
 _MODULES: Final = {
     "archive": "archive",
-    "binlogs": "binlogs",
+    "binlogs": "binlogs.commands",
     "certs": "certs",
     "completion": "completion",
     "config": "config",
@@ -31,7 +31,7 @@ _MODULES: Final = {
     "members": "cluster",
     "replicas": "replicas",
     "restore": "restore",
-    "setup": "setup",
+    "setup": "setup.command",
     "source": "source",
     "status": "status",
     "verify": "verify",

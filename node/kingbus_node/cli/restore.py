@@ -20,9 +20,10 @@ from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.times import moment
 
 if TYPE_CHECKING:
-    from kingbus_node.config import Address, ServeSettings
+    from kingbus_node.config import ServeSettings
     from kingbus_node.restore.server import Restore
     from kingbus_node.serve.connections import ReplicaReport
+    from kingbus_node.util.addresses import Address
 
 _LOOK: Final = 1.0
 _PORT: Final = 3307
@@ -72,13 +73,15 @@ def restore(
         raise click.UsageError("give only one of --until, --until-gtid and --before-gtid")
     cache_dir = cache_dir or folder
     with needs_node_extra():
-        from kingbus_node.config import Address, ConfigError, load_reading
+        from kingbus_node.config import ConfigError, load_reading
         from kingbus_node.restore.select_archive import parcels_of
-        from kingbus_node.restore.server import Restore, Until
+        from kingbus_node.restore.server import Restore
+        from kingbus_node.restore.target import Until
         from kingbus_node.serve.tls import TlsError
         from kingbus_node.serve.users import UsersError
         from kingbus_node.store.errors import StoreError
         from kingbus_node.util import logging_setup
+        from kingbus_node.util.addresses import Address
         from kingbus_node.util.signals import told_to_end
     if "" in (until_gtid, before_gtid):
         raise click.UsageError("expected a GTID")

@@ -30,7 +30,6 @@ from kingbus_node.cluster.repair import Mender
 from kingbus_node.cluster.transport.handshake import CONNECT_SECONDS
 from kingbus_node.cluster.transport.hello import Hello, Purpose
 from kingbus_node.cluster.transport.transport import StreamHandler, Transport
-from kingbus_node.config import Address
 from kingbus_node.raft.configuration import Configuration, Member, MemberRole
 from kingbus_node.raft.core import Raft
 from kingbus_node.raft.errors import (
@@ -46,6 +45,7 @@ from kingbus_node.store.errors import CorruptLogError
 from kingbus_node.store.log import Log
 from kingbus_node.store.state import FACT_CLUSTER_UUID
 from kingbus_node.store.transfer import CopyError, Staged
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.standalone import NO_ADDRESS
 
 logger = logging.getLogger(__name__)

@@ -7,8 +7,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from kingbus_node.cluster.journal import DEFAULT_MIN_FREE
-from kingbus_node.config import Address, RaftSettings
+from kingbus_node.config import RaftSettings
 from kingbus_node.raft.errors import RaftError
+from kingbus_node.util.addresses import Address
 
 DEFAULT_IN_FLIGHT = 64 << 20
 

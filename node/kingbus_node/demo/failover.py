@@ -18,8 +18,9 @@ from typing import Literal
 from rich.console import Console
 from rich.text import Text
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.managed import APPLICATION, Managed
-from kingbus_node.demo.servers.releases import Flavor, ensure
+from kingbus_node.demo.servers.releases import ensure
 from kingbus_node.demo.show import SERVERS, played
 from kingbus_node.demo.waiting import Timeout, wait_until
 from kingbus_node.demo.workload.ledger import Ledger

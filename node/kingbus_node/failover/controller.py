@@ -27,9 +27,9 @@ from typing import Final
 
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.leader_term import Reign
-from kingbus_node.config import Address, Config, ConfigError, SourceSettings
+from kingbus_node.config import Config, ConfigError, SourceSettings
 from kingbus_node.failover.dry_run import planned_steps
-from kingbus_node.failover.managed import Door, LateError
+from kingbus_node.failover.managed import Door
 from kingbus_node.failover.monitor import Seen
 from kingbus_node.failover.promotion import Progress, Promoting, blocked
 from kingbus_node.failover.protection import (
@@ -43,26 +43,18 @@ from kingbus_node.failover.protection import (
 )
 from kingbus_node.failover.reconciler import Minding
 from kingbus_node.failover.rejoin import rejoin
-from kingbus_node.failover.state import (
-    FACT_FINISHED,
-    FACT_OPENED,
-    FACT_PROMOTION,
-    FACT_PROMOTIONS,
-    FACT_PROTECTED,
-    Primary,
-    Promoted,
-    Promotion,
-    is_primary,
-)
+from kingbus_node.failover.state import FACT_FINISHED, FACT_PROMOTIONS, Primary, Promoted, Promotion, is_primary
 from kingbus_node.failover.topology import WRITTEN, Servers
 from kingbus_node.ingest.manager import LeaderWork
 from kingbus_node.ingest.switch import Switching, explained
 from kingbus_node.raft.errors import ConsensusError, DeadlineError, NotLeaderError, UndecidedError
 from kingbus_node.source.commit_monitor import STALLED
-from kingbus_node.source.errors import SourceError
+from kingbus_node.source.errors import LateError, SourceError
 from kingbus_node.source.resume import ReadableLog
 from kingbus_node.source.settings import is_stopped
 from kingbus_node.store.entry import Json
+from kingbus_node.store.state import FACT_OPENED, FACT_PROMOTION, FACT_PROTECTED
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import Declined
 
 logger = logging.getLogger(__name__)

@@ -6,11 +6,11 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from kingbus_node.config import Address
 from kingbus_node.failover.managed import SERVERS, Look, ManagedServer, Script, Upstream
 from kingbus_node.failover.monitor import Seen
 from kingbus_node.failover.state import Step
 from kingbus_node.failover.topology import Servers
+from kingbus_node.util.addresses import Address
 
 _APPLY_SECONDS: Final = 2
 """How long the candidate gets to catch up. It must be less than `managed.ANSWER`."""

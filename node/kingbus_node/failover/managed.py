@@ -24,13 +24,14 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet, parse_uuid
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
-from kingbus_node.config import Address, SourceSettings
+from kingbus_node.config import SourceSettings
 from kingbus_node.failover import blockers
 from kingbus_node.source.checks import flavor_of, version_number
 from kingbus_node.source.connection import Opened, QueryError, SourceConnection, read_user
-from kingbus_node.source.errors import Disconnected, Refused, SourceError
+from kingbus_node.source.errors import Disconnected, LateError, Refused
 from kingbus_node.source.gtid_owned import parse_gtid_owned
 from kingbus_node.source.reader import STRIDE
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 
 ANSWER: Final = 3.0
@@ -100,10 +101,6 @@ class Door(StrEnum):
     CLOSED = "closed"
     READABLE = "readable"
     OPEN = "open"
-
-
-class LateError(SourceError):
-    """A change missed its deadline and was not made, because another node may be the leader by now."""
 
 
 @dataclass(frozen=True, slots=True)

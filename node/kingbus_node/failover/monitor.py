@@ -10,10 +10,11 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
-from kingbus_node.config import Address, SourceSettings
+from kingbus_node.config import SourceSettings
 from kingbus_node.failover.managed import Look, ManagedServer
 from kingbus_node.source.connection import Line, QueryError
 from kingbus_node.source.errors import SourceError
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 
 logger = logging.getLogger(__name__)

@@ -13,7 +13,6 @@ from http import HTTPStatus
 from typing import Final
 
 from kingbus_node.cluster.leader_term import Reign
-from kingbus_node.config import Address
 from kingbus_node.failover.managed import COMMITS, LOCKED, Door, ManagedServer
 from kingbus_node.failover.protection import listed, why_not_replica
 from kingbus_node.failover.rejoin import rejoin
@@ -21,8 +20,6 @@ from kingbus_node.failover.state import (
     FACT_EVENTS,
     FACT_FINISHED,
     FACT_NEXT,
-    FACT_OPENED,
-    FACT_PROTECTED,
     FACT_RESTING,
     FACT_UPSTREAM,
     Promotion,
@@ -36,6 +33,8 @@ from kingbus_node.source.connection import QueryError
 from kingbus_node.source.errors import Disconnected, SourceError
 from kingbus_node.source.reader import SourceState
 from kingbus_node.store.entry import Json
+from kingbus_node.store.state import FACT_OPENED, FACT_PROTECTED
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import Declined
 
 logger = logging.getLogger(__name__)

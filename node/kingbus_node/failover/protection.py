@@ -12,11 +12,11 @@ from typing import Final, Literal
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet
-from kingbus_node.config import Address
 from kingbus_node.failover.managed import BEGINS_CLOSED, Door, Look, Upstream
 from kingbus_node.failover.monitor import Seen
 from kingbus_node.source.resume import never_logged
 from kingbus_node.store.state import FACT_CLUSTER_UUID, LogState
+from kingbus_node.util.addresses import Address
 
 State = Literal["off", "protected", "unprotected"]
 

@@ -17,11 +17,10 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.leader_term import Reign
-from kingbus_node.config import Address
 from kingbus_node.failover.managed import Door, Look
 from kingbus_node.failover.promotion import Progress, Promoting
 from kingbus_node.failover.protection import FACT_LACK, listed, why_open
-from kingbus_node.failover.state import FACT_NEXT, FACT_OPENED, FACT_PROTECTED, Promotion, events_of
+from kingbus_node.failover.state import FACT_NEXT, Promotion, events_of
 from kingbus_node.failover.topology import Servers
 from kingbus_node.ingest.manager import LeaderWork
 from kingbus_node.source.errors import Refused, SourceError
@@ -29,6 +28,8 @@ from kingbus_node.source.reader import SourceState
 from kingbus_node.source.resume import known_identity
 from kingbus_node.source.settings import accepted_missing, is_stopped
 from kingbus_node.store.entry import Json
+from kingbus_node.store.state import FACT_OPENED, FACT_PROTECTED
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import Declined
 
 logger = logging.getLogger(__name__)

@@ -5,13 +5,13 @@ from __future__ import annotations
 from http import HTTPStatus
 
 from kingbus_node.cluster.leader_term import Reign
-from kingbus_node.config import Address
 from kingbus_node.failover.managed import LOCKED, Look, ManagedServer, Upstream
 from kingbus_node.failover.protection import why_not_replica
 from kingbus_node.failover.topology import Servers
 from kingbus_node.serve.users import clear_password
 from kingbus_node.source.connection import QueryError
 from kingbus_node.source.resume import known_identity
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import Declined
 
 

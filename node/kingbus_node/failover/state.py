@@ -11,18 +11,13 @@ from kingbus_node.failover.managed import Look
 from kingbus_node.failover.protection import Candidate, Protection
 from kingbus_node.source import settings
 from kingbus_node.store.entry import Json
+from kingbus_node.store.state import FACT_OPENED, FACT_PROMOTION
 
-FACT_PROMOTION: Final = "promotion"
-"""The promotion in progress: see `Promotion`."""
 FACT_PROMOTIONS: Final = "promotions"
 """The number of promotions requested so far."""
 FACT_NEXT: Final = "next_sources"
 """Servers that were about to become the source since one was last made writable. If the metadata names one of them as
 the source, it must be made writable, whatever happened to its promotion.
-"""
-FACT_OPENED: Final = "opened"
-"""``{"server": …}`` for the server last made writable; false while none is. ``"closing": true`` is added while a
-switchover makes it read-only: load balancers still route to it, and a later leader knows that Kingbus did that.
 """
 FACT_FINISHED: Final = "finished_promotion"
 """``[number, to, former, Unix seconds]`` of the last promotion that succeeded, to recognise a repeated command."""
@@ -30,8 +25,6 @@ FACT_EVENTS: Final = "events"
 """Whether the source runs the event scheduler. The next source will do the same."""
 FACT_RESTING: Final = "resting_events"
 """The scheduled events that are not enabled on the source. They stay disabled on the next source."""
-FACT_PROTECTED: Final = "protected"
-"""Servers on which no client can have seen a commit succeed that is not in the log."""
 FACT_UPSTREAM: Final = "upstream"
 """The address and account with which a candidate last replicated from this cluster."""
 

@@ -12,7 +12,7 @@ from typing import Final
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.leader_term import Reign
-from kingbus_node.config import Address, Config, SourceSettings
+from kingbus_node.config import Config, SourceSettings
 from kingbus_node.failover.managed import FILTERED, Look, ManagedServer, Upstream
 from kingbus_node.failover.monitor import Seen, Watching
 from kingbus_node.failover.protection import (
@@ -26,14 +26,15 @@ from kingbus_node.failover.protection import (
     listed,
     troubles_of_candidate,
 )
-from kingbus_node.failover.state import FACT_PROMOTION, FACT_PROTECTED, FACT_UPSTREAM, Promotion
+from kingbus_node.failover.state import FACT_UPSTREAM, Promotion
 from kingbus_node.ingest.manager import LeaderWork
 from kingbus_node.raft.errors import DeadlineError
 from kingbus_node.source.reader import SourceState
 from kingbus_node.source.resume import ReadableLog, known_identity, never_logged
 from kingbus_node.source.settings import first_endpoint, managed
 from kingbus_node.store.entry import Json
-from kingbus_node.store.state import FACT_CLUSTER_UUID, LogState
+from kingbus_node.store.state import FACT_CLUSTER_UUID, FACT_PROMOTION, FACT_PROTECTED, LogState
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import Declined
 
 _GLANCE: Final = 0.005

@@ -5,8 +5,8 @@ The rules:
 1. Work starts when the leader term's first entry is committed, so that all earlier commits are known here. The leader
    cancels any transaction that its predecessor left open, proposes missing cluster metadata, and starts a new reader at
    the end of the committed log. Simulation: ``leave-open``, seed 3; ``read-at-once``, seed 10.
-2. After the term ends, its reader's proposals are rejected (see `cluster.leader_term`) and the reader is not notified of
-   commits, because another leader may fill an index that it proposed. So it never acknowledges an uncommitted event.
+2. After the term ends, its reader's proposals are rejected (see `cluster.leader_term`) and the reader is not notified
+   of commits, because another leader may fill an index that it proposed. So it never acknowledges an uncommitted event.
    Its thread is stopped shortly afterwards. Simulation: ``read-on``, seed 24.
 3. A reader is never reused in another term, because its view of the log may be stale. Within a term, a new reader
    starts only after the previous one has ended, so that their proposals cannot interleave.
@@ -33,7 +33,6 @@ from kingbus_node.cluster.feed import Feed
 from kingbus_node.cluster.leader_term import Reign
 from kingbus_node.cluster.metadata import Facts
 from kingbus_node.config import Config, ConfigError, SourceSettings
-from kingbus_node.failover.state import FACT_PROMOTION, FACT_PROTECTED
 from kingbus_node.ingest.source_probe import Witness
 from kingbus_node.ingest.variable_refresh import VariableRefresher
 from kingbus_node.raft.errors import (
@@ -60,7 +59,7 @@ from kingbus_node.source.settings import (
 from kingbus_node.source.variables import row_logging_warnings
 from kingbus_node.store.entry import Entry, Json, Kind
 from kingbus_node.store.source_variables import stored_variables
-from kingbus_node.store.state import FACT_CLUSTER_UUID, FACT_SETTINGS, FACT_UNTOLD
+from kingbus_node.store.state import FACT_CLUSTER_UUID, FACT_PROMOTION, FACT_PROTECTED, FACT_SETTINGS, FACT_UNTOLD
 from kingbus_node.util.backoff import Backoff
 
 logger = logging.getLogger(__name__)

@@ -13,13 +13,14 @@ from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
-from kingbus_node.config import Address, SourceSettings
+from kingbus_node.config import SourceSettings
 from kingbus_node.source.checks import Replica, SourceFacts, dump_beside, introduce, with_oldest
 from kingbus_node.source.connection import QueryError, SourceConnection
 from kingbus_node.source.errors import Disconnected, Refused, SourceError
 from kingbus_node.source.gtid_reuse import given_again
 from kingbus_node.source.resume import ReadableLog, lacking, position_in, purged_at, purged_behind
 from kingbus_node.store.errors import StoreError
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 
 logger = logging.getLogger(__name__)

@@ -25,7 +25,7 @@ from typing import Final, TypeVar
 from kingbus_node.binlog.constants import FIRST_POSITION
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
-from kingbus_node.config import Address, SourceSettings
+from kingbus_node.config import SourceSettings
 from kingbus_node.source.checks import IDENTITY_VARIABLES, clock_offset_of, gtid_position
 from kingbus_node.source.connection import Line, QueryError, SourceConnection
 from kingbus_node.source.errors import Refused, SourceError
@@ -35,6 +35,7 @@ from kingbus_node.source.resume import ReadableLog, known_identity
 from kingbus_node.source.settings import accepted_missing
 from kingbus_node.store.entry import Json
 from kingbus_node.store.state import FACT_SOURCE, FACT_UNTOLD, LogState
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 
 T = TypeVar("T")

@@ -16,8 +16,6 @@ from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.forwarding import undecided
 from kingbus_node.cluster.leader_term import Reign
 from kingbus_node.config import Config, ConfigError
-from kingbus_node.failover.managed import LateError
-from kingbus_node.failover.state import FACT_OPENED
 from kingbus_node.ingest.manager import LeaderWork
 from kingbus_node.ingest.preflight import LogEnd, Survey, reused, survey
 from kingbus_node.raft.errors import (
@@ -32,12 +30,12 @@ from kingbus_node.retention.controller import PurgeUnfinishedError
 from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.source import settings
 from kingbus_node.source.checks import OWN_REPLICA, Replica
-from kingbus_node.source.errors import Disconnected, SourceError
+from kingbus_node.source.errors import Disconnected, LateError, SourceError
 from kingbus_node.source.errors import Refused as SourceRefused
 from kingbus_node.source.resume import ReadableLog, forgotten, known_identity, never_logged
 from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import UnknownLogError
-from kingbus_node.store.state import FACT_CLUSTER_UUID, FACT_SETTINGS, LogState
+from kingbus_node.store.state import FACT_CLUSTER_UUID, FACT_OPENED, FACT_SETTINGS, LogState
 from kingbus_node.util.errors import Declined
 
 logger = logging.getLogger(__name__)

@@ -15,9 +15,9 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from kingbus_node.cluster.leader_term import Reign
-from kingbus_node.config import Address
 from kingbus_node.kube.api import ApiError, Json, ServiceApi
 from kingbus_node.kube.leader_service import MANAGER, Services, in_term, term_of
+from kingbus_node.util.addresses import Address
 
 logger = logging.getLogger(__name__)
 

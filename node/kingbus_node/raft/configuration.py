@@ -5,8 +5,8 @@ has the entry, committed or not (4.1). Changes add or remove one voter at a time
 configuration overlaps any majority of the new one. ``Leadership._check_change`` explains the one exception.
 
 A member is identified by its advertised address. On Kubernetes that is the pod's DNS name, which outlives its IP. The
-member's *incarnation* identifies the data directory at that address: see ``incarnation``. An incarnation that has lost its
-vote is *retired*: the log records it, and it never votes again.
+member's *incarnation* identifies the data directory at that address: see ``incarnation``. An incarnation that has lost
+its vote is *retired*: the log records it, and it never votes again.
 """
 
 from __future__ import annotations

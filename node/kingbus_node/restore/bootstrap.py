@@ -32,7 +32,6 @@ from kingbus_node.archive.catalog import Parcels
 from kingbus_node.archive.format import About, ParcelError, headers_in
 from kingbus_node.cluster.cluster import CLAIM_SECONDS, Cluster
 from kingbus_node.config import Config
-from kingbus_node.failover.state import FACT_OPENED, FACT_PROMOTION, FACT_PROTECTED
 from kingbus_node.ingest.switch import PATIENCE, explained
 from kingbus_node.raft.configuration import Configuration, Member
 from kingbus_node.restore.select_archive import parcels_of
@@ -40,7 +39,15 @@ from kingbus_node.source import settings
 from kingbus_node.store.entry import Entry, Flag, Json, Kind, Meta, parse, prepare
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.log import Log
-from kingbus_node.store.state import FACT_ARCHIVE, FACT_CLUSTER_UUID, FACT_SETTINGS, LogState
+from kingbus_node.store.state import (
+    FACT_ARCHIVE,
+    FACT_CLUSTER_UUID,
+    FACT_OPENED,
+    FACT_PROMOTION,
+    FACT_PROTECTED,
+    FACT_SETTINGS,
+    LogState,
+)
 from kingbus_node.store.transfer import stage
 from kingbus_node.util.errors import Declined
 

@@ -44,7 +44,8 @@ class SessionFacts:
     def text(self, *names: str) -> str | None:
         """Return the first of the user variables `names` that is not NULL, as text, or None.
 
-        Pass the new name before the old one: ``session_state.text("source_binlog_checksum", "master_binlog_checksum")``.
+        Pass the new name before the old one: ``session_state.text("source_binlog_checksum",
+          "master_binlog_checksum")``.
         """
         for name in names:
             value = self.user_variables.get(name)

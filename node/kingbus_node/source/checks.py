@@ -18,12 +18,13 @@ from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
-from kingbus_node.config import Address, SourceSettings
+from kingbus_node.config import SourceSettings
 from kingbus_node.source.connection import NO_PRIVILEGE, UNKNOWN_VARIABLE, QueryError, Row, SourceConnection
 from kingbus_node.source.errors import Disconnected, Refused
 from kingbus_node.source.gtid_owned import parse_gtid_owned
 from kingbus_node.source.link import DumpSocket
 from kingbus_node.source.requests import register_slave
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 
 MARIADB_CAPABILITY: Final = 4

@@ -28,12 +28,13 @@ from pymysql.connections import Connection
 from pymysql.constants import CLIENT, COMMAND, CR, ER
 from pymysql.protocol import MysqlPacket
 
-from kingbus_node.config import Address, SourceSettings, SourceTls
+from kingbus_node.config import SourceSettings, SourceTls
 from kingbus_node.source.compression import FLAGS, LEVEL, CompressedStream, choose
 from kingbus_node.source.errors import Disconnected, Refused, SourceError, Stopped
 from kingbus_node.source.link import DumpSocket
 from kingbus_node.source.login import CachingSha2, Forgotten, Parsec, Sha256
 from kingbus_node.util import pem, text_files
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.tls_errors import forget_tls_errors
 from kingbus_node.util.wakeup import Wakeup
 from kingbus_node.wire.capabilities import Capability

@@ -55,3 +55,7 @@ class SourceEnd(SourceError):
 
 class Stopped(SourceError):
     """A stop request that interrupted a wait."""
+
+
+class LateError(SourceError):
+    """A change missed its deadline and was not made, because another node may be the leader by now."""

@@ -30,7 +30,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet, executed_set
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
-from kingbus_node.config import Address, SourceSettings
+from kingbus_node.config import SourceSettings
 from kingbus_node.raft.errors import (
     ConsensusError,
     NoRoomError,
@@ -97,6 +97,7 @@ from kingbus_node.store.state import (
     LogState,
     accepted_purged,
 )
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.backoff import Backoff
 from kingbus_node.util.wakeup import Wakeup
 from kingbus_node.wire.errors import ErrorCode

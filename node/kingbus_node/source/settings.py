@@ -21,9 +21,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final, get_args
 
-from kingbus_node.config import Address, Config, ConfigError, SourceSettings, TlsMode, with_source
+from kingbus_node.config import Config, ConfigError, SourceSettings, TlsMode, with_source
 from kingbus_node.store.entry import Json
 from kingbus_node.store.state import FACT_SETTINGS
+from kingbus_node.util.addresses import Address
 
 GIVEN_UP: Final = "given_up"
 """An optional key in `FACT_SETTINGS`: see `given_up`."""

@@ -45,6 +45,11 @@ FACT_UNTOLD = "untold"  # the current source's unlogged GTIDs: see `ingest.sourc
 # {"cluster", "parts", "foreign"}: the cluster that writes to the newest of these `archive.catalog.Part`s, and the URL
 # at which another history was found. Nothing is ever stored at that URL again.
 FACT_ARCHIVE = "archive"
+FACT_PROMOTION = "promotion"  # the promotion in progress: see `failover.state.Promotion`
+FACT_PROTECTED = "protected"  # servers on which no client can have seen a commit succeed that is not in the log
+# {"server": …} for the server last made writable; false while none is. "closing": true is added while a switchover
+# makes it read-only: load balancers still route to it, and a later leader knows that Kingbus did that.
+FACT_OPENED = "opened"
 FACT_CLUSTER_UUID = "cluster_uuid"  # the server_uuid that the cluster presents to replicas and to the source
 
 

@@ -1,7 +1,7 @@
 """Collects the programs of a local cluster in one cached folder.
 
-Kubernetes and etcd are those of `support.kube.binaries`. containerd, the CNI plugins, runc and nft come from Debian. CoreDNS
-and the pause container are built with Go, because no package has a suitable version.
+Kubernetes and etcd are those of `support.kube.binaries`. containerd, the CNI plugins, runc and nft come from Debian.
+CoreDNS and the pause container are built with Go, because no package has a suitable version.
 """
 
 from __future__ import annotations

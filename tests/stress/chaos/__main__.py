@@ -22,14 +22,14 @@ from contextlib import ExitStack
 from datetime import UTC, datetime
 from pathlib import Path
 
+from support.servers.running import Say, own_pool, teller
+from support.sites.sites import Sites
+
+from kingbus_node.binlog.constants import Flavor
 from stress.chaos.faults import FAULTS
 from stress.chaos.play import deck, play, select
 from stress.chaos.report import Round, Run, table, write_into
 from stress.chaos.stage import Stage
-from support.servers.running import Say, own_pool, teller
-from support.sites.sites import Sites
-
-from kingbus_node.demo.servers.releases import Flavor
 
 _ROUNDS_OF_A_CLUSTER = 40  # then another one begins: binlogs get long, and comparing them, too
 

@@ -11,10 +11,10 @@ from contextlib import closing, contextmanager, suppress
 import pymysql
 from pymysql.connections import Connection
 from pymysql.cursors import Cursor
-from stress.chaos.record import Row, Told, Transaction
 from support.servers.repeating import repeating
 
 from kingbus_node.demo.servers.instance import Server, text
+from stress.chaos.record import Row, Told, Transaction
 
 TABLE = "CREATE TABLE chaos.told (client INT, number INT, part INT, t VARCHAR(4000), KEY (client, number))"
 """Without a unique key: what comes twice is to be seen."""

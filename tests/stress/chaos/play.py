@@ -7,13 +7,12 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 
+from kingbus_node.demo.waiting import wait_until
 from stress.chaos.clients import rows_of
 from stress.chaos.faults import FAULTS, Scene, Touches
 from stress.chaos.record import Told, Verdict, compare
 from stress.chaos.report import Round
 from stress.chaos.stage import PATIENCE, Stage
-
-from kingbus_node.demo.waiting import wait_until
 
 _LEAST = 40  # transactions that a round is about: a slow machine takes longer for them
 _HOLD = (0.5, 3.0, 7.0)  # seconds: less than an election takes, and more than until a node that is cut off says so

@@ -13,7 +13,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from stress.chaos.clients import TABLE, Arrivals, Clients
 from support.clusters.certificates import Authority
 from support.servers.chain import SOURCE
 from support.servers.ensemble import Ensemble
@@ -24,12 +23,13 @@ from support.servers.switching import restart_receiver
 from support.servers.workload import Workload
 from support.sites.sites import Sites
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.forwarder import Forwarder
 from kingbus_node.demo.nodes.node_process import NodeProcess, Settings
 from kingbus_node.demo.servers.instance import Options
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import Upstream, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
+from stress.chaos.clients import TABLE, Arrivals, Clients
 
 PATIENCE = 120.0
 _NET_TIMEOUT = 10  # seconds of silence after which the replica connects anew; servers come with 60

@@ -14,10 +14,10 @@ from pathlib import Path
 
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.options import ClusterOptions
-from kingbus_node.config import Address
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.store.entry import Entry, Kind, Meta
 from kingbus_node.store.log import Log
+from kingbus_node.util.addresses import Address
 from support.clusters.network import Network
 from support.clusters.together import belong_together
 

@@ -1,5 +1,5 @@
-"""One node as a process of its own, which writes whenever it leads: ``python -m support.clusters.member DIRECTORY NAME ADDRESS
-PORT``.
+"""One node as a process of its own, which writes whenever it leads: ``python -m support.clusters.member DIRECTORY NAME
+ADDRESS PORT``.
 
 On its standard output it says ``committed TEXT`` for every note that it saw committed, and nothing else. It ends with
 its standard input.
@@ -16,12 +16,12 @@ from pathlib import Path
 
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.options import ClusterOptions
-from kingbus_node.config import Address
 from kingbus_node.raft.errors import (
     ConsensusClosedError,
     ConsensusError,
 )
 from kingbus_node.store.log import Log
+from kingbus_node.util.addresses import Address
 from support.clusters.lab import PATIENCE, note
 
 

@@ -13,14 +13,13 @@ import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 
-from support.failover.testbed import Refusal, Stage, asked, order
-from support.servers.raw import dumping, file_command, read_packet
-
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.managed import APPLICATION
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.waiting import wait_until
+from support.failover.testbed import Refusal, Stage, asked, order
+from support.servers.raw import dumping, file_command, read_packet
 
 Fault = Callable[[Stage, Server, random.Random], None]
 """The `Server` argument is the source."""

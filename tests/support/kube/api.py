@@ -11,7 +11,6 @@ from typing import TypeVar
 
 import pytest
 from kubernetes.aio.client import Configuration
-from support.kube.control_plane import ControlPlane
 
 from kingbus_operator.api import API_VERSION, KIND
 from kingbus_operator.api.crd import definition
@@ -19,6 +18,7 @@ from kingbus_operator.api.types import Json
 from kingbus_operator.kube.client import Api, ApiError
 from kingbus_operator.kube.resources import RESOURCES
 from kingbus_operator.planning.observed import dig
+from support.kube.control_plane import ControlPlane
 
 _T = TypeVar("_T")
 _FURTHER = {

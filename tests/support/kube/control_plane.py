@@ -24,9 +24,9 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from kubernetes.aio.client import Configuration
-from support.kube.binaries import APISERVER_OPTIONS, Binaries
 
 from kingbus_node.demo.ports import ReservedPort
+from support.kube.binaries import APISERVER_OPTIONS, Binaries
 
 DEADLINE = 180.0
 

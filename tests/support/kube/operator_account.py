@@ -6,15 +6,15 @@ import functools
 
 import yaml
 from kubernetes.aio.client import Configuration
-from support.kube.api import until_allowed
-from support.kube.control_plane import ControlPlane
-from support.paths import ROOT
 
 from kingbus_operator.api import KIND
 from kingbus_operator.api.types import Json
 from kingbus_operator.kube.client import Api, ApiError
 from kingbus_operator.kube.resources import RESOURCES, path
 from kingbus_operator.planning.observed import dig
+from support.kube.api import until_allowed
+from support.kube.control_plane import ControlPlane
+from support.paths import ROOT
 
 MANIFESTS = ROOT / "deploy" / "kustomize"
 NAMESPACE = "kingbus-system"

@@ -22,14 +22,13 @@ from datetime import UTC, datetime
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from support.kube.api import Namespace
-from support.kube.fake_controllers import delete_now, ensure_claim
-from support.manifests import containers, mapping, mappings
-
 from kingbus_operator.api.types import Json
 from kingbus_operator.kube.client import Api, ApiError
 from kingbus_operator.kube.nodes import HttpNodes, NodeError, Target
 from kingbus_operator.planning.observed import dig, number
+from support.kube.api import Namespace
+from support.kube.fake_controllers import delete_now, ensure_claim
+from support.manifests import containers, mapping, mappings
 
 NAME = "orders"
 MOST = 7

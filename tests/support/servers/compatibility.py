@@ -15,8 +15,8 @@ from pathlib import Path
 
 import pytest
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server
-from kingbus_node.demo.servers.releases import Flavor
 
 Note = Callable[[str, str, str], None]
 """Called with client, mode and source."""

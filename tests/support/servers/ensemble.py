@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.cluster_process import ClusterProcess
 from kingbus_node.demo.nodes.node_process import NodeProcess, Place, Settings
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import Options, Server
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.servers.replication import Upstream, executed, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from support.servers.chain import SOURCE, Chain

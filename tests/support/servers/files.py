@@ -7,8 +7,8 @@ import itertools
 import tempfile
 from pathlib import Path
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import text
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.waiting import wait_until
 from support.servers.chain import Chain
 from support.servers.raw import NotServedError, fetch_files

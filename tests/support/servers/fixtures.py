@@ -11,10 +11,11 @@ from pathlib import Path
 
 import pytest
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.cluster_process import ClusterProcess
 from kingbus_node.demo.nodes.node_process import Listening, NodeProcess, Place, Settings, execute
 from kingbus_node.demo.servers.instance import Options, Server
-from kingbus_node.demo.servers.releases import Flavor, ensure
+from kingbus_node.demo.servers.releases import ensure
 from support.servers import preloaded
 from support.servers.keys import install_keys
 from support.servers.proxy import CuttingProxy
@@ -45,7 +46,9 @@ class Pool:
         self._clusters = 0
 
     def server(self, release: str, options: Options | None = None, port: int | None = None) -> Server:
-        """A running server of a release of `kingbus_node.demo.servers.releases.RELEASES`, on a free port if none is given."""
+        """A running server of a release of `kingbus_node.demo.servers.releases.RELEASES`, on a free port if none is
+        given.
+        """
         server_id = len(self._servers) + 1
         folder = self.folder / f"{release}-{server_id}"
         binaries = ensure(release)

@@ -7,16 +7,17 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from support.single_node import lead_alone
 
-from kingbus_node.config import Address, SourceSettings
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.config import SourceSettings
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, Server
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.source.checks import Replica
 from kingbus_node.source.reader import SourceReader, SourceState, SourceStatus
 from kingbus_node.store.entry import CONTINUATION, OFFSET_MASK, Flag, Kind
 from kingbus_node.store.log import Log
+from kingbus_node.util.addresses import Address
+from support.single_node import lead_alone
 
 UUID = "77777777-e697-11f1-8268-02fc00000001"
 IN_USE = 21

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Options, Server
-from kingbus_node.demo.servers.releases import Flavor
 from kingbus_node.demo.waiting import wait_until
 
 NEVER = 3_600_000  # milliseconds until the source would give up waiting

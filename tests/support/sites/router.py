@@ -1,4 +1,5 @@
-"""Carries IP packets between network namespaces: ``python -m support.sites.router NAME=NAMESPACE=ADDRESS...``, root only.
+"""Carries IP packets between network namespaces: ``python -m support.sites.router NAME=NAMESPACE=ADDRESS...``, root
+only.
 
 In each namespace it makes a TUN device (the kernel's Documentation/networking/tuntap.rst) named ``line``: what is sent
 there comes to this program, and arrives in the namespace that has the target's address when its time has come. Linux

@@ -38,7 +38,7 @@ WHERE = {
     selectors.EpollSelector: ("select",),
     os: ("fdatasync", "fsync"),
 }
-TESTS = str(Path(__file__).resolve().parents[1]) + os.sep
+TESTS = str(Path(__file__).resolve().parents[2]) + os.sep
 
 
 def runs_tests() -> bool:

@@ -26,9 +26,10 @@ from kingbus_node.admin.http import AdminError, AdminServer
 from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.views import Readiness
 from kingbus_node.cluster.forwarding import LeaderlessError
-from kingbus_node.config import Address, AdminSettings, AdminTls
+from kingbus_node.config import AdminSettings, AdminTls
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.ingest.status import Source
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import Declined
 
 

@@ -17,8 +17,9 @@ from unit.admin.test_admin_http import NOBODY
 from kingbus_node.admin import http
 from kingbus_node.admin.http import AdminServer
 from kingbus_node.admin.metrics import Metrics
-from kingbus_node.config import Address, AdminSettings, AdminTls
+from kingbus_node.config import AdminSettings, AdminTls
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.util.addresses import Address
 
 _DEADLINE = 60.0
 

@@ -6,7 +6,7 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-import golden
+from support import golden
 from support.paths import ROOT
 from unit.admin.fakes import FakeNode, FakeOrders
 

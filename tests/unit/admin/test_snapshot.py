@@ -6,10 +6,10 @@ import pytest
 
 from kingbus_node.admin.status import bytes_after, ends_of, source_unknown, told_by_leader, told_to_followers
 from kingbus_node.admin.views import Binlog
-from kingbus_node.config import Address
 from kingbus_node.ingest.status import source_view
 from kingbus_node.source.reader import SourceState, SourceStatus
 from kingbus_node.store.state import FACT_SETTINGS, LogState
+from kingbus_node.util.addresses import Address
 
 FILES = [Binlog("b.000001", 500, True), Binlog("b.000002", 800, True), Binlog("b.000003", 1000, False)]
 

@@ -22,7 +22,7 @@ from kingbus_node.archive.existing import ExistingArchives
 from kingbus_node.archive.format import Keys
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.options import ClusterOptions
-from kingbus_node.config import Address, ArchiveSettings, Config, parse
+from kingbus_node.config import ArchiveSettings, Config, parse
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.configuration import Configuration, Member
 from kingbus_node.restore import bootstrap
@@ -33,6 +33,7 @@ from kingbus_node.source.settings import is_stopped
 from kingbus_node.store.entry import Entry, Json, Kind, Meta
 from kingbus_node.store.log import Log
 from kingbus_node.store.transfer import Staged, offers, stage
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import Declined
 
 ORDER = Birth(from_archive=True, cluster_id="new", voters=3)

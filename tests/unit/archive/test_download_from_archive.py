@@ -10,8 +10,9 @@ from unit.admin.fakes import FakeNode, FakeOrders
 
 from kingbus_node.admin.http import AdminServer
 from kingbus_node.admin.metrics import Metrics
-from kingbus_node.config import Address, AdminSettings
+from kingbus_node.config import AdminSettings
 from kingbus_node.store.errors import LaterError
+from kingbus_node.util.addresses import Address
 
 
 class FailingNode(FakeNode):

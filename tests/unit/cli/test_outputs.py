@@ -9,9 +9,9 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 
-import golden
 import pytest
 from click.testing import CliRunner
+from support import golden
 from unit.admin.fakes import AWAY, REPLICA, STATUS, FakeNode, FakeOrders
 from unit.admin.test_admin_http import serving
 

@@ -7,7 +7,7 @@ import shlex
 from collections.abc import Iterator
 
 import click
-import golden
+from support import golden
 from support.paths import ROOT
 
 from kingbus_node.cli import main

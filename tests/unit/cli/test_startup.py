@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-ON_FIRST_USE = {"cryptography.x509", "obstore", "rich", "kingbus_node.archive", "kingbus_node.cli.status"}
+ON_FIRST_USE = {"cryptography.x509", "obstore", "rich", "kingbus_node.archive.client", "kingbus_node.cli.status"}
 
 
 @pytest.mark.parametrize(

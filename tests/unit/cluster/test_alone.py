@@ -18,7 +18,6 @@ from kingbus_node.admin import status as admin_status
 from kingbus_node.cluster import cluster as clusters
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.options import ClusterOptions
-from kingbus_node.config import Address
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.configuration import Configuration, Member
 from kingbus_node.raft.errors import (
@@ -31,6 +30,7 @@ from kingbus_node.store.entry import Entry, Kind, Meta
 from kingbus_node.store.errors import InvalidEntryError
 from kingbus_node.store.install import IDENTITY_NAME
 from kingbus_node.store.log import Log
+from kingbus_node.util.addresses import Address
 
 
 def soon() -> float:

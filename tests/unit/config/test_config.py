@@ -9,7 +9,8 @@ import pytest
 import yaml
 from support.paths import ROOT
 
-from kingbus_node.config import Address, Config, ConfigError, host_name, load, parse, parse_duration, parse_size
+from kingbus_node.config import Config, ConfigError, host_name, load, parse, parse_duration, parse_size
+from kingbus_node.util.addresses import Address
 
 BASE = Path("/etc/kingbus")
 SMALLEST: dict[str, object] = {"source": {"endpoints": ["db:3306"], "user": "repl"}}

@@ -9,7 +9,8 @@ import yaml
 from support.saved_files import in_every_encoding
 
 from kingbus_node import config as module
-from kingbus_node.config import Address, ConfigError, load, parse, with_source
+from kingbus_node.config import ConfigError, load, parse, with_source
+from kingbus_node.util.addresses import Address
 
 SOURCE = "source: {endpoints: [db:3306], user: u}\n"
 A, B = "3e11fa47-71ca-11e1-9e33-c80aa9429562", "4e11fa47-71ca-11e1-9e33-c80aa9429562"

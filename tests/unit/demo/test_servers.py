@@ -8,8 +8,9 @@ from pathlib import Path
 import pytest
 
 from kingbus_node.demo.servers import conda, releases
+from kingbus_node.demo.servers.__main__ import main
 from kingbus_node.demo.servers.packages import PackageError
-from kingbus_node.demo.servers.releases import RELEASES, ServerMissing, cache_folder, ensure, main
+from kingbus_node.demo.servers.releases import RELEASES, ServerMissing, cache_folder, ensure
 
 
 @pytest.fixture

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import json
 
-import golden
 import yaml
+from support import golden
 from support.servers.documents import ROOT
 
 INTRODUCTION = """\

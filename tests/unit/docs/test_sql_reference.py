@@ -5,8 +5,8 @@ from __future__ import annotations
 import textwrap
 import typing
 
-import golden
 import pytest
+from support import golden
 from support.servers.documents import ROOT
 from unit.serve.fakes import FakeNeighbours, FakeView
 

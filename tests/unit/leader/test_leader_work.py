@@ -19,7 +19,7 @@ from unit.source.origin import Origin
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster.leader_term import ReignListener
-from kingbus_node.config import Address, Config
+from kingbus_node.config import Config
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.ingest import manager as leader
 from kingbus_node.ingest.manager import LeaderWork
@@ -32,6 +32,7 @@ from kingbus_node.source.reader import SourceReader, SourceState
 from kingbus_node.source.settings import Switch, changed, seed, stopped, switched
 from kingbus_node.store.entry import Entry, Flag, Json, Kind, Meta
 from kingbus_node.store.state import FACT_CLUSTER_UUID, FACT_SETTINGS
+from kingbus_node.util.addresses import Address
 
 
 class MemoryCluster(MemoryLog):

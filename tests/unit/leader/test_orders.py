@@ -20,7 +20,7 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.cluster.forwarding import LeaderlessError
 from kingbus_node.cluster.members import MemberKind
 from kingbus_node.cluster.metadata import Facts
-from kingbus_node.config import Address, Config, SourceSettings, parse
+from kingbus_node.config import Config, SourceSettings, parse
 from kingbus_node.failover.controller import Failover
 from kingbus_node.ingest import switch as module
 from kingbus_node.ingest.preflight import Survey
@@ -36,6 +36,7 @@ from kingbus_node.source.settings import Switch, seed
 from kingbus_node.store.entry import Entry, Kind
 from kingbus_node.store.errors import UnknownLogError
 from kingbus_node.store.state import FACT_SETTINGS, LogState
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import Declined
 
 UUID = "3e11fa47-71ca-11e1-9e33-c80aa9429562"

@@ -19,7 +19,8 @@ from unit.admin.fakes import STATUS, FakeNode, FakeOrders
 from kingbus_node.admin.http import AdminServer
 from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.views import Member
-from kingbus_node.config import Address, AdminSettings, AdminTls
+from kingbus_node.config import AdminSettings, AdminTls
+from kingbus_node.util.addresses import Address
 from kingbus_operator.api.types import FromArchive
 from kingbus_operator.build.certificates import host_names, renewed
 from kingbus_operator.build.common import Names

@@ -15,8 +15,8 @@ from collections.abc import Callable
 from unit.source.origin import Origin, stream
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.config import Address
 from kingbus_node.source.errors import SourceEnd
+from kingbus_node.util.addresses import Address
 
 _GTID_POS = re.compile(r"binlog_gtid_pos\('(.*)',(\d+)\)")
 _OK = b"\0\0\0\x02\0\0\0"

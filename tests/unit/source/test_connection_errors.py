@@ -7,10 +7,10 @@ from unittest.mock import Mock
 import pymysql
 import pytest
 
-from kingbus_node.config import Address
 from kingbus_node.source.connection import SourceConnection
 from kingbus_node.source.errors import Disconnected
 from kingbus_node.source.requests import register_slave
+from kingbus_node.util.addresses import Address
 
 
 def test_only_a_failed_registration_mentions_the_replication_privilege() -> None:

@@ -18,7 +18,7 @@ from unit.source.origin import Origin
 from unit.source.sockets import without_ipv6
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.config import Address, SourceSettings
+from kingbus_node.config import SourceSettings
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.errors import (
     ConsensusFailedError,
@@ -33,6 +33,7 @@ from kingbus_node.source.framing import Framer
 from kingbus_node.source.link import DumpSocket
 from kingbus_node.source.reader import BULK, LINGER, MISSED_HEARTBEATS, PATIENCE, SourceReader, SourceState
 from kingbus_node.source.requests import semi_sync_ack
+from kingbus_node.util.addresses import Address
 
 OUR_UUID = "77777777-e697-11f1-8268-02fc00000001"
 HEARTBEAT = 5.0

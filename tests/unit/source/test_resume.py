@@ -14,7 +14,6 @@ from unit.source.origin import OTHER_UUID, Origin
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
-from kingbus_node.config import Address
 from kingbus_node.source import batch, resume
 from kingbus_node.source.errors import Disconnected, Diverged, Refused, StreamError
 from kingbus_node.source.names import following
@@ -22,6 +21,7 @@ from kingbus_node.source.resume import forgotten, given_again, lacking, purged_a
 from kingbus_node.source.settings import Switch
 from kingbus_node.store.entry import Entry, Flag, Kind, Meta
 from kingbus_node.store.state import FACT_SETTINGS
+from kingbus_node.util.addresses import Address
 from kingbus_node.wire.commands import parse_binlog_dump_gtid
 
 KINDS = pytest.mark.parametrize(

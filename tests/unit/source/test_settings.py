@@ -7,10 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from kingbus_node.config import Address, Config, ConfigError, parse
+from kingbus_node.config import Config, ConfigError, parse
 from kingbus_node.source import settings
 from kingbus_node.store.entry import Json
 from kingbus_node.store.state import FACT_SETTINGS
+from kingbus_node.util.addresses import Address
 
 DB1 = Address("db1", 3306)
 

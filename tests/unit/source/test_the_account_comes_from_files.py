@@ -6,9 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from kingbus_node.config import Address, SourceSettings
+from kingbus_node.config import SourceSettings
 from kingbus_node.source.connection import read_user
 from kingbus_node.source.errors import Refused
+from kingbus_node.util.addresses import Address
 
 
 def settings(file: Path | None) -> SourceSettings:

@@ -82,8 +82,9 @@ def setup(
     with needs_node_extra():
         from kingbus_node.cli.setup import hosts as parts
         from kingbus_node.cluster.transport.certificates import CertificatesError
-        from kingbus_node.config import Address, ConfigError
+        from kingbus_node.config import ConfigError
         from kingbus_node.source.errors import SourceError
+        from kingbus_node.util.addresses import Address
     known = parts.known_hosts(folder)
     if not hosts:
         answer = click.prompt("Hosts of the nodes (one or three), by names or addresses that all of them can reach")
@@ -154,8 +155,8 @@ def _ask_source(
     as defaults. `elsewhere` says that some nodes are on other machines.
     """
     from kingbus_node.cli.setup import hosts as parts
-    from kingbus_node.config import Address
     from kingbus_node.source.errors import SourceError
+    from kingbus_node.util.addresses import Address
 
     said, account = source, user
     for left in (2, 1, 0):

@@ -25,12 +25,12 @@ import yaml
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster.transport import certificates
-from kingbus_node.config import Address, SourceSettings, parse, read_document
+from kingbus_node.config import SourceSettings, parse, read_document
 from kingbus_node.source.checks import Replica, introduce
 from kingbus_node.source.connection import QueryError, SourceConnection
 from kingbus_node.source.errors import Refused
 from kingbus_node.util import text_files
-from kingbus_node.util.addresses import ADMIN_PORT, RAFT_PORT
+from kingbus_node.util.addresses import ADMIN_PORT, RAFT_PORT, Address
 from kingbus_node.util.wakeup import Wakeup
 
 REPLICAS_USER: Final = "repl"
@@ -93,7 +93,7 @@ def ask_source(endpoint: Address, user: str, password: Path, port: int) -> tuple
         f"{REPLICAS_USER}.password": secrets.token_urlsafe(18).encode(),
         "users.yaml": replicas.encode(),
         "token": secrets.token_urlsafe(24).encode(),
-        UNIT: files("kingbus_node.cli").joinpath(UNIT).read_bytes(),
+        UNIT: files("kingbus_node.cli.setup").joinpath(UNIT).read_bytes(),
     }
     if keys and keys[0][1]:
         source["public_key_file"] = "source.pem"

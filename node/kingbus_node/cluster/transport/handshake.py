@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Any
 
 from kingbus_node.cluster.transport import hello
 from kingbus_node.cluster.transport.hello import Hello, Refusal
-from kingbus_node.config import Address
 from kingbus_node.raft.errors import ProtocolError, RaftError
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.tls_errors import forget_tls_errors
 
 if TYPE_CHECKING:

@@ -21,9 +21,9 @@ from cryptography import x509
 
 from kingbus_node.cluster.options import PeerTlsError, TlsFiles
 from kingbus_node.cluster.transport.certificates import BOTH_SIDES, purposes
-from kingbus_node.config import Address
 from kingbus_node.raft.errors import ProtocolError
 from kingbus_node.util import pem
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.reloading import Followed
 
 logger = logging.getLogger(__name__)

@@ -27,8 +27,8 @@ from typing import TYPE_CHECKING, Final
 from kingbus_node.cluster.transport import handshake
 from kingbus_node.cluster.transport.handshake import RefusedError, StrangerError
 from kingbus_node.cluster.transport.hello import Hello, Purpose
-from kingbus_node.config import Address
 from kingbus_node.raft.errors import ProtocolError, RaftError
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.backoff import Backoff
 from kingbus_node.util.eviction import oldest_of_the_crowd
 

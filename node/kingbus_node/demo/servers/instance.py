@@ -25,8 +25,9 @@ import pymysql
 from pymysql.connections import Connection
 from pymysql.cursors import Cursor
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.ports import ReservedPort
-from kingbus_node.demo.servers.releases import Flavor, ServerBinaries, locked
+from kingbus_node.demo.servers.releases import ServerBinaries, locked
 from kingbus_node.demo.waiting import wait_until
 
 __all__ = [

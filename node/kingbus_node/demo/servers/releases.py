@@ -1,7 +1,7 @@
 """The MySQL and MariaDB releases that the demo and the tests can use, and where their programs are.
 
 `ensure("mysql-9.7")` returns a release's programs. It downloads Debian or conda-forge packages into the cache if
-needed, and falls back to PATH. `python -m kingbus_node.demo.servers.releases [NAME...]` downloads them in advance.
+needed, and falls back to PATH. `python -m kingbus_node.demo.servers [NAME...]` downloads them in advance.
 
 The cache is `$KINGBUS_CACHE/servers`, by default `~/.cache/kingbus/servers`. Each release has a directory with `root/`
 (the unpacked packages), `bin/` (wrapper scripts) and `complete`. That marker is written last, and a directory without
@@ -15,8 +15,7 @@ import os
 import re
 import shutil
 import subprocess
-import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -298,26 +297,3 @@ def _from_path(release: Release, reason: PackageError, progress: Progress) -> Se
 
 def _quiet(text: str) -> None:
     del text
-
-
-def _say(text: str) -> None:
-    sys.stderr.write(text + "\n")
-
-
-def main(arguments: Sequence[str] | None = None) -> int:
-    """Download the named servers, or all by default, and report progress on stderr."""
-    names = list(sys.argv[1:] if arguments is None else arguments) or list(RELEASES)
-    if unknown := [name for name in names if name not in RELEASES]:
-        sys.stderr.write(f"unknown server {unknown[0]!r}; expected one of {', '.join(RELEASES)}\n")
-        return 2
-    for name in names:
-        try:
-            ensure(name, _say)
-        except ServerMissing as error:
-            _say(str(error))
-            return 1
-    return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

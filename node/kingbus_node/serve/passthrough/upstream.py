@@ -10,11 +10,11 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus_node.config import Address
 from kingbus_node.serve.passthrough.route import Route, UnavailableError, reserved_user_problem
 from kingbus_node.source.checks import IDENTITY_VARIABLES
 from kingbus_node.source.connection import ClientLogin, SourceConnection
 from kingbus_node.source.errors import Disconnected, Refused, SourceError
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 from kingbus_node.wire import limits
 from kingbus_node.wire.capabilities import Capability, ServerStatus

@@ -1,0 +1,1 @@
+"""Long runs with faults, which `make help` lists."""

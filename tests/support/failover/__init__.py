@@ -1,0 +1,1 @@
+"""A test bed for switchover and failover."""
