@@ -1,7 +1,7 @@
 """The interface between Raft and the rest of the node.
 
-`raft.core` makes the decisions and `loop` drives it. The leader proposes through its leader term (`reign`), and
-`roster` reports on the members. A single-node cluster runs the same code, and is its own quorum.
+`raft.core` makes the decisions and `loop` drives it. The leader proposes through its `leader_term`, and `members`
+reports on the members. A single-node cluster runs the same code, and is its own quorum.
 """
 
 from __future__ import annotations
@@ -74,10 +74,7 @@ class Born:
 
 
 class Cluster:
-    """This node's membership in its cluster. It is the log's only writer while it is open.
-
-    Thread-safe. Listeners may call only the members that say so.
-    """
+    """This node's part in its cluster, and the log's only writer. Thread-safe; listeners may use only what says so."""
 
     def __init__(
         self,
@@ -346,7 +343,6 @@ class Cluster:
 
     @property
     def last_index(self) -> int:
-        """The last entry in the log of this node."""
         return self._journal.last_index
 
     # Node status
@@ -357,7 +353,6 @@ class Cluster:
 
     @property
     def address(self) -> str:
-        """This node's advertised address."""
         return self._address
 
     @property
@@ -367,12 +362,10 @@ class Cluster:
 
     @property
     def is_leader(self) -> bool:
-        """Whether this node has a current leader term."""
         return self._reigns.current is not None
 
     @property
     def term(self) -> int:
-        """Raft's current term."""
         return self._raft.term
 
     @property
@@ -393,10 +386,7 @@ class Cluster:
 
     @property
     def contact(self) -> float:
-        """A lower bound on the `time.monotonic` of the last quorum contact; minus infinity while there is no leader.
-
-        Listeners may read it.
-        """
+        """A lower bound on the `time.monotonic` of the last quorum contact: see ``Raft.contact``. For listeners too."""
         return self._contact
 
     @property
@@ -409,14 +399,11 @@ class Cluster:
 
     @property
     def barred(self) -> str | None:
-        """Why this node may neither lead nor serve with its data directory, or None: see ``own_cluster``."""
+        """Why this node may neither lead nor serve with its data directory, or None: see ``raft.expected_cluster``."""
         return stranger(self.cluster_id, self._options.own_cluster)
 
     def suspend(self, reason: str | None) -> None:
-        """Transfer the leadership away and stop campaigning for `reason`, until called with None.
-
-        The node suspends and resumes by itself for a full or hanging disk.
-        """
+        """Transfer the leadership and stop campaigning, until called with None. A bad disk does this by itself."""
         self._loop.suspend(reason)
 
     # Membership
@@ -587,7 +574,6 @@ class Cluster:
         return False
 
     def doubted(self, address: str, entry: int) -> None:
-        """See `loop.Observer.doubted`."""
 
         def tell() -> None:
             try:
@@ -600,17 +586,15 @@ class Cluster:
         except RuntimeError as error:  # thread limit; the peer will detect the corruption by itself
             logger.info("cannot notify %s that its entry %d is corrupt: %s", address, entry, error)
 
-    # Streams outside Raft
+    # Streams outside Raft: see `Transport`
 
     def serve_streams(self, kind: str, handler: StreamHandler) -> None:
-        """See `Transport.serve_streams`."""
         self._transport.serve_streams(kind, handler)
 
     @contextmanager
     def open_stream(
         self, address: str, kind: str, deadline: float, info: Mapping[str, str] | None = None
     ) -> Iterator[socket.socket]:
-        """See `Transport.open_stream`."""
         with self._transport.open_stream(address, kind, deadline, info) as connection:
             yield connection
 
@@ -638,15 +622,13 @@ class Cluster:
             remembered=greeting.remembered,
         )
 
-    # The loop's observer
+    # The methods of `loop.Observer`
 
     def changed(self, raft: Raft) -> None:
-        """See `loop.Observer.changed`."""
         self._contact = raft.contact
         self._reigns.refresh()
 
     def committed(self, index: int) -> None:
-        """See `loop.Observer.committed`."""
         done = self._reigns.committed(index)
         if self._on_commit is not None:
             now = time.monotonic()
@@ -655,11 +637,9 @@ class Cluster:
                     self._on_commit(now - proposal.time)
 
     def tell(self) -> None:
-        """See `loop.Observer.tell`."""
         self._reigns.tell()
 
     def failed(self, error: Exception) -> None:
-        """See `loop.Observer.failed`."""
         self._contact = -math.inf
         self._reigns.abdicate(error)
 

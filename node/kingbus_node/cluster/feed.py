@@ -89,7 +89,6 @@ class FeedSlot:
             self._drop()
 
     def acknowledge(self) -> None:
-        """Report new commits to the feed."""
         if self._attached is not None:
             with self._lock:
                 self._acknowledge()

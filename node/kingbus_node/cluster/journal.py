@@ -51,10 +51,7 @@ _KINDS: dict[int, Kind] = {
 
 
 class Sealed(Entry):
-    """An entry created on this node, which therefore needs no verification.
-
-    `parts` is built only on demand, because followers are normally sent the bytes from the log.
-    """
+    """An entry created on this node, so it needs no verification. `parts` is built on demand: it is rarely needed."""
 
     __slots__ = ("encoded",)
     encoded: Encoded
@@ -70,10 +67,7 @@ class Sealed(Entry):
 
 
 class Draft:
-    """A `storage.Proposal`: an application entry, encoded and checksummed in the proposer's thread.
-
-    Raises InvalidEntryError if the packet table does not match the payload.
-    """
+    """A `storage.Proposal`, encoded and checksummed in the proposer's thread. Raises InvalidEntryError."""
 
     def __init__(self, entry: stored_entry.Entry) -> None:
         self._encoded = prepare(entry)
@@ -248,11 +242,7 @@ class Journal:
                 self._run_start, term = number, entry.term
 
     def truncate_from(self, index: int) -> None:
-        """Remove the entries from `index` on. Durable on return.
-
-        :raises StoreError: some of them are committed; nothing was removed
-        :raises LogFailedError: the disk failed; the node must stop
-        """
+        """Raises StoreError, and removes nothing, if an entry is committed. After LogFailedError the node must stop."""
         self.forget_reads()
         if index <= self.spoiled:
             self.spoiled = 0
@@ -261,11 +251,7 @@ class Journal:
             self._find_run()
 
     def commit(self, index: int, *, defer_mark: bool = False) -> None:
-        """Publish committed entries to readers: see `Log.commit`.
-
-        :param index: ``Raft.readable_index``
-        :raises StoreError: there is no such entry, or the log failed
-        """
+        """Publish the entries up to ``Raft.readable_index`` to readers: see `Log.commit`. Raises StoreError."""
         self._log.commit(index, defer_mark=defer_mark)
 
     # Snapshots
@@ -286,10 +272,7 @@ class Journal:
         return Snapshot(index, state.term, configuration, json.dumps(state.to_json(), sort_keys=True).encode())
 
     def reset(self, snapshot: Snapshot) -> None:
-        """Replace the whole log with a snapshot. Durable on return.
-
-        :raises ProtocolError: the snapshot is invalid, or a log cannot start from it; nothing was changed
-        :raises LogFailedError: the disk failed; the node must stop
+        """Raises ProtocolError, and changes nothing, for an unusable snapshot. After LogFailedError the node must stop.
         """
         try:
             state = LogState.from_json(json.loads(snapshot.state))
@@ -315,8 +298,7 @@ class Journal:
     def adopt(self, staged: Staged) -> tuple[int, Configuration | None]:
         """Durably replace the log with a staged copy, and return the arguments for ``Raft.adopted``.
 
-        :raises StoreError: the copy is no longer than this log; nothing was changed
-        :raises LogFailedError: the disk failed; the node must stop
+        Raises StoreError, and changes nothing, unless the copy is longer. After LogFailedError the node must stop.
         """
         self.forget_reads()
         state = staged.state

@@ -201,7 +201,6 @@ class Reign:
 
     @property
     def last_index(self) -> int:
-        """The last entry in the log."""
         return self._driver.raft.storage.last_index
 
     def acknowledgeable_index(self) -> int | None:
@@ -321,7 +320,6 @@ class Reigns:
         self.changed = threading.Condition()
         self.commit_index = commit_index
         self.current: Reign | None = None
-        """The current leader term, while this node is the leader."""
         self.leader: str | None = None
         """The leader's address."""
         self.successor: str | None = None
@@ -444,15 +442,13 @@ class Reigns:
                 seconds,
             )
 
-    # Listeners
+    # Listeners: see `Cluster`
 
     def add_commit_listener(self, listener: CommitListener) -> None:
-        """See `Cluster.add_commit_listener`."""
         with self._telling:
             self._commit_listeners.append(listener)
 
     def add_reign_listener(self, listener: ReignListener) -> None:
-        """See `Cluster.add_reign_listener`."""
         with self._telling:
             self._reign_listeners.append(listener)
             listener(self._told)

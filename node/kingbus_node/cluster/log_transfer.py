@@ -61,11 +61,7 @@ OpenStream = Callable[[str, str, float], AbstractContextManager[socket.socket]]
 
 @dataclass(frozen=True, slots=True)
 class CopyProgress:
-    """The progress of a log copy.
-
-    :param peer: the name of the sending node
-    :param total_bytes: 0 until the peer has listed its segments
-    """
+    """The progress of a log copy from the node named `peer`. `total_bytes` is 0 until it has listed its segments."""
 
     peer: str
     done_bytes: int
@@ -235,11 +231,7 @@ def _read(
 
 
 class Copier:
-    """The receiving side of a copy. Except for ``progress``, it is for the loop's thread only.
-
-    :param wake: makes the loop call ``result``
-    :param behind: see `BEHIND`
-    """
+    """The receiving side of a copy. Except for ``progress``, it is for the loop's thread, which `wake` wakes."""
 
     def __init__(
         self, log: Log, journal: Journal, open_stream: OpenStream, wake: Callable[[], None], *, behind: int = BEHIND

@@ -120,11 +120,7 @@ class Traffic:
 
 
 class Loop:
-    """The driver of the Raft core. Start and close it once.
-
-    :param name: this node's display name, to record in the configuration
-    :param on_sync: receives the seconds that each sync took, for metrics
-    """
+    """The driver of the Raft core. Start and close it once. `on_sync` receives each sync's seconds, for metrics."""
 
     def __init__(
         self,
@@ -232,7 +228,6 @@ class Loop:
         self.wake()
 
     def close(self) -> None:
-        """Stop the thread and release its resources."""
         self._closing = True
         self.wake()
         self._thread.join()

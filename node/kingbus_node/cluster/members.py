@@ -66,20 +66,17 @@ class Roster:
         self._info = options.info
         self._own_cluster = options.own_cluster
 
-    # These methods take the loop's lock
+    # These methods take the loop's lock; `Cluster` documents them
 
     def members(self) -> list[MemberStatus]:
-        """See `Cluster.members`."""
         with self._loop.lock:
             return [self._status(member) for member in self._raft.configuration.members]
 
     def address_of(self, name: str) -> str | None:
-        """See `Cluster.address_of`."""
         with self._loop.lock:
             return self.find(name)
 
     def info_of(self, name: str) -> Mapping[str, str]:
-        """See `Cluster.info_of`."""
         with self._loop.lock:
             address = self.find(name)
             if address == self._raft.address:
@@ -88,7 +85,6 @@ class Roster:
             return {} if greeting is None else greeting.info
 
     def waiting_for(self) -> str:
-        """See `Cluster.waiting_for`."""
         raft = self._raft
         with self._loop.lock:
             disk, configuration, links = raft.disk, raft.configuration, set(self._loop.links)

@@ -30,10 +30,10 @@ class Facts:
     def change(
         self, reign: Reign, make: Callable[[Mapping[str, Json]], dict[str, Json]], deadline: float
     ) -> int | None:
-        """Propose the new values that `make` derives from the latest metadata.
+        """Propose the new values that `make` derives from the latest metadata. Raises ConsensusError, or what `make`
+        does.
 
-        Returns the index of the entry, which is not committed yet, or None if nothing changes. Nothing is proposed on
-        an error: a ConsensusError such as NotLeaderError or DeadlineError, or an exception from `make`.
+        Returns the index of the uncommitted entry, or None if nothing changes. Nothing is proposed on an error.
         """
         if not self._lock.acquire(timeout=max(0.0, deadline - time.monotonic())):
             raise DeadlineError("timed out waiting for another metadata change: check that the cluster has a quorum")

@@ -80,10 +80,7 @@ class Mender:
             return sum(case.damaged for case in self._cases.values())
 
     def look(self, entry: int, *, known: bool = False) -> None:
-        """Report the segment that holds `entry`, or `FILES`, as suspect. Does not block.
-
-        `known`: the corruption is already confirmed and reported.
-        """
+        """Report the segment that holds `entry`, or `FILES`, as suspect, or as `known` corrupt. Does not block."""
         try:
             first = self._first_of(entry)
         except PurgedError:

@@ -1,7 +1,4 @@
-"""Simple RPCs between nodes: one request and one response, each a line of JSON, on a stream outside Raft.
-
-They are for occasional requests whose caller can cope with getting no response.
-"""
+"""Occasional RPCs between nodes, which may get no response: one line of JSON each way, on a stream outside Raft."""
 
 from __future__ import annotations
 
@@ -48,10 +45,7 @@ def ask(
     seconds: float,
     is_moot: Callable[[], bool] = lambda: False,
 ) -> object:
-    """Send a request to `member` and return its response.
-
-    Raises UnansweredError on failure, after `seconds`, or as soon as `is_moot` returns True.
-    """
+    """Return the response of `member`. Raises UnansweredError on failure, after `seconds`, or once `is_moot` holds."""
     line = _line(question)
     if len(line) > _MAX_QUESTION:
         raise RefusedQuestionError(f"the request is too large: {len(line)} bytes")

@@ -46,7 +46,6 @@ class Syncer:
         self._failed = failed
         self._on_sync = on_sync
         self.last_seconds = 0.0
-        """Duration of the last sync."""
         self._event = os.eventfd(0, os.EFD_CLOEXEC)
         self._open = threading.Lock()  # keeps the eventfd from being closed during a write
         self._closing = self._closed = False
@@ -90,7 +89,6 @@ class Syncer:
             self._failed(error)
 
     def _sync(self) -> bool:
-        """Sync once, and return whether to sync again."""
         return self._done() if self._try() else self._rest()
 
     def _try(self, *, defer_mark: bool = False) -> bool:

@@ -88,7 +88,6 @@ class Configuration:
         return len(self.voters) // 2 + 1
 
     def get(self, address: str) -> Member | None:
-        """Return the member at `address`, or None."""
         return next((m for m in self.members if m.address == address), None)
 
     def is_voter(self, address: str) -> bool:
@@ -121,7 +120,6 @@ class Configuration:
         return self.with_member(replace(member, role=role, incarnation=incarnation))
 
     def without(self, address: str) -> Configuration:
-        """Return a copy without the member at `address`."""
         if self.get(address) is None:
             raise ChangeRefusedError(f"{address} is not a member of the cluster")
         rest = replace(self, members=tuple(m for m in self.members if m.address != address))

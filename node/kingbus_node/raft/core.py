@@ -93,13 +93,7 @@ class Role(enum.Enum):
 
 
 class Raft:
-    """The Raft state of one node.
-
-    :param address: this node's address, as it appears in the configuration
-    :param storage: the node's log and persistent state
-    :param dice: the source of randomness for election timeouts and new incarnations
-    :param now: the current time in seconds
-    """
+    """The Raft state of the node at `address`. `dice` draws the election timeouts and new incarnations."""
 
     leadership_class: type[Leadership] = Leadership
     disk_class: type[OwnDisk] = OwnDisk
@@ -174,7 +168,6 @@ class Raft:
 
     @property
     def is_leader(self) -> bool:
-        """Whether this node believes that it is the leader."""
         return self.leadership is not None
 
     @property
@@ -227,7 +220,7 @@ class Raft:
         alone = self.disk.belongs and self.configuration.voters == (self.address,)
         return alone and self.leader in (None, self.address)
 
-    # Incarnations: see ``own_disk``
+    # Incarnations: see ``incarnation``
 
     def standing(self) -> Standing:
         """Return this node's durable progress. The driver sends it periodically to all peers, which remember it."""
@@ -241,12 +234,11 @@ class Raft:
     def _is_beside(self, peer: str, greeting: Greeting) -> bool:
         """Return whether this log has diverged from the log in which `peer` and this node are both voters.
 
-        A data directory restored from the time when its node was the sole voter can lead without other votes, and may
-        write a second history before it meets its peers. That history reuses their indexes and terms, so comparing
-        those proves nothing. Membership does: a log that is committed up to `both_vote_by` must list the peer as a
-        current or retired voter. A sole voter commits without limit, so its log is tested whatever its length.
-
-        Simulation: ``believe-in-length``, plot second-history.
+        A data directory restored from the time when its node was the sole voter can lead alone, and may write a second
+        history before it meets its peers. That history reuses their indexes and terms, so only membership can expose
+        it: a log that is committed up to `both_vote_by` must list the peer as a current or retired voter. A sole voter
+        commits without limit, so its log is tested whatever its length. Simulation: ``believe-in-length``, plot
+        second-history.
         """
         by, known = greeting.remembered.both_vote_by, self.configuration
         if not by or self.disk.identity.outdated or known.has_heard_of(peer, greeting.incarnation):
@@ -266,9 +258,7 @@ class Raft:
     def greeting(self, peer: str) -> Greeting:
         """Return the greeting to send first on a new connection to `peer`.
 
-        It covers every remembered incarnation of the peer, not just the last: the peer may have been restored from a
-        backup of an earlier one.
-
+        It covers all remembered incarnations of the peer, which may have been restored from a backup of an earlier one.
         Simulation: ``tell-of-the-last-disk``, plot backup-of-the-disk-before.
         """
         if self.leadership is not None and (standing := self.leadership.standing(peer)) is not None:
@@ -325,9 +315,8 @@ class Raft:
         return greeting is not None and bool(greeting.cluster) and self._is_known(voter)
 
     def _enters(self, peer: str) -> bool:
-        """Adopt the cluster id of the leader `peer` if this node has none, and return whether it did.
-
-        The id is persisted before any other state of that cluster.
+        """Persist the cluster id of leader `peer`, before any of its state, if this node has none. Return whether it
+        did.
         """
         greeting = self._greetings.get(peer)
         if self.disk.identity.cluster or greeting is None or not greeting.cluster:
@@ -465,10 +454,7 @@ class Raft:
         self.suspended = reason
 
     def messages(self, now: float, *, announce: bool = True) -> list[tuple[str, Message]]:
-        """Return the messages to send, in order. Call it after any input; the state that they reveal is durable.
-
-        `announce`: see ``Leadership.flush``.
-        """
+        """Return the messages to send, in order; the state that they reveal is durable. See ``Leadership.flush``."""
         self._advance(now)
         if self.leadership is not None:
             self.leadership.flush(announce=announce)
@@ -577,9 +563,7 @@ class Raft:
     # Terms and elections
 
     def _enter_term(self, term: int, vote: str | None) -> None:
-        """Persist a term and vote, before any message reveals them (3.8).
-
-        Otherwise a node could vote twice in one term after a power failure, and that term could have two leaders.
+        """Persist a term and vote before any message reveals them, or a power failure could allow a second vote (3.8).
 
         Simulation: ``forget-vote``, seed 3; ``vote-twice``, seed 145.
         """
@@ -613,7 +597,6 @@ class Raft:
         return True
 
     def step_down(self) -> None:
-        """Become a follower in the current term."""
         self._follow(self.term, None)
 
     def _lost_leader(self) -> None:
@@ -709,19 +692,14 @@ class Raft:
             self.step_down()
 
     def _has_leader(self) -> bool:
-        """Return whether this node knows of a live leader, and so must not help to depose it (4.2.3).
-
-        Simulation: ``help-anybody``, seed 3.
+        """Return whether a live leader is known, who must not be deposed (4.2.3). Simulation: ``help-anybody``, seed 3.
         """
         if self.leadership is not None:
             return not self.leadership.quorum_lost()
         return self.now - self._leader_contact < self.settings.election_timeout
 
     def _up_to_date(self, last_index: int, last_term: int) -> bool:
-        """Return whether a log with this last entry is at least as up-to-date as this node's (3.6.1).
-
-        Simulation: ``vote-for-any-log``, seed 1.
-        """
+        """Compare a candidate's last entry with this node's (3.6.1). Simulation: ``vote-for-any-log``, seed 1."""
         mine = self.storage.last_index
         return (last_term, last_index) >= (self._term_at(mine), mine)
 
@@ -766,10 +744,7 @@ class Raft:
             self._count_votes()
 
     def _on_timeout_now(self, peer: str) -> None:
-        """Campaign at once. The leader asked for this election, so there is no Pre-Vote (3.10).
-
-        Simulation: ``ask-to-take-over``, seed 0.
-        """
+        """Campaign without a Pre-Vote, at the leader's request (3.10). Simulation: ``ask-to-take-over``, seed 0."""
         if peer == self.leader and self._may_stand():
             self._stand(transferred=True)
 
@@ -843,12 +818,11 @@ class Raft:
         self._election_deadline = self._draw_deadline()
 
     def _told_of_majority(self, contact: int) -> None:
-        """Record the leader's last quorum contact, which a heartbeat gives in this node's clock.
+        """Record the leader's last quorum contact, which a heartbeat gives in this node's clock: see
+        `Append.prev_term`.
 
         The heartbeat alone proves no quorum: a leader that is partitioned together with this node keeps sending until
         it steps down. Nor does its arrival time: it may have been delayed, or queued while this process was paused.
-
-        :param contact: see `Append.prev_term`
         """
         heard = contact / 1e6 if contact else self.now  # release 0.1.0 sends 0
         self._majority_contact = max(self._majority_contact, heard)
@@ -1009,10 +983,7 @@ class Raft:
         return self.leadership
 
     def _term_at(self, index: int) -> int:
-        term = self.storage.term_at(index)
-        if term is None:
-            return 0
-        return term
+        return self.storage.term_at(index) or 0
 
     def _advance(self, now: float) -> None:
         if now > self.now:

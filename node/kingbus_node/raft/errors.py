@@ -66,10 +66,7 @@ class MajorityError(ChangeRefusedError):
 
 
 class RestoredError(RaftError):
-    """This node's data directory is an old copy, and a leader is available to send the current log.
-
-    The old log may conflict with the cluster's, so the node treats it as lost and continues with an empty one.
-    """
+    """This data directory is an old copy, and a leader is available. The node discards its log, which may conflict."""
 
 
 class DivergedError(RaftError):

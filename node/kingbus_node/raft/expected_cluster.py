@@ -26,10 +26,7 @@ def stranger(cluster: str, own: str | None) -> str | None:
 
 
 def check_birth(cluster: str | None, own: str | None) -> None:
-    """Check that `cluster` may be bootstrapped on this node. None stands for a new cluster with any id.
-
-    :raises ChangeRefusedError: the node is assigned to another cluster, or the operator is about to bootstrap one
-    """
+    """Raise ChangeRefusedError if the operator does not let this node bootstrap `cluster`; None stands for any id."""
     if own is None or (cluster is not None and stranger(cluster, own) is None):
         return
     awaited = f"is assigned to cluster {own}, and waits for its log" if own else "gets its cluster from the operator"
@@ -46,7 +43,7 @@ def is_copy(address: str, members: Iterable[str]) -> bool:
 
 
 def went_on(cluster: str) -> bool:
-    """Return whether `cluster` was bootstrapped from another cluster's log: see ``own_disk.successor``."""
+    """Return whether `cluster` was bootstrapped from another cluster's log: see ``incarnation.successor``."""
     return "." in cluster
 
 

@@ -100,10 +100,7 @@ NOTHING_SAID = Greeting()
 
 
 def successor(cluster: str) -> str:
-    """Return an id for a new cluster that is bootstrapped from the log of `cluster`.
-
-    It is the old id, a dot and a suffix, so that `continues` recognizes it. An id given in a command has no dot.
-    """
+    """Return an id for a cluster bootstrapped from the log of `cluster`. An id given in a command has no dot."""
     return f"{cluster}.{secrets.token_hex(4)}" if cluster else str(uuid.uuid4())
 
 
@@ -113,10 +110,7 @@ def continues(cluster: str, former: str) -> bool:
 
 
 class OwnDisk:
-    """The identity of this node's data directory. `address` is this node's.
-
-    Simulation: ``nobody-forgets``, seed 7.
-    """
+    """The identity of the data directory of the node at `address`. Simulation: ``nobody-forgets``, seed 7."""
 
     def __init__(self, address: str, storage: Storage) -> None:
         self._address = address
@@ -152,10 +146,7 @@ class OwnDisk:
         self._save(replace(self.identity, belongs=True, founders=Configuration((only,), awaited), cluster=cluster))
 
     def enter(self, cluster: str) -> None:
-        """Persist the cluster id, on first contact with a leader or when a new cluster is forced.
-
-        Simulation: ``keep-the-old-id``, plot majority-lost.
-        """
+        """Persist the id of a joined or forced cluster. Simulation: ``keep-the-old-id``, plot majority-lost."""
         self._save(replace(self.identity, cluster=cluster))
         logger.info("%s: this data directory now has cluster id %s", node_label(self._address), cluster)
 
@@ -192,8 +183,7 @@ class OwnDisk:
     def forget(self, number: int) -> None:
         """Continue as the new incarnation `number`, which is not admitted, and mark the log as outdated.
 
-        The log may be a prefix of the cluster's, or a second history with the same terms. The two are
-        indistinguishable.
+        The log may be a prefix of the cluster's, or an indistinguishable second history with the same terms.
         """
         self._save(replace(self.identity, incarnation=number, belongs=False, outdated=True))
 

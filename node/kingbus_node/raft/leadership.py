@@ -150,9 +150,8 @@ class Leadership:
     def quorum_lost(self) -> bool:
         """Return whether an election timeout has passed without quorum contact. The leader must then step down (6.2).
 
-        Contact is dated by when a request was sent, not by when its response arrived, which may be much later.
-
-        Simulation: ``lead-alone``, seed 0.
+        Contact is dated by the request, not by the response, which may be much later. Simulation: ``lead-alone``, seed
+        0.
         """
         return self._raft.now - self._heard() > self._raft.settings.election_timeout
 
@@ -199,7 +198,6 @@ class Leadership:
     # Replication
 
     def propose(self, proposals: Sequence[Proposal]) -> int:
-        """See ``Raft.propose``."""
         self._check_writable()
         first, term = self._storage.last_index + 1, self._raft.term
         self._raft.append_own([p.seal(index, term) for index, p in enumerate(proposals, first)])
@@ -220,10 +218,7 @@ class Leadership:
                 self._leave()
 
     def _of_this_term(self, index: int) -> bool:
-        """Return whether `index` may be committed by counting replicas (3.6.2).
-
-        Simulation: ``commit-older-terms``, plot older-term.
-        """
+        """Return whether counting replicas may commit `index`. Simulation: ``commit-older-terms``, plot older-term."""
         return self._storage.term_at(index) == self._raft.term
 
     def _match(self, voter: str) -> int:
@@ -254,10 +249,7 @@ class Leadership:
             self._send_timeout_now()
 
     def _send_entries(self, progress: Progress) -> None:
-        """Pipeline entries up to the window (10.2.2), which bounds memory however far the follower lags.
-
-        Simulation: ``no-window``, seed 7.
-        """
+        """Pipeline entries up to the window, which bounds memory (10.2.2). Simulation: ``no-window``, seed 7."""
         raft, storage = self._raft, self._storage
         if progress.full and self._spares(progress):
             return
@@ -322,9 +314,7 @@ class Leadership:
     def _send_snapshot(self, progress: Progress) -> None:
         """Send a snapshot of the state before the oldest retained entry (chapter 5). The retained entries follow it.
 
-        The log itself holds the data, so a snapshot contains only the small state derived from the purged entries.
-
-        Simulation: ``no-snapshot``, seed 1.
+        It holds only the small state derived from the purged entries. Simulation: ``no-snapshot``, seed 1.
         """
         raft = self._raft
         try:
@@ -342,11 +332,10 @@ class Leadership:
         logger.info("%s needs purged entries: sent it a snapshot at entry %d", progress.address, snapshot.index)
 
     def _send_commit(self, progress: Progress) -> None:
-        """Send a follower the new commit index at once (3.5).
+        """Send a follower the new commit index at once (3.5). It needs no response, as there may be one for every
+        entry.
 
-        Waiting for the next heartbeat would delay its replicas by half an interval on average. The message needs no
-        response; under light load there is one for every entry.
-
+        The next heartbeat would delay its replicas by half an interval on average.
         Simulation: ``commit-with-heartbeat``, seed 2.
         """
         if progress.commit_sent < self._raft.commit_index:
@@ -375,10 +364,7 @@ class Leadership:
     # Membership (chapter 4)
 
     def change(self, wanted: Configuration) -> int:
-        """Append the configuration `wanted`, which takes effect at once, and return its index.
-
-        :raises ChangeRefusedError: the change is not allowed now; see ``_check_change``
-        :raises MajorityError: the remaining voters that are reachable would not form a quorum
+        """Append the configuration `wanted`, which takes effect at once, and return its index. See ``_check_change``.
         """
         self._check_writable()
         self._check_change(wanted)
@@ -503,13 +489,11 @@ class Leadership:
     # Leadership transfer (3.10)
 
     def transfer(self, target: str | None) -> str:
-        """Stop accepting proposals, wait until `target` has the whole log, and then send it TimeoutNow.
+        """Stop accepting proposals, wait until `target` (None: the best voter) has the whole log, and send it
+        TimeoutNow.
 
-        The transfer is aborted after an election timeout. This node then stays leader, unless it cannot write.
-
-        :param target: a voter's address, or None for the best voter
-        :returns: the address of the target
-        :raises ChangeRefusedError: there is no eligible target
+        Returns the target's address, or raises ChangeRefusedError if it is not eligible. The transfer is aborted after
+        an election timeout. This node then stays leader, unless it cannot write.
         """
         raft = self._raft
         chosen = target or self._best_voter()

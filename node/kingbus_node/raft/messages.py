@@ -46,11 +46,7 @@ class Kind(enum.IntEnum):
 
 @dataclass(slots=True, unsafe_hash=True)  # never changed, but a frozen class is slower to create
 class Entry:
-    """A log entry. Its bytes are opaque to Raft; only the journal parses them.
-
-    :param parts: buffers or file slices which, concatenated, are the entry's bytes
-    :param size: their total length
-    """
+    """A log entry: `parts`, concatenated, are its `size` bytes. They are opaque to Raft; the journal parses them."""
 
     index: int
     term: int
@@ -61,10 +57,7 @@ class Entry:
 
 @dataclass(frozen=True, slots=True)
 class PreVote:
-    """A Pre-Vote request (section 9.6): would the receiver vote for the sender? It changes no state.
-
-    :param term: the term in which the sender would campaign, one above its own
-    """
+    """A Pre-Vote request (9.6): would the receiver vote for the sender in `term`, its next? It changes no state."""
 
     term: int
     last_index: int
@@ -81,10 +74,7 @@ class PreVoteReply:
 
 @dataclass(frozen=True, slots=True)
 class Vote:
-    """RequestVote (section 3.4).
-
-    :param transfer: this is a leadership transfer (section 3.10), so a live leader is no reason to refuse
-    """
+    """RequestVote (3.4). In a leadership `transfer` (3.10), a live leader is no reason to refuse."""
 
     term: int
     last_index: int
@@ -251,10 +241,7 @@ def encode(message: Message) -> list[Part]:
 
 
 def decode(data: Buffer) -> Message:
-    """Decode one message. Its entries are views of `data`, and are valid only as long as `data` is.
-
-    :raises ProtocolError: `data` is not exactly one message
-    """
+    """Decode exactly one message, or raise ProtocolError. Its entries are views of `data`."""
     view = memoryview(data)
     try:
         message = _decode(view)

@@ -13,7 +13,6 @@ from dataclasses import dataclass, field
 
 
 class Mode(enum.Enum):
-    """The way in which the leader replicates to a follower."""
 
     PROBE = "probe"
     REPLICATE = "replicate"
@@ -104,9 +103,7 @@ class Progress:
         self.received = max(self.received, received)
         while self._in_flight and self._in_flight[0][0] <= received:
             self.in_flight_bytes -= self._in_flight.popleft()[1]
-        if (self.mode is Mode.PROBE and received >= self.next - 1) or (
-            self.mode is Mode.INSTALL and received >= self.next - 1
-        ):
+        if self.mode is not Mode.REPLICATE and received >= self.next - 1:
             self.mode = Mode.REPLICATE
         self.next = max(self.next, self.received + 1)
 
@@ -129,10 +126,7 @@ class Progress:
         self._probe(self.received + 1)
 
     def replaced(self, incarnation: int) -> None:
-        """Reset the progress for a new incarnation, which has none of the entries that the old one acknowledged.
-
-        Simulation: ``trust-lost-disk``, seed 9.
-        """
+        """Forget what the previous incarnation acknowledged. Simulation: ``trust-lost-disk``, seed 9."""
         self.incarnation = incarnation
         self.belongs = False
         self.match = self.received = 0

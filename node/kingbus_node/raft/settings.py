@@ -26,5 +26,4 @@ class Settings:
 
     @property
     def heartbeat_interval(self) -> float:
-        """Seconds between a leader's heartbeats."""
         return self.election_timeout / self.heartbeats

@@ -40,13 +40,7 @@ class Identity:
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """The state that replaces all entries up to an index.
-
-    :param index: the last entry that `state` includes
-    :param term: the term of that entry
-    :param configuration: the configuration in effect at `index`; None for the bootstrap configuration
-    :param state: the store's state, in the store's encoding
-    """
+    """The store's encoded `state` after entry `index` of `term`. `configuration` is None for the bootstrap one."""
 
     index: int
     term: int
@@ -115,10 +109,7 @@ class Storage(Protocol):
         ...
 
     def snapshot(self) -> Snapshot:
-        """Return the snapshot at ``first_index`` - 1.
-
-        :raises PurgedError: a purge was committed concurrently; try again
-        """
+        """Return the snapshot at ``first_index`` - 1. Raises PurgedError after a concurrent purge: try again."""
         ...
 
     def read(self, index: int, max_bytes: int) -> Sequence[Entry]:
@@ -134,10 +125,7 @@ class Storage(Protocol):
         ...
 
     def control_body(self, entry: Entry) -> bytes:
-        """Return the body of an entry made by ``seal_control``.
-
-        :raises ProtocolError: the entry came from a peer and does not match its kind
-        """
+        """Return the body of a ``seal_control`` entry. Raises ProtocolError if a peer's does not match its kind."""
         ...
 
     def configurations(self) -> Sequence[tuple[int, Configuration]]:
@@ -149,10 +137,7 @@ class Storage(Protocol):
         ...
 
     def save_hard_state(self, state: HardState) -> None:
-        """Save the term and vote. Durable on return.
-
-        :raises LogFullError: the disk is full; the previous state is intact
-        """
+        """Save the term and vote. Durable on return. Raises LogFullError, which leaves the previous state intact."""
         ...
 
     def identity(self) -> Identity:

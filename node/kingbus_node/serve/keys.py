@@ -121,7 +121,6 @@ class RsaPair:
     """The key pair of caching_sha2_password's full authentication without TLS."""
 
     def __init__(self, folder: Path) -> None:
-        """Read the pair that `ensure_keys` generated."""
         key = _load_private_key(folder / PRIVATE_KEY)
         if not isinstance(key, rsa.RSAPrivateKey):
             raise ValueError(f"{folder / PRIVATE_KEY}: expected an RSA private key")

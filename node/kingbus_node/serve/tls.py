@@ -34,10 +34,7 @@ class ServerContext(ssl.SSLContext):
 
 
 class TlsContext:
-    """The provider of SSL contexts for new connections. Thread-safe.
-
-    ca: verifies client certificates. They are optional, but one that is presented must be valid.
-    """
+    """The provider of SSL contexts. Thread-safe. Client certificates are optional, but must be valid for `ca`."""
 
     def __init__(self, certificate: Path, key: Path, ca: Path | None) -> None:
         """Load the files. Raises `TlsError`."""

@@ -380,7 +380,6 @@ class Users:
         self._checked = time.monotonic()
 
     def find(self, user: str) -> User | None:
-        """Return the account with this name, or None."""
         with self._lock:
             self._refresh()
             return self._accounts.get(user)

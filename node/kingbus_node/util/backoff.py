@@ -24,7 +24,6 @@ class Backoff:
         self._next = initial
 
     def reset(self) -> None:
-        """Return to the initial delay, after a success."""
         self._next = self._initial
 
     def next(self) -> float:

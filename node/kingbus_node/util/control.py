@@ -44,7 +44,6 @@ class ControlSocket:
         self._parts: list[bytes] = []
 
     def fileno(self) -> int:
-        """Return the descriptor to poll."""
         return self._socket.fileno()
 
     @property

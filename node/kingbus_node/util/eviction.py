@@ -10,9 +10,6 @@ _T = TypeVar("_T")
 
 
 def oldest_of_the_crowd(strangers: Mapping[_T, str]) -> _T:
-    """Return the oldest connection of the address that has the most.
-
-    `strangers` maps connections to their addresses, oldest first, and must not be empty.
-    """
+    """Return the oldest connection of the address that has the most, given their addresses, oldest first."""
     ((crowd, _),) = Counter(strangers.values()).most_common(1)
     return next(one for one, where in strangers.items() if where == crowd)

@@ -34,7 +34,6 @@ def configure(
 
 
 def _facts(record: logging.LogRecord) -> dict[str, object]:
-    """Return the fields that the caller passed as ``extra``."""
     return {name: value for name, value in vars(record).items() if name not in _STANDARD and value is not None}
 
 

@@ -1,7 +1,4 @@
-"""Loads certificates and keys into `ssl` contexts, also from files in UTF-16 or with byte order marks.
-
-All functions raise OSError, of which ssl.SSLError is a subclass.
-"""
+"""Loads certificates and keys into `ssl` contexts, also in UTF-16 or with byte order marks. Raises OSError."""
 
 from __future__ import annotations
 

@@ -14,10 +14,7 @@ class TokenError(Exception):
 
 
 def clean_token(text: str) -> str:
-    """Return the token without a byte order mark and surrounding white space.
-
-    Raises ValueError if an HTTP header cannot carry it. The message does not quote the token.
-    """
+    """Strip a byte order mark and white space. Raises ValueError, without the token, if a header cannot carry it."""
     token = text.removeprefix("\ufeff").strip()
     if any(character < " " and character != "\t" for character in token):
         raise ValueError("found several lines or a control character; keep only the token, on one line")

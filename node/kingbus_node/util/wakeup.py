@@ -47,7 +47,6 @@ class Wakeup:
         self.clear()
 
     def close(self) -> None:
-        """Close the descriptor."""
         with self._lock:
             fd, self._fd = self._fd, -1
         if fd >= 0:

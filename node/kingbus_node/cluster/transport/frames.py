@@ -52,7 +52,6 @@ class Ping:
 
 @dataclass(frozen=True, slots=True)
 class Pong:
-    """The response to a `Ping`."""
 
     clock: int
 
@@ -87,10 +86,7 @@ def encode_frame(message: Framed) -> list[Part]:
 
 
 def decode_frame(frame: memoryview, head_length: int) -> Framed:
-    """Decode a frame without its first `FRAME_SIZE` bytes. The message's entries are views of `frame`.
-
-    :raises ProtocolError: the frame is not exactly one message
-    """
+    """Decode a frame without its first `FRAME_SIZE` bytes; entries are views of it. Raises ProtocolError."""
     if head_length and frame[0] >= 0x80:
         try:
             if frame[0] == _TELLING_PING:

@@ -36,11 +36,10 @@ class RefusedError(RaftError):
 
 
 def connect(address: str, deadline: float, opened: Callable[[socket.socket], None]) -> socket.socket:
-    """Open a TCP connection. The name is resolved every time, because a restarted pod has a new IP address.
+    """Open a TCP connection, resolving the name every time: a restarted pod has a new IP. Raises OSError,
+    ProtocolError.
 
-    Raises OSError, or ProtocolError for an invalid address.
-
-    :param opened: receives each socket before it connects, so that another thread can interrupt and close it
+    `opened` receives each socket before it connects, so that another thread can interrupt and close it.
     """
     try:
         place = Address.parse(address)
@@ -128,7 +127,6 @@ def receive_hello(connection: socket.socket, deadline: float) -> Hello:
 
 
 def send(connection: socket.socket, greeting: Hello | Refusal, deadline: float) -> None:
-    """Send this node's greeting. Raises OSError."""
     connection.settimeout(_left(deadline))
     connection.sendall(hello.encode(greeting))
 
@@ -140,10 +138,7 @@ def refuse(connection: socket.socket, reason: str, deadline: float) -> None:
 
 
 def check(ours: Hello, theirs: Hello) -> None:
-    """Check that the two greetings are compatible.
-
-    :raises ProtocolError: they are not; the message is logged on both sides
-    """
+    """Raise ProtocolError, whose message both sides log, unless the two greetings are compatible."""
     hello.agree(ours, theirs)
     if theirs.receiver != ours.sender:
         raise ProtocolError(f"this node is {ours.sender}, not {theirs.receiver}: check DNS and raft.advertise")

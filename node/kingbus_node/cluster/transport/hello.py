@@ -48,7 +48,6 @@ class _Kind(enum.IntEnum):
 
 
 class Purpose(enum.IntEnum):
-    """The purpose of a connection."""
 
     CONTROL = 1
     """A link's short messages, which must not wait behind entries."""
@@ -129,10 +128,7 @@ def _framed(kind: _Kind, body: bytes) -> bytes:
 
 
 def body_length(preamble: Buffer) -> int:
-    """Return the length of the body that follows `preamble`.
-
-    :raises ProtocolError: `preamble` is truncated, or is not the start of a greeting
-    """
+    """Return the length of the body that follows. Raises ProtocolError unless `preamble` starts a greeting."""
     data = bytes(preamble)
     if data[: len(MAGIC)] != MAGIC:
         hint = next((hint for start, hint in _HINTS.items() if data.startswith(start)), "its greeting is unknown")

@@ -35,11 +35,7 @@ class LinkError(RaftError):
 
 
 class Lane:
-    """One connection of a link.
-
-    :param buffer: the size of the receive buffer in bytes
-    :param limit: the maximum size of the send queue in bytes
-    """
+    """One connection of a link, with a receive buffer of `buffer` bytes and a send queue of at most `limit`."""
 
     def __init__(self, connection: socket.socket, *, buffer: int, limit: int) -> None:
         self.connection = connection
@@ -142,9 +138,7 @@ class Lane:
     def receive(self) -> Iterator[Framed]:
         """Yield received messages, possibly not all: see ``unread``. Each is valid until the next is requested.
 
-        :raises OSError: the connection is broken
-        :raises LinkError: the peer closed the connection
-        :raises ProtocolError: the peer violated the protocol
+        Raises OSError, ProtocolError, or LinkError if the peer has closed the connection.
         """
         self.unread = False
         got = 0
@@ -177,11 +171,7 @@ class Lane:
 
 
 class Link:
-    """Both connections to one peer.
-
-    :param window: the maximum bytes of entries that Raft keeps in flight
-    :param now: the current time in seconds
-    """
+    """Both connections to one peer. `window` is the maximum bytes of entries that Raft keeps in flight."""
 
     def __init__(self, connected: Connected, window: int, now: float) -> None:
         self.peer = connected.peer
@@ -191,14 +181,11 @@ class Link:
         self.bulk = Lane(connected.bulk, buffer=BULK_BUFFER, limit=window)
         self.lanes = (self.control, self.bulk)
         """The control lane comes first."""
-        self.since = now
         self.heard = now
-        """The time of the last input."""
         self.round_trip: float | None = None
         """The smoothed round-trip time in seconds."""
 
     def lane_for(self, message: Framed) -> Lane:
-        """Return the connection that a message belongs on."""
         bulk = message.entries if isinstance(message, Append) else isinstance(message, Install)
         return self.bulk if bulk else self.control
 

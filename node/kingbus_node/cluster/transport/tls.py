@@ -15,7 +15,7 @@ import logging
 import socket
 import ssl
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from cryptography import x509
 
@@ -48,11 +48,9 @@ class PeerTls:
         )
 
     def client(self) -> ssl.SSLContext:
-        """Return the context for outgoing connections."""
         return self._made.get().client
 
     def server(self) -> ssl.SSLContext:
-        """Return the context for incoming connections."""
         return self._made.get().server
 
     def check(self, connection: socket.socket, address: str) -> None:
@@ -99,19 +97,8 @@ class PeerTls:
 
 def _names(connection: ssl.SSLSocket) -> list[str]:
     """Return the DNS names and IP addresses in the peer's certificate."""
-    certificate = connection.getpeercert() or {}
-    names = []
-    for kind, name in _alternative_names(certificate.get("subjectAltName", ())):
-        if kind in ("DNS", "IP Address"):
-            names.append(name)
-    return names
-
-
-def _alternative_names(value: object) -> list[tuple[str, str]]:
-    found: list[tuple[str, str]] = []
-    if isinstance(value, tuple):
-        found = [(str(pair[0]), str(pair[1])) for pair in value if isinstance(pair, tuple) and len(pair) == 2]
-    return found
+    certificate: dict[str, Any] = connection.getpeercert() or {}
+    return [name for kind, name in certificate.get("subjectAltName", ()) if kind in ("DNS", "IP Address")]
 
 
 def check_purposes(theirs: frozenset[x509.ObjectIdentifier], own: frozenset[x509.ObjectIdentifier]) -> None:

@@ -63,12 +63,7 @@ StreamHandler = Callable[[socket.socket, Hello], None]
 
 @dataclass(frozen=True, slots=True)
 class Connected:
-    """A new link: two connections to a peer that have completed the handshake.
-
-    :param peer: the peer's greeting
-    :param ours: this node's greeting
-    :param number: the link's number, as in `Hello.link`
-    """
+    """A new link after its handshake, with the greetings of the peer and of this node. `number` is `Hello.link`."""
 
     peer: Hello
     ours: Hello
@@ -214,7 +209,6 @@ class Transport:
                     peer.thread = thread
 
     def is_down(self, address: str, number: int) -> None:
-        """Record that link `number` is closed."""
         with self._changed:
             peer = self._peers.get(address)
             if peer is not None and peer.link == number:
@@ -348,7 +342,6 @@ class Transport:
             return False
 
     def _connect(self, address: str, peer: _Peer) -> Connected:
-        """Establish a link to a peer."""
         deadline = time.monotonic() + HANDSHAKE_SECONDS
         number = secrets.randbits(63) | 1
         with self._attempt() as attempt:
@@ -439,9 +432,8 @@ class Transport:
                 connection.close()
 
     def _make_room(self) -> None:
-        """At the handshake limit, drop the oldest handshake of the host that has the most. The caller holds the lock.
-
-        This way idle connections, from any host, cannot lock members out.
+        """At the limit, drop one handshake, so that idle connections cannot lock members out. The caller holds the
+        lock.
         """
         if len(self._strangers) < MAX_HANDSHAKES:
             return
@@ -485,10 +477,7 @@ class Transport:
                 self._threads.discard(threading.current_thread())
 
     def _admit(self, connection: socket.socket, ours: Hello, theirs: Hello, attempt: _Attempt) -> Callable[[], None]:
-        """Admit an incoming connection, and return the function to call once the greeting has been answered.
-
-        :raises RaftError: the connection is refused, for the reason in the message
-        """
+        """Admit a connection, or raise RaftError with the reason. Return what to call once the greeting is answered."""
         with self._changed:
             if self._closing:  # the greeting arrived just before the close
                 raise ConnectionAbortedError("the transport was closed")
