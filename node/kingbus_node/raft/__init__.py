@@ -3,5 +3,3 @@
 `core` is the state machine. The `cluster` package gives it storage, time and sockets, and is the interface for the rest
 of the node. A single-node cluster runs the same code.
 """
-
-from __future__ import annotations

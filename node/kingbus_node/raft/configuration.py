@@ -30,8 +30,6 @@ MAX_RETIRED = 64
 
 
 class MemberRole(enum.IntEnum):
-    """A member's role in elections and commitment."""
-
     VOTER = 1
     """Votes, and counts towards a commit."""
     LEARNER = 2
@@ -84,7 +82,6 @@ class Configuration:
 
     @property
     def quorum(self) -> int:
-        """The number of voters that form a majority."""
         return len(self.voters) // 2 + 1
 
     def get(self, address: str) -> Member | None:

@@ -98,14 +98,7 @@ class Raft:
     leadership_class: type[Leadership] = Leadership
     disk_class: type[OwnDisk] = OwnDisk
 
-    def __init__(
-        self,
-        address: str,
-        storage: Storage,
-        settings: Settings,
-        dice: random.Random,
-        now: float,
-    ) -> None:
+    def __init__(self, address: str, storage: Storage, settings: Settings, dice: random.Random, now: float) -> None:
         self.address = address
         self.storage = storage
         self.settings = settings
@@ -158,10 +151,7 @@ class Raft:
 
     @property
     def leaps(self) -> bool:
-        """Whether the configuration in effect adds more than one voter and is not yet durable on this node.
-
-        Such an entry must not be replicated yet: see ``Leadership._check_change``.
-        """
+        """Whether an unsynced configuration adds several voters, and so must not be sent: see ``_check_change``."""
         if self.configuration_index <= self.durable_index or len(self._configurations) < 2:
             return False
         return len(self.configuration.voters) > len(self._configurations[-2][1].voters) + 1
@@ -211,9 +201,7 @@ class Raft:
 
     @property
     def _is_alone(self) -> bool:
-        """Whether this node is the sole voter.
-
-        A follower that is catching up may pass an old configuration in which it was. Having a leader rules that out.
+        """Whether this node is the sole voter, and not a follower that passes an old configuration in which it was.
 
         Simulation: ``alone-in-the-past``, plot copied-past.
         """
@@ -237,8 +225,8 @@ class Raft:
         A data directory restored from the time when its node was the sole voter can lead alone, and may write a second
         history before it meets its peers. That history reuses their indexes and terms, so only membership can expose
         it: a log that is committed up to `both_vote_by` must list the peer as a current or retired voter. A sole voter
-        commits without limit, so its log is tested whatever its length. Simulation: ``believe-in-length``, plot
-        second-history.
+        commits without limit, so its log is tested whatever its length.
+        Simulation: ``believe-in-length``, plot second-history.
         """
         by, known = greeting.remembered.both_vote_by, self.configuration
         if not by or self.disk.identity.outdated or known.has_heard_of(peer, greeting.incarnation):
@@ -315,9 +303,7 @@ class Raft:
         return greeting is not None and bool(greeting.cluster) and self._is_known(voter)
 
     def _enters(self, peer: str) -> bool:
-        """Persist the cluster id of leader `peer`, before any of its state, if this node has none. Return whether it
-        did.
-        """
+        """Persist the leader's cluster id if this node has none, before any other state. Return whether it did."""
         greeting = self._greetings.get(peer)
         if self.disk.identity.cluster or greeting is None or not greeting.cluster:
             return False
@@ -424,11 +410,7 @@ class Raft:
         return self._syncing is None and self.storage.last_index > self.durable_index
 
     def propose(self, proposals: Sequence[Proposal], now: float) -> int:
-        """Append `proposals` to the log and return the index of the last one. They are not committed yet.
-
-        :raises NotLeaderError: this node is not the leader
-        :raises ChangeRefusedError: a leadership transfer is in progress, or the leader cannot write
-        """
+        """Append `proposals`, and return the index of the last. Raises NotLeaderError or ChangeRefusedError."""
         self._advance(now)
         try:
             return self._leading().propose(proposals)
@@ -464,14 +446,10 @@ class Raft:
     # Bootstrap
 
     def begin_cluster(self, cluster: str, name: str, awaited: int, now: float) -> None:
-        """Bootstrap a cluster with this node as its sole voter. Durable on return; the node campaigns at once.
+        """Bootstrap `cluster` with this node as its sole voter. Durable on return; the node campaigns at once.
 
-        An empty log never triggers this; only a command does. Simulation: ``found-when-empty``, seed 3.
-
-        :param cluster: the new cluster id
-        :param name: this node's display name
-        :param awaited: the number of voters to wait for before reading from the source
-        :raises ChangeRefusedError: the data directory is not new, or an existing cluster lists this node as a member
+        `awaited`: see `Configuration`. Raises the errors of `check_new`. An empty log never triggers this; only a
+        command does. Simulation: ``found-when-empty``, seed 3.
         """
         self._advance(now)
         self.check_new()
@@ -484,7 +462,7 @@ class Raft:
     ) -> None:
         """Bootstrap from a prepared log whose last entry, of `term`, makes this incarnation the sole voter.
 
-        :param adopt: atomically installs that log and the given identity; returns the arguments for `adopted`
+        `adopt` atomically installs that log and the given identity, and returns the arguments for `adopted`.
         """
         self._advance(now)
         self.check_new()
@@ -508,10 +486,8 @@ class Raft:
     def _check_unclaimed(self) -> None:
         """Raise ChangeRefusedError if a node of an existing cluster is connected: it lists this node as a member.
 
-        Otherwise a member that has lost its disk could create a second cluster when the original bootstrap command is
-        repeated. Members connect to all members, and the caller has given them time to do so.
-
-        Simulation: ``found-although-claimed``, seed 6.
+        Otherwise a member that has lost its disk could create a second cluster when the bootstrap command is repeated.
+        The caller has given the members time to connect. Simulation: ``found-although-claimed``, seed 6.
         """
         for peer, greeting in sorted(self._greetings.items()):
             if greeting.cluster:
@@ -523,10 +499,8 @@ class Raft:
     def begin_from_log(self, cluster: str, name: str, now: float) -> None:
         """Force a new single-node cluster from this node's log, after the permanent loss of a majority.
 
-        Entries that only the other nodes held are lost.
-
-        :param cluster: a new cluster id, which keeps out returning members of the old cluster
-        :raises ChangeRefusedError: there is a leader or a quorum, or this node has no log or cannot write
+        Entries that only the others held are lost, and the new id `cluster` keeps those nodes out. Raises
+        ChangeRefusedError if there is a leader or a quorum, or this node has no log or cannot write.
         """
         self._advance(now)
         if self._has_leader():
@@ -551,12 +525,10 @@ class Raft:
         self.hurry()
 
     def hurry(self) -> None:
-        """Skip the start-up delay (`ALONE_SECONDS`), and campaign at the next tick.
+        """Skip `ALONE_SECONDS`, and campaign at the next tick. Simulation: ``lead-at-once``, plot first-days.
 
         An ordinary start must wait, and a sole voter waits longest. Its data directory may be a backup from before the
         cluster grew: needing no other vote, it would start a second history before any peer could object.
-
-        Simulation: ``lead-at-once``, plot first-days.
         """
         self._election_deadline = self._listens_until = self.now
 
@@ -609,12 +581,10 @@ class Raft:
 
     @property
     def _may_vote(self) -> bool:
-        """Whether this node may vote.
+        """Whether this node may vote. Simulation: ``vote-at-once``, plot told-too-late.
 
-        After a start it first waits for all other voters to connect, for up to `ALONE_SECONDS`: one of them may report
-        that this data directory is an old copy.
-
-        Simulation: ``vote-at-once``, plot told-too-late.
+        After a start it waits up to `ALONE_SECONDS` for the other voters, who may know this directory to be an old
+        copy.
         """
         others = (voter for voter in self.configuration.voters if voter != self.address)
         return self.disk.belongs and (self.now >= self._listens_until or all(voter in self._met for voter in others))
@@ -638,10 +608,7 @@ class Raft:
     def _before_election(self) -> None:
         """Start a Pre-Vote (9.6): ask whether this node could win, without incrementing its term.
 
-        Peers grant it only if they have not heard from a leader for an election timeout. Without it, a node that
-        returns from a partition with a higher term would depose a healthy leader.
-
-        Simulation: ``stand-at-once``, seed 2.
+        Otherwise a node back from a partition would depose a healthy leader. Simulation: ``stand-at-once``, seed 2.
         """
         self._campaign(Role.PRE_CANDIDATE)
 
@@ -692,8 +659,7 @@ class Raft:
             self.step_down()
 
     def _has_leader(self) -> bool:
-        """Return whether a live leader is known, who must not be deposed (4.2.3). Simulation: ``help-anybody``, seed 3.
-        """
+        """Return whether a live leader is known (4.2.3). Simulation: ``help-anybody``, seed 3."""
         if self.leadership is not None:
             return not self.leadership.quorum_lost()
         return self.now - self._leader_contact < self.settings.election_timeout
@@ -795,8 +761,7 @@ class Raft:
         """Continue from a log that the driver has copied from a member, outside Raft, and durably installed.
 
         That log must hold only committed entries, and be no shorter than the old one. This node must not be the leader.
-
-        :param configured_at: the index of `configuration`; 0 and None for the bootstrap configuration
+        `configured_at` is the index of `configuration`; they are 0 and None for the bootstrap configuration.
         """
         self._advance(now)
         last = self.storage.last_index
@@ -851,11 +816,9 @@ class Raft:
         return DivergedError(text)
 
     def _unknown(self, entries: Sequence[Entry]) -> Sequence[Entry]:
-        """Return `entries` from the first one that is missing here or conflicts.
+        """Return `entries` from the first one that is missing here or conflicts (3.5).
 
-        A follower deletes only from the first conflict on (3.5). Deleting everything after `prev_index` would let a
-        heartbeat or a late duplicate remove entries that it has acknowledged.
-
+        Deleting everything after `prev_index` would let a heartbeat or a late duplicate remove acknowledged entries.
         Simulation: ``truncate-what-matches``, seed 1.
         """
         for number, entry in enumerate(entries):
@@ -891,12 +854,10 @@ class Raft:
         self.disk.configured(self.configuration)
 
     def _configured(self, entries: Sequence[Entry]) -> None:
-        """Put the configurations among `entries` into effect.
+        """Put the configurations among `entries` into effect, committed or not (4.1).
 
-        A server always uses the latest configuration in its log, committed or not (4.1). If it waited for the commit,
-        it could decide by an older one, for example after a restart, and majorities might not overlap.
-
-        Simulation: ``configure-when-committed``, seed 1.
+        A server that waited for the commit could decide by an older one, for example after a restart, and majorities
+        might not overlap. Simulation: ``configure-when-committed``, seed 1.
         """
         for entry in entries:
             if entry.kind is Kind.CONFIGURATION:
@@ -912,9 +873,7 @@ class Raft:
     def _acknowledged(self) -> int:
         """Return the index to acknowledge: the last entry that matches the leader's log and is durable (3.8).
 
-        If unsynced entries were acknowledged, a power failure could remove committed entries from a majority.
-
-        Simulation: ``acknowledge-unsynced``, seed 0.
+        Otherwise a power failure could remove committed entries. Simulation: ``acknowledge-unsynced``, seed 0.
         """
         return min(self._received, self.durable_index)
 

@@ -6,7 +6,7 @@ from typing import Final
 
 
 class ConsensusError(Exception):
-    """The base class of all errors in this module."""
+    """The base class of all Raft and cluster errors."""
 
 
 class NotLeaderError(ConsensusError):

@@ -8,19 +8,17 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from kingbus_node.raft.configuration import Configuration, MemberRole
 from kingbus_node.raft.errors import ChangeRefusedError, MajorityError, ProtocolError
-from kingbus_node.raft.incarnation import Standing
-from kingbus_node.raft.messages import Append, AppendReply, Install, Kind, TimeoutNow
+from kingbus_node.raft.incarnation import OwnDisk, Standing
+from kingbus_node.raft.messages import Append, AppendReply, Entry, Install, Kind, Message, TimeoutNow
 from kingbus_node.raft.progress import Mode, Progress
-from kingbus_node.raft.storage import Proposal
+from kingbus_node.raft.settings import Settings
+from kingbus_node.raft.storage import Proposal, Storage
 from kingbus_node.store.errors import CorruptLogError, PurgedError
 from kingbus_node.util.standalone import node_label
-
-if TYPE_CHECKING:
-    from kingbus_node.raft.core import Raft
 
 logger = logging.getLogger(__name__)
 
@@ -29,12 +27,41 @@ _PROMPT_BYTES = 64 << 10
 """With no more than this in flight, entries arrive as promptly as a separate message, and so announce a commit."""
 
 
+class Core(Protocol):
+    """The part of ``core.Raft`` that the leader uses."""
+
+    address: str
+    storage: Storage
+    settings: Settings
+    disk: OwnDisk
+    now: float
+    stood_at: float
+    term: int
+    commit_index: int
+    durable_index: int
+    peers: set[str]
+    suspended: str | None
+
+    @property
+    def configuration(self) -> Configuration: ...
+    @property
+    def configuration_index(self) -> int: ...
+    @property
+    def leaps(self) -> bool: ...
+    @property
+    def is_leader(self) -> bool: ...
+    def append_own(self, entries: Sequence[Entry]) -> None: ...
+    def commit_to(self, index: int) -> None: ...
+    def send(self, peer: str, message: Message) -> None: ...
+    def step_down(self) -> None: ...
+
+
 class Leadership:
     """The leader's volatile state for one term."""
 
     progress_class: type[Progress] = Progress
 
-    def __init__(self, raft: Raft) -> None:
+    def __init__(self, raft: Core) -> None:
         self._raft = raft
         self._storage = raft.storage
         self.progress: dict[str, Progress] = {}
@@ -81,10 +108,7 @@ class Leadership:
             progress.disconnect()
 
     def on_reply(self, peer: str, reply: AppendReply) -> None:
-        """Update a follower's progress from its response, and advance the commit index if possible.
-
-        :raises ProtocolError: the follower acknowledges entries that were never sent, or has lost acknowledged ones
-        """
+        """Update a follower's progress and the commit index. Raises ProtocolError for an impossible response."""
         progress = self.progress.get(peer)
         if progress is None:
             return
@@ -135,10 +159,8 @@ class Leadership:
     def crowded(self) -> bool:
         """Return whether too few reachable voters have free space to commit new entries from the source.
 
-        Disks of equal size fill up together. The cluster must still have a leader then, to serve replicas and commit a
-        purge. So full followers still get the entries that are already in the log, and short new ones.
-
-        Simulation: ``spare-the-full``, plot all-full.
+        Disks of equal size fill up together, and a leader must still serve replicas and commit a purge. So full
+        followers still get the existing entries, and short new ones. Simulation: ``spare-the-full``, plot all-full.
         """
         raft = self._raft
         if not self._storage.low and not any(progress.full for progress in self.progress.values()):
@@ -150,8 +172,7 @@ class Leadership:
     def quorum_lost(self) -> bool:
         """Return whether an election timeout has passed without quorum contact. The leader must then step down (6.2).
 
-        Contact is dated by the request, not by the response, which may be much later. Simulation: ``lead-alone``, seed
-        0.
+        Contact is dated by the request, not by its late response. Simulation: ``lead-alone``, seed 0.
         """
         return self._raft.now - self._heard() > self._raft.settings.election_timeout
 
@@ -204,10 +225,7 @@ class Leadership:
         return self._storage.last_index
 
     def count(self) -> None:
-        """Advance the commit index to the last entry that is durable on a majority, if it is of this term.
-
-        Entries of earlier terms are committed only indirectly, by an entry of this term (3.6.2, figure 3.7).
-        """
+        """Commit the last entry that is durable on a majority, if it is of this term (3.6.2, figure 3.7)."""
         raft = self._raft
         configuration = raft.configuration
         index = int(configuration.majority([self._match(v) for v in configuration.voters]))
@@ -225,9 +243,7 @@ class Leadership:
         """Return the matchIndex of `voter`: the last entry of this leader's log that is durable there.
 
         The leader writes in parallel with its followers, so it counts itself only once its own write is durable
-        (10.2.1). Otherwise a power failure could leave a committed entry on a minority.
-
-        Simulation: ``count-unsynced``, seed 0.
+        (10.2.1), or a committed entry could be lost with the power. Simulation: ``count-unsynced``, seed 0.
         """
         if voter == self._raft.address:
             return self._raft.durable_index
@@ -332,11 +348,9 @@ class Leadership:
         logger.info("%s needs purged entries: sent it a snapshot at entry %d", progress.address, snapshot.index)
 
     def _send_commit(self, progress: Progress) -> None:
-        """Send a follower the new commit index at once (3.5). It needs no response, as there may be one for every
-        entry.
+        """Send a follower the new commit index at once (3.5). There may be one for every entry, so it gets no reply.
 
-        The next heartbeat would delay its replicas by half an interval on average.
-        Simulation: ``commit-with-heartbeat``, seed 2.
+        Waiting would delay its replicas by half a heartbeat interval. Simulation: ``commit-with-heartbeat``, seed 2.
         """
         if progress.commit_sent < self._raft.commit_index:
             self._tell(progress, 0)
@@ -364,8 +378,7 @@ class Leadership:
     # Membership (chapter 4)
 
     def change(self, wanted: Configuration) -> int:
-        """Append the configuration `wanted`, which takes effect at once, and return its index. See ``_check_change``.
-        """
+        """Append the configuration `wanted`, which takes effect at once; return its index. See ``_check_change``."""
         self._check_writable()
         self._check_change(wanted)
         wanted = wanted.following(self._raft.configuration)

@@ -13,7 +13,6 @@ from dataclasses import dataclass, field
 
 
 class Mode(enum.Enum):
-
     PROBE = "probe"
     REPLICATE = "replicate"
     INSTALL = "install"
@@ -92,12 +91,10 @@ class Progress:
         self._forget_in_flight()
 
     def acknowledge(self, match: int, received: int) -> None:
-        """Record an acknowledgement. It never lowers nextIndex.
+        """Record an acknowledgement. It never lowers nextIndex. Simulation: ``next-goes-back``, seed 0.
 
         With pipelining (10.2.2), nextIndex advances on sending, and only a rejection lowers it (3.5). Resetting it to
         matchIndex + 1 would resend all entries in flight after every acknowledgement.
-
-        Simulation: ``next-goes-back``, seed 0.
         """
         self.match = max(self.match, match)
         self.received = max(self.received, received)
@@ -110,10 +107,8 @@ class Progress:
     def reject(self, rejected: int, next_index: int) -> None:
         """Lower nextIndex after a rejection of entry `rejected` (3.5). The logs cannot match from `next_index` on.
 
-        Only one probe is outstanding at a time, and rejections of earlier messages are ignored. They reflect other
-        states of the follower's log, and would undo each other's effect.
-
-        Simulation: ``never-goes-back``, seed 0.
+        Only one probe is outstanding at a time. Rejections of earlier messages are ignored: they reflect other states
+        of the follower's log, and would undo each other's effect. Simulation: ``never-goes-back``, seed 0.
         """
         if self.mode is Mode.INSTALL or (self.mode is Mode.PROBE and rejected != self.next - 1):
             return

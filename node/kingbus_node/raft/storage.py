@@ -53,7 +53,6 @@ class Proposal(Protocol):
 
     def seal(self, index: int, term: int) -> Entry:
         """Return the entry with this index and term."""
-        ...
 
 
 class Storage(Protocol):
@@ -62,88 +61,64 @@ class Storage(Protocol):
     @property
     def first_index(self) -> int:
         """The oldest entry that can be read; one above ``last_index`` when there is none."""
-        ...
 
     @property
     def last_index(self) -> int:
         """The index of the newest entry; if there is none, that of the snapshot, or 0."""
-        ...
 
     @property
     def commit_floor(self) -> int:
         """An index that was certainly committed when the storage was opened, 0 if none is known."""
-        ...
 
     @property
     def writable(self) -> bool:
         """Whether entries can be appended."""
-        ...
 
     @property
     def low(self) -> bool:
         """Whether the remaining space is reserved for short entries, such as a purge, and those the leader has."""
-        ...
 
     def term_at(self, index: int) -> int | None:
         """Return the term of an entry from ``first_index`` - 1 to ``last_index``, else None. Index 0 has term 0."""
-        ...
 
     def last_at_most(self, index: int, term: int) -> int:
         """Return the last index up to `index` whose term is at most `term`; ``first_index`` - 1 if that is purged."""
-        ...
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Append `entries`, all or none. They are not durable yet.
-
-        :raises LogFullError: the disk is full, although ``writable`` was True
-        :raises OSError: the disk failed; the node must stop
-        """
-        ...
+        """Append `entries`, all or none. Raises LogFullError even if ``writable``; after OSError the node must stop."""
 
     def truncate_from(self, index: int) -> None:
         """Remove the entries from `index` on. Durable on return."""
-        ...
 
     def reset(self, snapshot: Snapshot) -> None:
         """Replace the whole log with a snapshot. Durable on return."""
-        ...
 
     def snapshot(self) -> Snapshot:
         """Return the snapshot at ``first_index`` - 1. Raises PurgedError after a concurrent purge: try again."""
-        ...
 
     def read(self, index: int, max_bytes: int) -> Sequence[Entry]:
         """Return entries from `index` on: at most `max_bytes`, but at least one entry.
 
-        :raises PurgedError: a concurrent purge has removed them
-        :raises CorruptLogError: they are corrupt; a later repair may restore them
+        Raises PurgedError after a concurrent purge, or CorruptLogError, which a later repair may end.
         """
-        ...
 
     def seal_control(self, kind: Kind, body: bytes, index: int, term: int) -> Entry:
         """Create a no-op or configuration entry."""
-        ...
 
     def control_body(self, entry: Entry) -> bytes:
         """Return the body of a ``seal_control`` entry. Raises ProtocolError if a peer's does not match its kind."""
-        ...
 
     def configurations(self) -> Sequence[tuple[int, Configuration]]:
         """Return the last configuration up to ``commit_floor`` and all later ones, in order, with their indexes."""
-        ...
 
     def hard_state(self) -> HardState:
         """Return the saved term and vote."""
-        ...
 
     def save_hard_state(self, state: HardState) -> None:
         """Save the term and vote. Durable on return. Raises LogFullError, which leaves the previous state intact."""
-        ...
 
     def identity(self) -> Identity:
         """Return the saved identity."""
-        ...
 
     def save_identity(self, identity: Identity) -> None:
         """Save the identity. Durable on return."""
-        ...
