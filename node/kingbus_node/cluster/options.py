@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from kingbus_node.cluster.journal import DEFAULT_MIN_FREE
-from kingbus_node.config import RaftSettings
+from kingbus_node.config.schema import RaftSettings
 from kingbus_node.raft.errors import RaftError
 from kingbus_node.util.addresses import Address
 

@@ -1,0 +1,239 @@
+"""Reads the configuration from YAML and the environment, and words its errors."""
+
+from __future__ import annotations
+
+import difflib
+import os
+import re
+from collections.abc import Callable, Iterator, Mapping
+from pathlib import Path
+from typing import TypeVar
+
+from pydantic import BaseModel, ValidationError
+from pydantic_core import ErrorDetails
+
+from kingbus_node.config.schema import CONTRADICTION, Config, RaftSettings, Reading, SourceSettings
+from kingbus_node.config.warnings import find_warnings
+from kingbus_node.util import text_files, units
+from kingbus_node.util.addresses import Address, is_ip_address
+from kingbus_node.util.validation import explain
+from kingbus_node.util.yaml_text import YamlError, parse_yaml
+
+ENVIRONMENT_PREFIX = "KINGBUS_"
+"""The prefix of all Kingbus environment variables. Those that contain ``__`` override configuration keys."""
+_PATTERNS_IN_WORDS = {
+    "node.name": "up to 63 ASCII letters, digits, dots, underscores or dashes, with a letter or digit at both ends",
+    "serve.advertised_version": "auto, or a version without spaces such as 8.4.3",
+    "archive.endpoint": "a URL such as https://minio:9000, without credentials",
+    "archive.region": "a region in lower case such as eu-central-1",
+    "admin.advertise": "a URL such as https://node-1:8080, without a path or credentials",
+}
+
+
+class ConfigError(Exception):
+    """An invalid configuration. ``str()`` has one line per problem, each with the key's path."""
+
+    def __init__(self, where: str, problems: list[str]) -> None:
+        self.where = where
+        self.problems = problems
+        super().__init__(f"{where}: {problems[0]}" if len(problems) == 1 else "\n  ".join([f"{where}:", *problems]))
+
+
+_Whole = TypeVar("_Whole", Config, Reading)
+
+
+def load(
+    path: Path, environment: Mapping[str, str] | None = None, *, warn: Callable[[str], object] | None = None
+) -> Config:
+    """Read the YAML file at ``path``, apply the environment (default: the process's own), and validate the result.
+
+    ``warn`` is called with one line for each setting that is valid but probably a mistake.
+    Raises ``ConfigError`` if the configuration is invalid, or if it or a file that it names cannot be read.
+    """
+    variables = os.environ if environment is None else environment
+    document = read_document(path)
+    config = parse(document, path.absolute().parent, variables, where=str(path))
+    if warn is not None:
+        written, _ = _apply_environment(document if isinstance(document, dict) else {}, variables, str(path))
+        for warning in find_warnings(written, variables, [".".join(keys) for keys, _ in _leaves(config, ())]):
+            warn(warning)
+    if unreadable := list(_unreadable_files(config, ())):
+        raise ConfigError(str(path), unreadable)
+    return config
+
+
+def load_reading(path: Path) -> Reading:
+    """Load the settings needed to read the archive. Only the files named in ``archive`` have to exist."""
+    config = _checked(Reading, read_document(path), path.absolute().parent, os.environ, str(path))
+    if unreadable := list(_unreadable_files(config.archive, ("archive",))):
+        raise ConfigError(str(path), unreadable)
+    return config
+
+
+def read_document(path: Path) -> object:
+    """Return the file's YAML, not yet validated. Raises ``ConfigError``."""
+    try:
+        return parse_yaml(text_files.read_text(path)).value
+    except OSError as error:
+        raise ConfigError(str(path), [f"cannot read the configuration: {error.strerror}"]) from error
+    except YamlError as error:
+        key = f" ({error.duplicate})" if error.duplicate in _key_names(Config) else ""
+        raise ConfigError(str(path), [f"{error}{key}"]) from error
+
+
+def _key_names(model: type[BaseModel]) -> Iterator[str]:
+    for name, field in model.model_fields.items():
+        yield name
+        if isinstance(field.annotation, type) and issubclass(field.annotation, BaseModel):
+            yield from _key_names(field.annotation)
+
+
+def effective_settings(section: BaseModel) -> dict[str, object]:
+    """Return all settings, defaults included, as a document that `parse` reads back. Sizes and durations get units."""
+    shown: dict[str, object] = {}
+    for name, value in section:
+        if isinstance(section, RaftSettings) and name in ("peers", "join"):
+            continue  # accepted and ignored
+        if isinstance(value, BaseModel):
+            shown[name] = effective_settings(value)
+        elif isinstance(value, tuple):
+            shown[name] = [str(item) for item in value]
+        elif isinstance(value, float):
+            shown[name] = units.format_duration(value)
+        elif isinstance(value, int) and (name.endswith("_bytes") or name in ("copy_rate", "cache")):
+            shown[name] = units.format_size(value)
+        else:
+            shown[name] = str(value) if isinstance(value, Path | Address) else value
+    if isinstance(section, RaftSettings):
+        shown["isolation_timeout"] = units.format_duration(section.isolation)
+    return shown
+
+
+def parse(document: object, base: Path, environment: Mapping[str, str], *, where: str = "configuration") -> Config:
+    """Validate a parsed document without reading any file. Relative paths start at the directory ``base``."""
+    return _checked(Config, document, base, environment, where)
+
+
+def _checked(model: type[_Whole], document: object, base: Path, environment: Mapping[str, str], where: str) -> _Whole:
+    if document is None:
+        document = {}
+    if not isinstance(document, dict):
+        raise ConfigError(where, [f"expected a mapping of sections ({', '.join(Config.model_fields)})"])
+    overridden, names = _apply_environment(document, environment, where)
+    try:
+        return model.model_validate(overridden, context={"base": base})
+    except ValidationError as error:
+        told = [_problem(details, names) for details in error.errors(include_url=False)]
+        raise ConfigError(where, "\n".join(told).split("\n")) from None  # conflicts arrive as one multi-line error
+
+
+def with_source(config: Config, changes: Mapping[str, object]) -> SourceSettings:
+    """Return ``config.source`` with ``changes`` applied, validated against the rest of the configuration.
+
+    Keys of ``tls`` and ``retry`` that are not in ``changes`` keep their values. Raises ``ConfigError``.
+    """
+    source: dict[str, object] = dict(config.source)
+    for name, value in changes.items():
+        now = source.get(name)
+        section = dict(now) if isinstance(now, BaseModel) and isinstance(value, Mapping) else None
+        source[name] = value if section is None or not isinstance(value, Mapping) else {**section, **value}
+    try:
+        return Config.model_validate({**dict(config), "source": source}).source
+    except ValidationError as error:
+        told = [_problem(details, {}) for details in error.errors(include_url=False)]
+        raise ConfigError("source settings", "\n".join(told).split("\n")) from None
+
+
+def _apply_environment(
+    document: Mapping[object, object], environment: Mapping[str, str], where: str
+) -> tuple[dict[str, object], dict[tuple[str, ...], str]]:
+    """Return the document with the overrides, and the name of the variable behind each overridden key."""
+    result: dict[str, object] = {str(key): value for key, value in document.items()}
+    names: dict[tuple[str, ...], str] = {}
+    for name in sorted(environment):
+        if not name.startswith(ENVIRONMENT_PREFIX) or "__" not in name:
+            continue
+        keys = tuple(name[len(ENVIRONMENT_PREFIX) :].lower().split("__"))
+        section = result
+        for key in keys[:-1]:
+            inner = section.get(key)
+            if inner is not None and not isinstance(inner, dict):
+                raise ConfigError(where, [f"{name}: {key} is not a section"])
+            copied: dict[str, object] = {str(k): v for k, v in (inner or {}).items()}
+            section[key] = copied
+            section = copied
+        section[keys[-1]] = _environment_value(environment[name])
+        names[keys] = name
+    return result, names
+
+
+def _environment_value(text: str) -> object:
+    """Parse a YAML list or mapping. Any other value stays a string, for the field's validator to convert."""
+    text = text.strip()
+    if text[:1] in ("[", "{") and not (":" in text and is_ip_address(text[1:-1])):
+        try:
+            value = parse_yaml(text).value
+        except YamlError:
+            return text  # for example an IPv6 address in brackets
+        if isinstance(value, dict | list):
+            return value
+    return text or None
+
+
+def _problem(details: ErrorDetails, names: Mapping[tuple[str, ...], str]) -> str:
+    kind, location = details["type"], details["loc"]
+    path = ".".join(str(part) for part in location)
+    name = names.get(tuple(str(part) for part in location))
+    at = f"{path} (from {name})" if name else path
+    if kind == CONTRADICTION:
+        return details["msg"]
+    if kind == "extra_forbidden":
+        return f"{at}: unknown key; {_known_keys(location)}"  # without its value, which may be a misplaced password
+    if kind == "missing":
+        return f"{at}: missing; expected a value"
+    if kind == "model_type":
+        return f"{at}: expected a section with keys"
+    if kind.startswith("path_"):
+        return f"{at}: expected a file name"
+    message = explain(details, _PATTERNS_IN_WORDS.get(path))
+    value = details["input"]
+    if not isinstance(value, str | int | float):
+        return f"{at}: {message}"  # a list or mapping may contain secrets, so it is not shown
+    return f"{at}: {repr(value)[:100]}: {message}" if _may_show(location, value) else f"{at}: {message}"
+
+
+def _may_show(location: tuple[int | str, ...], value: object) -> bool:
+    """Return False for a key that is named like a secret, and for an address with ``user:password@``."""
+    named = any(word in str(part).lower() for part in location for word in ("password", "token", "secret"))
+    return not named and re.search(r":.*@", str(value), re.DOTALL) is None
+
+
+def _known_keys(location: tuple[int | str, ...]) -> str:
+    model: type[BaseModel] = Config
+    for part in location[:-1]:
+        annotation = model.model_fields[str(part)].annotation
+        if not isinstance(annotation, type) or not issubclass(annotation, BaseModel):
+            break
+        model = annotation
+    close = difflib.get_close_matches(str(location[-1]), model.model_fields, n=1)
+    return f"did you mean {close[0]}?" if close else f"expected one of {', '.join(model.model_fields)}"
+
+
+def _unreadable_files(section: BaseModel, above: tuple[str, ...]) -> Iterator[str]:
+    for path, value in _leaves(section, above):
+        if isinstance(value, Path) and path != ("node", "data_dir"):
+            try:
+                if path == ("serve", "users_file") and value.is_dir():
+                    continue
+                with value.open("rb"):
+                    pass
+            except OSError as error:
+                yield f"{'.'.join(path)}: {str(value)!r}: expected a readable file ({error.strerror})"
+
+
+def _leaves(section: BaseModel, path: tuple[str, ...]) -> Iterator[tuple[tuple[str, ...], object]]:
+    for name, value in section:
+        if isinstance(value, BaseModel):
+            yield from _leaves(value, (*path, name))
+        else:
+            yield (*path, name), value

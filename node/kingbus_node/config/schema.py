@@ -1,0 +1,399 @@
+"""The sections and keys of the configuration, and the checks between keys."""
+
+from __future__ import annotations
+
+import re
+import socket
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Annotated, Literal, Self
+
+from pydantic import BaseModel, ConfigDict, Field, ValidationInfo, field_validator, model_validator
+from pydantic.fields import FieldInfo
+from pydantic_core import PydanticCustomError
+
+from kingbus_node.config.values import (
+    MARIADB_POSITION,
+    MYSQL_GTID_SET,
+    ArchiveUrl,
+    Compression,
+    Duration,
+    Endpoints,
+    FailoverMode,
+    FilePath,
+    Integer,
+    Interval,
+    Keyword,
+    LogLevel,
+    ServerId,
+    Size,
+    StartPosition,
+    Workers,
+    parse_address,
+    require_port,
+    with_default_port,
+)
+from kingbus_node.util.addresses import ADMIN_PORT, MYSQL_PORT, RAFT_PORT, Address
+
+_EVERYWHERE = ("0.0.0.0", "::")
+CONTRADICTION = "kingbus_contradiction"
+
+
+def host_name() -> str:
+    """Return the short host name, converted to a valid node name."""
+    name = re.sub(r"[^a-zA-Z0-9_-]", "-", socket.gethostname().partition(".")[0])[:63]
+    return name.strip("_-") or "node-1"
+
+
+def _is_section(field: FieldInfo) -> bool:
+    kind = field.annotation
+    return not field.is_required() and isinstance(kind, type) and issubclass(kind, BaseModel)
+
+
+class _Section(BaseModel):
+    model_config = ConfigDict(extra="forbid", frozen=True, validate_default=True, allow_inf_nan=False)
+
+    @model_validator(mode="before")
+    @classmethod
+    def _nothing_is_the_defaults(cls, value: object) -> object:
+        """Treat a null section as omitted, and validate the defaults too, so that their file names become absolute."""
+        if value is None:
+            value = {}
+        if not isinstance(value, dict):
+            return value
+        return {name: {} for name, field in cls.model_fields.items() if _is_section(field)} | value
+
+
+class NodeSettings(_Section):
+    name: str = Field(default_factory=host_name, pattern=r"^[a-zA-Z0-9]([a-zA-Z0-9._-]{0,61}[a-zA-Z0-9])?$")
+    data_dir: FilePath = Path("/var/lib/kingbus")
+
+
+class RaftTls(_Section):
+    """Mutual TLS between nodes. Set all three files, or none."""
+
+    ca: FilePath | None = None
+    cert: FilePath | None = None
+    key: FilePath | None = None
+
+
+class RaftSettings(_Section):
+    """Cluster settings.
+
+    ``listen``: None for a single node, which opens no Raft port.
+    ``copy_rate``: the limit in bytes per second for each node that copies this node's log; 0 for no limit.
+    ``insecure``: accept any connection as a peer, without TLS.
+    ``peers``, ``join``: ignored; accepted so that configurations of release 0.1.0 still load.
+    """
+
+    listen: Annotated[Address, with_default_port(RAFT_PORT)] | None = None
+    advertise: Address | None = None
+    peers: object = None
+    join: object = None
+    election_timeout: Annotated[Duration, Field(ge=0.05, le=600)] = 1.0
+    isolation_timeout: Annotated[Duration, Field(ge=0.05, le=3600)] | None = None
+    priority: Annotated[Integer, Field(ge=-1000, le=1000)] = 0
+    copy_rate: Size = 200 * 1024**2
+    tls: RaftTls = RaftTls()
+    insecure: bool = False
+
+    @field_validator("advertise", mode="before")
+    @classmethod
+    def _advertise_the_listening_port(cls, value: object, info: ValidationInfo) -> Address | None:
+        """Default the port to that of ``listen``."""
+        listen = info.data.get("listen")
+        return (
+            None if value is None else require_port(parse_address(value, RAFT_PORT if listen is None else listen.port))
+        )
+
+    @property
+    def isolation(self) -> float:
+        """Seconds without quorum contact after which the node stops serving. The default outlasts a normal election."""
+        return 3 * self.election_timeout if self.isolation_timeout is None else self.isolation_timeout
+
+
+class ServeTls(_Section):
+    """TLS for replicas. ``require`` rejects unencrypted connections; ``ca`` verifies client certificates."""
+
+    cert: FilePath | None = None
+    key: FilePath | None = None
+    ca: FilePath | None = None
+    require: bool = False
+
+
+class ServeSettings(_Section):
+    """Settings of the MySQL port that replicas connect to."""
+
+    listen: Annotated[Address, with_default_port(MYSQL_PORT)] = Address("0.0.0.0", MYSQL_PORT)
+    workers: Workers = "auto"
+    server_id: ServerId = 101
+    advertised_version: str = Field(default="auto", min_length=1, max_length=60, pattern=r"^[\x21-\x7e]+$")
+    tls: ServeTls = ServeTls()
+    users_file: FilePath = Path("users.yaml")
+    max_connections: Annotated[Integer, Field(ge=1, le=100_000)] = 1000
+    max_query_connections: Annotated[Integer, Field(ge=0, le=100_000)] = 100
+    compression_algorithms: Compression = ("zlib", "zstd", "uncompressed")
+
+    def worker_count(self, cpus: int) -> int:
+        """Return the number of serve processes. ``auto``: one per CPU, less one for the core process, from 1 to 4."""
+        return min(4, max(1, cpus - 1)) if self.workers == "auto" else self.workers
+
+
+TlsMode = Literal["disabled", "preferred", "required", "verify-ca", "verify-identity"]
+"""Ordered from least to most strict."""
+
+
+class SourceTls(_Section):
+    """TLS for connections to the source. The modes are those of MySQL's ``--ssl-mode``."""
+
+    mode: Annotated[TlsMode, Keyword] = "preferred"
+    ca: FilePath | None = None
+    cert: FilePath | None = None
+    key: FilePath | None = None
+
+
+class Retry(_Section):
+    """Reconnect backoff in seconds. It grows from ``initial`` to ``max``; the number of attempts is unlimited."""
+
+    initial: Annotated[Duration, Field(gt=0)] = 0.1
+    max: Annotated[Duration, Field(gt=0)] = 10.0
+
+
+class Failover(_Section):
+    """Switchover and failover of the source.
+
+    ``candidates``: servers that can be promoted, in addition to ``source.endpoints``.
+    ``after``: seconds for which the source must be unreachable before automatic failover.
+    ``admin_user_file``, ``admin_password_file``: the account that manages the servers; by default the replication one.
+    """
+
+    mode: FailoverMode = "off"
+    candidates: Endpoints = ()
+    after: Annotated[Duration, Field(ge=1)] = 10.0
+    admin_user_file: FilePath | None = None
+    admin_password_file: FilePath | None = None
+
+
+class SourceSettings(_Section):
+    """The connection to the source.
+
+    ``user_file``: a file with the user name; overrides ``user``.
+    ``password_file``: if not set, the password is empty.
+    ``public_key_file``: the source's RSA key (see `source.login`); overrides ``get_public_key``, as in MySQL.
+    """
+
+    endpoints: Annotated[Endpoints, Field(min_length=1)]
+    flavor: Annotated[Literal["auto", "mysql", "mariadb"], Keyword] = "auto"
+    user: str = Field(default="", max_length=32)
+    user_file: FilePath | None = None
+    password_file: FilePath | None = None
+    public_key_file: FilePath | None = None
+    get_public_key: bool = False
+    server_id: ServerId = 100
+    semi_sync: bool = True
+    compression: Compression = ("uncompressed",)
+    tls: SourceTls = SourceTls()
+    start: StartPosition = "earliest"
+    retry: Retry = Retry()
+    failover: Failover = Failover()
+
+    @property
+    def servers(self) -> tuple[Address, ...]:
+        """All servers that are or can become the source."""
+        return tuple(dict.fromkeys((*self.endpoints, *self.failover.candidates)))
+
+
+class Retention(_Section):
+    """Limits beyond which old segments are purged. None means no limit."""
+
+    max_age: Annotated[Duration, Field(gt=0)] | None = 7 * 86400.0
+    max_bytes: Size | None = 50 * 1024**3
+    keep_for_replicas: bool = True
+    keep_for_replicas_for: Annotated[Duration, Field(ge=0)] = 86400.0
+
+
+class StorageSettings(_Section):
+    """The log on disk. All sizes in bytes."""
+
+    segment_bytes: Annotated[Size, Field(ge=64 * 1024, le=16 * 1024**3)] = 128 * 1024**2
+    retention: Retention = Retention()
+    min_free_bytes: Size = 1024**3
+    scrub: Interval = 7 * 86400.0
+
+
+class Encryption(_Section):
+    """Archive encryption. ``key_file`` has one key per line: the last one encrypts, and all can decrypt."""
+
+    key_file: FilePath | None = None
+
+
+class ArchiveTls(_Section):
+    """TLS toward the object store. ``ca``: a PEM file with the CA certificates to trust, for a private CA."""
+
+    ca: FilePath | None = None
+
+
+class ArchiveSettings(_Section):
+    """The binlog archive, which is off unless ``url`` is set.
+
+    ``endpoint``: the URL of an object store other than Amazon S3.
+    ``credentials_file``: an AWS credentials file; by default, credentials come from the environment.
+    ``interval``: seconds between uploads.
+    ``cache``: bytes of disk on each node for downloaded binlogs.
+    """
+
+    url: ArchiveUrl | None = None
+    endpoint: Annotated[str, Field(pattern=r"^https?://[^\s@]+$", max_length=300)] | None = None
+    region: Annotated[str, Field(pattern=r"^[a-z0-9-]{1,40}$")] | None = None
+    tls: ArchiveTls = ArchiveTls()
+    credentials_file: FilePath | None = None
+    interval: Annotated[Duration, Field(ge=0.1, le=86400)] = 10.0
+    cache: Annotated[Size, Field(ge=128 * 1024**2)] = 1024**3
+    encryption: Encryption = Encryption()
+
+
+class AdminTls(_Section):
+    """HTTPS for the admin API: both ``cert`` and ``key``, or none. ``ca`` verifies the other nodes' certificates."""
+
+    cert: FilePath | None = None
+    key: FilePath | None = None
+    ca: FilePath | None = None
+
+
+class AdminSettings(_Section):
+    """The admin HTTP API. Without ``token_file`` it is unauthenticated, and may listen only on a loopback address."""
+
+    listen: Annotated[Address, with_default_port(ADMIN_PORT)] = Address("127.0.0.1", ADMIN_PORT)
+    advertise: Annotated[str | None, Field(pattern=r"^https?://[^\s/@]+$", max_length=300)] = None
+    token_file: FilePath | None = None
+    tls: AdminTls = AdminTls()
+
+
+class LogSettings(_Section):
+    level: LogLevel = "info"
+    format: Annotated[Literal["text", "json"], Keyword] = "text"
+
+
+class Config(_Section):
+    """The whole configuration of one node."""
+
+    node: NodeSettings = NodeSettings()
+    raft: RaftSettings = RaftSettings()
+    serve: ServeSettings = ServeSettings()
+    source: SourceSettings
+    storage: StorageSettings = StorageSettings()
+    archive: ArchiveSettings = ArchiveSettings()
+    admin: AdminSettings = AdminSettings()
+    log: LogSettings = LogSettings()
+
+    @model_validator(mode="after")
+    def _no_contradictions(self) -> Self:
+        found = list(_contradictions(self))
+        if found:
+            raise PydanticCustomError(CONTRADICTION, "{text}", {"text": "\n".join(found)})
+        return self
+
+
+class Reading(_Section):
+    """The part of the configuration that commands need to read the archive."""
+
+    model_config = ConfigDict(extra="ignore")
+
+    serve: ServeSettings = ServeSettings()
+    archive: ArchiveSettings = ArchiveSettings()
+
+
+def _contradictions(config: Config) -> Iterator[str]:
+    """Yield a message for each combination of keys that conflict, although each is valid alone."""
+    source, serve, storage, raft, admin = config.source, config.serve, config.storage, config.raft, config.admin
+    if source.server_id == serve.server_id:
+        yield (
+            f"source.server_id and serve.server_id are both {serve.server_id}: expected two different ids, because the "
+            "source sees the first and the replicas see the second"
+        )
+    if not source.user and source.user_file is None:
+        yield "source.user: missing; expected the replication user's name, or a file with it in source.user_file"
+    if source.retry.initial > source.retry.max:
+        yield (
+            f"source.retry.initial ({source.retry.initial:g}s) is longer than source.retry.max "
+            f"({source.retry.max:g}s): expected initial to be at most max"
+        )
+    if len(set(source.compression)) != len(source.compression):
+        yield f"source.compression is {', '.join(source.compression)}: expected each once, in order of preference"
+    if source.failover.mode != "off" and not source.semi_sync:
+        yield (
+            f"source.failover.mode is {source.failover.mode}, but source.semi_sync is false: expected true, because "
+            "without semi-sync a failover can lose committed transactions"
+        )
+    if source.failover.admin_password_file is not None and source.failover.admin_user_file is None:
+        yield "source.failover.admin_password_file is set but admin_user_file is not: expected both or none"
+    if source.tls.mode.startswith("verify") and source.tls.ca is None:
+        yield f"source.tls.mode is {source.tls.mode}: expected source.tls.ca, the file of the CA to verify against"
+    if source.flavor == "mariadb" and MYSQL_GTID_SET.fullmatch(source.start):
+        yield "source.start is a MySQL GTID set, but source.flavor is mariadb: expected a position such as 0-1-5"
+    if source.flavor == "mysql" and MARIADB_POSITION.fullmatch(source.start):
+        yield "source.start is a MariaDB GTID position, but source.flavor is mysql: expected a set such as uuid:1-5"
+    pairs: dict[str, SourceTls | ServeTls | AdminTls | RaftTls] = {
+        "source.tls": source.tls,
+        "serve.tls": serve.tls,
+        "admin.tls": admin.tls,
+        "raft.tls": raft.tls,
+    }
+    for path, tls in pairs.items():
+        if (tls.cert is None) != (tls.key is None):
+            given, missing = ("cert", "key") if tls.key is None else ("key", "cert")
+            yield f"{path}.{given} is set but {path}.{missing} is not: expected both or none"
+    if (raft.tls.cert is None) != (raft.tls.ca is None):
+        yield "raft.tls: expected ca, cert and key together, or none of them"
+    if storage.retention.max_bytes is not None and storage.retention.max_bytes < storage.segment_bytes:
+        yield (
+            f"storage.retention.max_bytes ({storage.retention.max_bytes}) is smaller than storage.segment_bytes "
+            f"({storage.segment_bytes}): expected room for at least one segment"
+        )
+    listeners = {"serve.listen": serve.listen, "admin.listen": admin.listen, "raft.listen": raft.listen}
+    seen: dict[Address, str] = {}
+    for path, listen in listeners.items():
+        if listen is None:
+            continue
+        if listen.port and listen in seen:
+            yield f"{seen[listen]} and {path} are both {listen}: expected two different ports"
+        seen.setdefault(listen, path)
+    if raft.listen is not None and raft.advertise is None and raft.listen.host in _EVERYWHERE:
+        yield (
+            f"raft.listen is {raft.listen}, a wildcard address: expected raft.advertise, the address at which other "
+            "nodes reach this one"
+        )
+    if raft.listen is None and (raft.peers or raft.join):
+        yield "raft.peers is set but raft.listen is not: expected the address on which to listen for other nodes"
+    if raft.listen is None and raft.advertise is not None:
+        yield "raft.advertise is set but raft.listen is not: expected the address on which to listen for other nodes"
+    yield from _open_to_strangers(raft)
+    if admin.token_file is None and not admin.listen.is_loopback:
+        yield (
+            f"admin.listen is {admin.listen}, which other hosts can reach, but admin.token_file is not set: expected a "
+            "token file, or a loopback address such as 127.0.0.1:8080"
+        )
+
+
+def _open_to_strangers(raft: RaftSettings) -> Iterator[str]:
+    """Reject an unauthenticated Raft port: any peer can become the leader, and so obtain the source's password."""
+    if raft.insecure and raft.tls.cert is not None:
+        yield "raft.insecure is true, but raft.tls is set: expected one of them"
+    reached = [
+        f"{path} is {address}"
+        for path, address in (("raft.listen", raft.listen), ("raft.advertise", raft.advertise))
+        if address is not None and not address.is_loopback
+    ]
+    if not reached or raft.listen is None or raft.insecure or raft.tls.cert is not None:
+        return
+    host = (raft.advertise or raft.listen).host
+    if host in _EVERYWHERE:
+        host = "THIS-HOST"
+    yield (
+        f"{' and '.join(reached)}, which other hosts can reach, but raft.tls is not set: any client could pose as a "
+        "node and become the leader. Create certificates once, for the hosts of all nodes:\n"
+        f"  kingbus certs {host} OTHER-HOST OTHER-HOST\n"
+        "Then copy each host's directory to that host, as `peer` beside this file, and add to `raft`:\n"
+        "  tls: {ca: peer/ca.crt, cert: peer/tls.crt, key: peer/tls.key}\n"
+        "On a trusted network, you can set `insecure: true` instead"
+    )
