@@ -32,8 +32,7 @@ SERVER_KEY: Final = "server-key.pem"
 def ensure_keys(folder: Path, *, certificate: bool) -> None:
     """Generate the RSA pair for caching_sha2_password and, if requested, a certificate, unless valid ones exist.
 
-    The certificate is valid for ten years, and the CA's private key is discarded. ca.pem does not change while the
-    server certificate is usable, because replicas may have a copy of it.
+    The CA's key is discarded. ca.pem stays while the server certificate is usable, because replicas may have a copy.
     """
     folder.mkdir(parents=True, exist_ok=True, mode=0o700)
     if not _usable(folder, RsaPair):
@@ -42,10 +41,10 @@ def ensure_keys(folder: Path, *, certificate: bool) -> None:
     if not public.exists() or public.read_bytes() != pem:
         _write(public, pem, secret=False)
     if certificate and not _usable(folder, _check_certificate):
-        from kingbus_node.serve.self_signed import issue  # slow to import, and needed on the first start only
+        from kingbus_node.util.pki import issue_self_signed  # slow to import, and needed on the first start only
 
         ca_key, server_key = rsa.generate_private_key(65537, _BITS), rsa.generate_private_key(65537, _BITS)
-        ca, server = issue(ca_key, server_key)
+        ca, server = issue_self_signed(ca_key, server_key)
         _write(folder / CA_CERTIFICATE, ca, secret=False)
         _write(folder / SERVER_CERTIFICATE, server, secret=False)
         _write(folder / SERVER_KEY, _private_pem(server_key), secret=True)

@@ -36,13 +36,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, TypeVar
 
-from kingbus_node.serve.sql.privileges import (
-    ALL,
-    Privilege,
-    Privileges,
-    privileges_of,
-)
-from kingbus_node.util.files import Stamp, stamp
+from kingbus_node.serve.sql.privileges import ALL, Privilege, Privileges, privileges_of
+from kingbus_node.util.reloading import Stamp, stamp
 from kingbus_node.util.text_files import decode_password, decode_text, password_hint
 from kingbus_node.util.yaml_text import Document, YamlError, parse_yaml
 from kingbus_node.wire.auth import Account, Plugin, Sha2Stored, native_hash, sha2_digest

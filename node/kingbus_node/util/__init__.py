@@ -1,3 +1,1 @@
 """Small helpers that every layer may use. They do not depend on binlogs, the log or the cluster."""
-
-from __future__ import annotations

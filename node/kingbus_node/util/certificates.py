@@ -8,7 +8,7 @@ from functools import lru_cache
 from pathlib import Path
 
 from kingbus_node.util import text_files
-from kingbus_node.util.files import Stamp, stamp
+from kingbus_node.util.reloading import Stamp, stamp
 
 _SHORT = 56 * 86400.0
 """Lifetime in seconds up to which a certificate is assumed to be renewed automatically."""

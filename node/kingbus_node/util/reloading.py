@@ -1,17 +1,34 @@
-"""A value that is loaded from files, and reloaded when they change."""
+"""Detects changes to files, and reloads a value from them."""
 
 from __future__ import annotations
 
 import logging
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Generic, TypeVar
 
-from kingbus_node.util.files import stamp
-
 _T = TypeVar("_T")
+
+Stamp = tuple[tuple[int, int, int] | int, ...]
+"""For each file: its inode, size in bytes and mtime in ns, or the errno if ``stat`` failed."""
+
+
+def stamp(files: Iterable[Path]) -> Stamp:
+    """Return a value that changes whenever one of `files` is written, replaced, removed or created.
+
+    Kubernetes updates a mounted Secret by switching a symbolic link to new files, which changes their inodes.
+    """
+    return tuple(_stamp(file) for file in files)
+
+
+def _stamp(file: Path) -> tuple[int, int, int] | int:
+    try:
+        found = file.stat()
+    except OSError as error:
+        return error.errno or 0
+    return found.st_ino, found.st_size, found.st_mtime_ns
 
 
 class Followed(Generic[_T]):

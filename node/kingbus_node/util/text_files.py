@@ -41,7 +41,6 @@ def read_password(path: Path) -> bytes:
 
 
 def decode_text(data: bytes) -> str:
-    """Return what `read_text` returns for a file with this content. Raises NotTextError."""
     try:
         text = _to_utf8(data).decode()
     except UnicodeError:
@@ -52,7 +51,6 @@ def decode_text(data: bytes) -> str:
 
 
 def decode_password(data: bytes) -> bytes:
-    """Return what `read_password` returns for a file with this content. Raises NotTextError."""
     password = _to_utf8(data).rstrip(b"\r\n")
     if b"\0" in password:  # UTF-16 without a mark
         raise NotTextError

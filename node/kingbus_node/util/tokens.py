@@ -6,7 +6,7 @@ import threading
 from pathlib import Path
 
 from kingbus_node.util import text_files
-from kingbus_node.util.files import Stamp, stamp
+from kingbus_node.util.reloading import Stamp, stamp
 
 
 class TokenError(Exception):

@@ -40,11 +40,7 @@ _PATIENCE = 256  # the number of reads without a long frame after which that buf
 
 @dataclass(frozen=True, slots=True)
 class Ping:
-    """A keepalive that also measures the round trip.
-
-    :param clock: the sender's clock in microseconds, which the `Pong` echoes
-    :param standing: the sender's durable progress; None for a peer of protocol version 1, which cannot decode it
-    """
+    """A keepalive whose `Pong` echoes `clock` (microseconds). A peer of protocol version 1 gets no `standing`."""
 
     clock: int
     standing: Standing | None = None
@@ -52,7 +48,6 @@ class Ping:
 
 @dataclass(frozen=True, slots=True)
 class Pong:
-
     clock: int
 
 

@@ -36,8 +36,7 @@ class RefusedError(RaftError):
 
 
 def connect(address: str, deadline: float, opened: Callable[[socket.socket], None]) -> socket.socket:
-    """Open a TCP connection, resolving the name every time: a restarted pod has a new IP. Raises OSError,
-    ProtocolError.
+    """Open a TCP connection, resolving the name again: a restarted pod has a new IP. Raises OSError or ProtocolError.
 
     `opened` receives each socket before it connects, so that another thread can interrupt and close it.
     """

@@ -48,7 +48,6 @@ class _Kind(enum.IntEnum):
 
 
 class Purpose(enum.IntEnum):
-
     CONTROL = 1
     """A link's short messages, which must not wait behind entries."""
     BULK = 2

@@ -20,10 +20,11 @@ from typing import Any, NamedTuple
 from cryptography import x509
 
 from kingbus_node.cluster.options import PeerTlsError, TlsFiles
-from kingbus_node.cluster.transport.certificates import BOTH_SIDES, purposes
+from kingbus_node.cluster.transport.certificates import purposes
 from kingbus_node.raft.errors import ProtocolError
 from kingbus_node.util import pem
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.pki import BOTH_SIDES
 from kingbus_node.util.reloading import Followed
 
 logger = logging.getLogger(__name__)
@@ -36,10 +37,7 @@ class _Made(NamedTuple):
 
 
 class PeerTls:
-    """The TLS contexts for new connections, reloaded when the files change. Thread-safe.
-
-    :raises PeerTlsError: the files are unusable. If a later reload fails, that is logged and the old contexts stay
-    """
+    """The TLS contexts for new connections, reloaded when the files change. Thread-safe. Raises PeerTlsError."""
 
     def __init__(self, files: TlsFiles) -> None:
         self._files = files

@@ -259,11 +259,9 @@ class Transport:
     def open_stream(
         self, address: str, kind: str, deadline: float, info: Mapping[str, str] | None = None
     ) -> Iterator[socket.socket]:
-        """Connect to a peer's handler for `kind`, which receives `info` in `Hello.info`.
+        """Connect to a peer's handler for `kind`, which receives `info`. `deadline` applies only to the handshake.
 
-        :param deadline: applies only to the handshake; afterwards the socket blocks without a timeout
-        :raises OSError: the peer is unreachable, or this transport is closed
-        :raises RaftError: the peer refuses, or is not the expected node
+        Raises OSError, also once this transport is closed, or RaftError if the peer refuses or is another node.
         """
         with self._attempt() as attempt:
             request = {**(info or {}), _STREAM_KIND: kind}
