@@ -31,12 +31,9 @@ _OUTDATED = 2
 
 
 def load_identity(directory: Path, *, holds_log: bool) -> Identity:
-    """Load the identity, or create and save a new one if the file is missing.
+    """Load the identity, or create and save a new one. Raises CorruptLogError, FormatVersionError or OSError.
 
-    If the directory holds a log, the file was lost, and with it the log's cluster and this node's promises. The
-    directory is then treated as an old copy.
-
-    Raises CorruptLogError, FormatVersionError or OSError.
+    A log without the file is treated as an old copy: its cluster id and this node's promises are lost.
     """
     path = directory / IDENTITY_NAME
     try:

@@ -22,10 +22,7 @@ from collections.abc import Callable, Sequence
 
 import numpy as np
 
-from kingbus_node.cluster.identity import (
-    load_identity,
-    save_identity,
-)
+from kingbus_node.cluster.identity import load_identity, save_identity
 from kingbus_node.raft.configuration import Configuration
 from kingbus_node.raft.errors import DamagedError, ProtocolError
 from kingbus_node.raft.messages import Buffer, Entry, Kind
@@ -81,10 +78,7 @@ class Journal:
     """The implementation of `storage.Storage`, which documents the methods. The caller owns and closes the log."""
 
     def __init__(self, log: Log, *, min_free_bytes: int = DEFAULT_MIN_FREE) -> None:
-        """Sync the log, because the core assumes that all entries present at start-up are durable.
-
-        `min_free_bytes` sets the thresholds for ``low`` and ``writable``. Raises StoreError or CorruptLogError.
-        """
+        """Sync the log: the core takes all entries present at start-up for durable. Raises StoreError."""
         self._log = log
         self._space = DiskSpace(log.directory, min_free_bytes, refused=lambda: log.refused_at)
         self.held = False
@@ -219,12 +213,9 @@ class Journal:
     # Writing
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Append `entries`, all or none.
+        """Append `entries`, all or none. Raises LogFullError; after LogFailedError the node must stop.
 
-        :raises DamagedError: an entry from a peer is corrupt, or is not valid at this point in the log
-        :raises InvalidEntryError: a local proposal is not valid at this point in the log
-        :raises LogFullError: the disk is full
-        :raises LogFailedError: the disk failed; the node must stop
+        A corrupt or misplaced entry raises DamagedError if it is from a peer, and InvalidEntryError if it is local.
         """
         before, term = self.last_index, self._log.last_term
         try:
@@ -272,8 +263,7 @@ class Journal:
         return Snapshot(index, state.term, configuration, json.dumps(state.to_json(), sort_keys=True).encode())
 
     def reset(self, snapshot: Snapshot) -> None:
-        """Raises ProtocolError, and changes nothing, for an unusable snapshot. After LogFailedError the node must stop.
-        """
+        """Raises ProtocolError, changing nothing, for an unusable snapshot. After LogFailedError the node must stop."""
         try:
             state = LogState.from_json(json.loads(snapshot.state))
         except (ValueError, KeyError, TypeError, IndexError) as error:

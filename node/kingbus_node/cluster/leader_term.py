@@ -77,10 +77,7 @@ class _Proposed:
 
 
 class Reign:
-    """One leader term of this node. Thread-safe, but not for use in listeners.
-
-    Once it has ended, its methods raise NotLeaderError, ConsensusClosedError or ConsensusFailedError.
-    """
+    """One leader term. Thread-safe, but not for listeners. Once it has ended, its methods raise ConsensusError."""
 
     def __init__(self, reigns: Reigns, leadership: Leadership, term: int) -> None:
         self.term = term
@@ -262,10 +259,7 @@ class Reign:
     # Membership
 
     def change_members(self, make: Callable[[Configuration], Configuration], deadline: float) -> None:
-        """Apply `make` to the current configuration, once that is committed, and wait for the result to commit.
-
-        Raises ChangeRefusedError, DeadlineError, or whatever `make` raises.
-        """
+        """Commit what `make` derives from the committed configuration. Raises ChangeRefusedError or DeadlineError."""
         index, patience = 0, min(deadline, time.monotonic() + MAJORITY_SECONDS)
         while not index:
             version, refusal = self._reigns.version, None
@@ -407,6 +401,12 @@ class Reigns:
         return True
 
     # Queries and waiting
+
+    def refreshed(self) -> Reign:
+        """Like `reign`, but consult the core first. The caller does not hold the core's lock."""
+        with self.driver.lock:
+            self.refresh()
+        return self.reign()
 
     def reign(self) -> Reign:
         """Return the current leader term. Raises NotLeaderError, or the errors of `check`."""

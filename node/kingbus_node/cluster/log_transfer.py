@@ -13,7 +13,7 @@ The protocol is lines of JSON on a "segments" stream (``Cluster.open_stream``). 
 - ``{"op": "list", "ages": true}``: the available segments. Earlier releases neither request nor send ages.
 - ``{"op": "read", "first": n, "offset": o}``: a byte count, then the segment's bytes from that offset on.
 - ``{"op": "entries", "first": n, "last": m}``: a byte count, then some of these entries, which must be committed.
-- ``{"op": "state", "index": n}``: the log state after that entry. Repair (`store.repair`) uses this and "entries".
+- ``{"op": "state", "index": n}``: the log state after that entry. `repair` uses this and "entries".
 - ``{"op": "look", "entry": n}``: no response. It reports corrupt data, which only the receiver has noticed.
 """
 
@@ -35,8 +35,7 @@ from kingbus_node.cluster.journal import Journal
 from kingbus_node.cluster.transport.hello import Hello
 from kingbus_node.raft.errors import ProtocolError, RaftError
 from kingbus_node.raft.messages import Append, Install, Message
-from kingbus_node.store import repair
-from kingbus_node.store.entry import HEADER_SIZE, MAX_META, MAX_PAYLOAD, Json
+from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.install import INCOMING
 from kingbus_node.store.log import Log
@@ -49,8 +48,6 @@ BEHIND: Final = 1000
 """An empty log is filled by copying if the leader has committed at least this many entries."""
 _BLOCK: Final = 1 << 20
 _MAX_LINE: Final = 16 << 20
-_MAX_ENTRIES: Final = HEADER_SIZE + MAX_META + 2 * MAX_PAYLOAD
-"""The size of the largest entry in bytes, with a packet table as long as its payload."""
 _IDLE_SECONDS: Final = 30.0
 _REACH_SECONDS: Final = 5.0
 _AGAIN_SECONDS: Final = 10.0
@@ -85,11 +82,7 @@ class Throttle:
 
 
 class SegmentServer:
-    """The sending side of a copy or repair.
-
-    :param rate: bytes per second for each copy; 0 means unlimited
-    :param look: is called with an entry that a peer received corrupt; must not block
-    """
+    """The sending side of a copy or repair. `rate` limits each copy. `look` gets suspect entries; it must not block."""
 
     def __init__(self, log: Log, rate: int, look: Callable[[int], None] = lambda _entry: None) -> None:
         self._log = log
@@ -107,7 +100,7 @@ class SegmentServer:
         throttle = Throttle(self._rate, self._stopping)
         try:
             with connection.makefile("rb") as requests:
-                while not self._stopping.is_set() and (request := _receive(requests)) is not None:
+                while not self._stopping.is_set() and (request := receive_json(requests)) is not None:
                     self._answer(connection, request, throttle)
         except (OSError, RaftError, StoreError) as error:
             logger.info("stopped sending segments to %s: %s", peer.name, error)
@@ -115,13 +108,13 @@ class SegmentServer:
     def _answer(self, connection: socket.socket, request: Json, throttle: Throttle) -> None:
         match request:
             case {"op": "list", **more}:
-                _send(connection, [offer.to_json(age="ages" in more) for offer in offers(self._log)])
+                send_json(connection, [offer.to_json(age="ages" in more) for offer in offers(self._log)])
             case {"op": "read", "first": int(first), "offset": int(offset)} if first > 0 and offset >= 0:
                 if not any(offer.first_index == first for offer in offers(self._log)):
                     raise ProtocolError(f"no segment starting at entry {first} is available for copying")
                 reader = SegmentReader(self._log.directory, first)
                 offset = min(offset, reader.size)
-                _send(connection, reader.size - offset)
+                send_json(connection, reader.size - offset)
                 while not self._stopping.is_set() and (data := reader.read(offset, _BLOCK)):
                     connection.sendall(data)
                     offset += len(data)
@@ -130,11 +123,11 @@ class SegmentServer:
                 if not 0 < first <= last <= self._log.commit_index:
                     raise ProtocolError(f"entries {first} to {last} are not committed on this node")
                 data = self._log.entry_bytes(first, last, _BLOCK)
-                _send(connection, len(data))
+                send_json(connection, len(data))
                 connection.sendall(data)
                 throttle.spent(len(data))
             case {"op": "state", "index": int(index)} if 0 <= index <= self._log.commit_index:
-                _send(connection, self._log.state_at(index).to_json())
+                send_json(connection, self._log.state_at(index).to_json())
             case {"op": "look", "entry": int(entry)}:
                 logger.warning("a peer received a corrupt copy of entry %d from this node", entry)
                 self._look(entry)
@@ -142,56 +135,8 @@ class SegmentServer:
                 raise ProtocolError(f"invalid segment request {str(request)[:100]!r}")
 
 
-class _Holder:
-    """A `mending.Holder` that reads from a peer's `SegmentServer`."""
-
-    def __init__(self, connection: socket.socket, answers: BinaryIO, peer: str) -> None:
-        self._connection = connection
-        self._answers = answers
-        self._peer = peer
-
-    def entries(self, first: int, last: int) -> bytes:
-        _send(self._connection, {"op": "entries", "first": first, "last": last})
-        size = _receive(self._answers)
-        if not isinstance(size, int) or not 0 < size <= _MAX_ENTRIES:
-            raise CopyError(f"{self._peer} has no entry {first}")
-        data = self._answers.read(size)
-        if len(data) < size:
-            raise CopyError(f"the connection to {self._peer} closed while reading from entry {first}")
-        return data
-
-    def state(self, index: int) -> dict[str, Json]:
-        _send(self._connection, {"op": "state", "index": index})
-        state = _receive(self._answers)
-        if not isinstance(state, dict):
-            raise CopyError(f"{self._peer} has no state after entry {index}")
-        return state
-
-
-def mend(log: Log, first_index: int, peer: str, open_stream: OpenStream) -> None:
-    """Repair the segment that starts at `first_index` from a peer. Blocks, so never call it in the loop's thread.
-
-    :raises CopyError: the peer lacks the entries, or its copy is corrupt too
-    :raises OSError: the peer is unreachable, or the disk failed
-    :raises RaftError: the peer refuses the stream
-    :raises StoreError: no segment starts at that entry
-    """
-    with _asking(peer, open_stream) as (connection, answers):
-        try:
-            repair.mend(log, first_index, _Holder(connection, answers, peer))
-        except CopyError:
-            _send(connection, {"op": "look", "entry": first_index})
-            raise
-
-
-def doubt(entry: int, peer: str, open_stream: OpenStream) -> None:
-    """Ask a peer to verify an entry that arrived corrupt from it. Raises OSError or RaftError."""
-    with _asking(peer, open_stream) as (connection, _):
-        _send(connection, {"op": "look", "entry": entry})
-
-
 @contextlib.contextmanager
-def _asking(peer: str, open_stream: OpenStream) -> Iterator[tuple[socket.socket, BinaryIO]]:
+def segment_stream(peer: str, open_stream: OpenStream) -> Iterator[tuple[socket.socket, BinaryIO]]:
     with (
         open_stream(peer, STREAM, time.monotonic() + _REACH_SECONDS) as connection,
         connection.makefile("rb") as answers,
@@ -201,8 +146,8 @@ def _asking(peer: str, open_stream: OpenStream) -> Iterator[tuple[socket.socket,
 
 
 def _offered(connection: socket.socket, answers: BinaryIO, peer: str) -> list[SegmentOffer]:
-    _send(connection, {"op": "list", "ages": True})
-    listed = _receive(answers)
+    send_json(connection, {"op": "list", "ages": True})
+    listed = receive_json(answers)
     if not isinstance(listed, list):
         raise ProtocolError(f"{peer} sent {str(listed)[:100]!r}, expected a list of segments")
     return [SegmentOffer.from_json(offer) for offer in listed]
@@ -212,8 +157,8 @@ def _read(
     connection: socket.socket, answers: BinaryIO, intake: Intake, offer: SegmentOffer, offset: int
 ) -> Iterator[int]:
     """Receive a segment from `offset` on, yielding the size of each block."""
-    _send(connection, {"op": "read", "first": offer.first_index, "offset": offset})
-    left = _receive(answers)
+    send_json(connection, {"op": "read", "first": offer.first_index, "offset": offset})
+    left = receive_json(answers)
     if left != offer.size - offset:
         raise CopyError(f"segment {offer.first_index} has {left} bytes after {offset}, expected {offer.size - offset}")
     while offset < offer.size:
@@ -226,7 +171,7 @@ def _read(
     try:
         intake.finish(offer)
     except CopyError:
-        _send(connection, {"op": "look", "entry": offer.first_index})
+        send_json(connection, {"op": "look", "entry": offer.first_index})
         raise
 
 
@@ -353,7 +298,7 @@ class Copier:
             self._wake()
 
     def _copy(self, peer: str) -> Staged | None:
-        with _asking(peer, self._open_stream) as (connection, answers):
+        with segment_stream(peer, self._open_stream) as (connection, answers):
             self._connection = connection
             wanted = _offered(connection, answers, peer)
             if not wanted or wanted[-1].last_index <= self._log.last_index:
@@ -381,11 +326,11 @@ class Copier:
         return staged
 
 
-def _send(connection: socket.socket, value: object) -> None:
+def send_json(connection: socket.socket, value: object) -> None:
     connection.sendall(json.dumps(value, separators=(",", ":")).encode() + b"\n")
 
 
-def _receive(lines: BinaryIO) -> Json:
+def receive_json(lines: BinaryIO) -> Json:
     """Read the next line of JSON; None at the end of the stream."""
     line = lines.readline(_MAX_LINE)
     if not line:

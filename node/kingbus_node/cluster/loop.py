@@ -141,8 +141,8 @@ class Loop:
         self._asked_to_suspend: str | None = None
         self._log = log
         self._journal = journal
-        self._name = name
-        self._options = options
+        self.name = name
+        self.options = options
         self._observer = observer
         self._on_sync = on_sync
         self._syncer: Syncer
@@ -181,7 +181,7 @@ class Loop:
     def start(self, transport: Transport) -> None:
         self._transport = transport
         self.copier = Copier(
-            self._log, self._journal, transport.open_stream, self.wake, behind=self._options.copy_behind
+            self._log, self._journal, transport.open_stream, self.wake, behind=self.options.copy_behind
         )
         self._syncer = Syncer(self._log, self._synced, self.fail, self._on_sync)
         self._standby.start()
@@ -383,7 +383,7 @@ class Loop:
             return
         if address in self.links:
             self._drop(self.links[address], LinkError("the peer has reconnected"))
-        link = Link(connected, self._options.window_bytes + MAX_TAIL, now)
+        link = Link(connected, self.options.window_bytes + MAX_TAIL, now)
         for lane in link.lanes:
             self._lanes[lane.number] = link, lane
             self._poll.register(lane.number, select.EPOLLIN)
@@ -670,19 +670,19 @@ class Loop:
         trips = {a: link.round_trip for a, link in self.links.items() if link.round_trip is not None}
         trips[raft.address] = 0.0
         voters = [trips[v] for v in raft.configuration.voters if v in trips]
-        base = self._options.election_timeout
+        base = self.options.election_timeout
         scaled = election_timeout(base, voters, raft.configuration.quorum, trips.get(raft.leader or "", 0.0))
         raft.settings.election_timeout, raft.settings.heartbeats = scaled, round(_BEATS * scaled / base)
 
     def _check_disk(self, now: float) -> None:
         """Suspend this node while its disk is full or hangs, or its data is corrupt or belongs to another cluster."""
         raft = self.raft
-        reason = stranger(raft.disk.identity.cluster, self._options.own_cluster) or self._asked_to_suspend
+        reason = stranger(raft.disk.identity.cluster, self.options.own_cluster) or self._asked_to_suspend
         if reason is None:
             reason = self._journal.unwritable_reason or self._journal.spoiled_reason
         begun = self._sync_begun
         if reason is None and begun is not None and len(raft.configuration.voters) > 1:
-            limit = max(self._options.slow_sync, raft.settings.election_timeout)
+            limit = max(self.options.slow_sync, raft.settings.election_timeout)
             if now - begun > limit:
                 reason = f"an fsync has been running for more than {limit:g} s"
         if (reason is None) != (raft.suspended is None):
@@ -707,7 +707,7 @@ class Loop:
         for member in members:
             name, priority = member.name, member.priority
             if member.address == raft.address:
-                name, told = self._name, self._options.priority
+                name, told = self.name, self.options.priority
             elif member.address in self.greetings:
                 name, told = self.greetings[member.address].name, self.greetings[member.address].priority
             else:

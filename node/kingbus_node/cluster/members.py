@@ -7,10 +7,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Literal
 
+from kingbus_node.cluster.leader_term import Reigns
 from kingbus_node.cluster.loop import Loop
-from kingbus_node.cluster.options import ClusterOptions
 from kingbus_node.raft.configuration import Member, MemberRole
-from kingbus_node.raft.core import Raft
 from kingbus_node.raft.errors import ChangeRefusedError
 from kingbus_node.raft.expected_cluster import waits
 
@@ -57,14 +56,10 @@ class MemberStatus:
 
 
 class Roster:
-    """The member table, derived from the configuration and the peers' greetings. `name` is this node's."""
+    """The member table, derived from the configuration and the peers' greetings."""
 
-    def __init__(self, raft: Raft, loop: Loop, name: str, options: ClusterOptions) -> None:
-        self._raft = raft
-        self._loop = loop
-        self._name = name
-        self._info = options.info
-        self._own_cluster = options.own_cluster
+    def __init__(self, loop: Loop, reigns: Reigns) -> None:
+        self._loop, self._raft, self._reigns = loop, loop.raft, reigns
 
     # These methods take the loop's lock; `Cluster` documents them
 
@@ -80,7 +75,7 @@ class Roster:
         with self._loop.lock:
             address = self.find(name)
             if address == self._raft.address:
-                return self._info
+                return self._loop.options.info
             greeting = self._loop.greetings.get(address or "")
             return {} if greeting is None else greeting.info
 
@@ -89,7 +84,7 @@ class Roster:
         with self._loop.lock:
             disk, configuration, links = raft.disk, raft.configuration, set(self._loop.links)
             greetings = dict(self._loop.greetings)
-        member, own = configuration.get(raft.address), self._own_cluster
+        member, own = configuration.get(raft.address), self._loop.options.own_cluster
         if disk.is_new and own is not None:
             return waits(own)
         claimed = next((greeting.name for greeting in greetings.values() if greeting.cluster), None)
@@ -139,11 +134,13 @@ class Roster:
 
     # These methods do not take the loop's lock
 
-    def find(self, name: str) -> str | None:
-        """Return the address of the member with this name or address, or None. The caller holds the loop's lock.
+    @property
+    def leader(self) -> str | None:
+        address = self._reigns.leader
+        return None if address is None else self.name_of(address)
 
-        Raises ChangeRefusedError if several members have the name.
-        """
+    def find(self, name: str) -> str | None:
+        """Return a member's address, or None. Raises ChangeRefusedError if ambiguous. The caller holds the lock."""
         members = self._raft.configuration.members
         if self._raft.configuration.get(name) is not None:
             return name
@@ -155,16 +152,12 @@ class Roster:
     def name_of(self, address: str) -> str:
         """Return a node's name from its greeting, else from the configuration, else its address."""
         if address == self._raft.address:
-            return self._name
+            return self._loop.name
         greeting = self._loop.greetings.get(address)
         if greeting is not None:
             return greeting.name
         member = self._raft.configuration.get(address)
         return member.name if member is not None and member.name else address
-
-    def names(self) -> str:
-        """Return the members' names, separated by commas. The caller holds the loop's lock."""
-        return ", ".join(self.name_of(member.address) for member in self._raft.configuration.members)
 
     def _status(self, member: Member) -> MemberStatus:
         raft, address = self._raft, member.address

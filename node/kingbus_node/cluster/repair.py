@@ -7,22 +7,32 @@ and repairs it from another node, retrying with backoff until that succeeds.
 from __future__ import annotations
 
 import logging
+import socket
 import threading
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Final
+from typing import BinaryIO, Final
 
+from kingbus_node.cluster.journal import Journal
+from kingbus_node.cluster.leader_term import Reigns
+from kingbus_node.cluster.log_transfer import OpenStream, receive_json, segment_stream, send_json
+from kingbus_node.cluster.loop import Loop
+from kingbus_node.cluster.members import Roster
 from kingbus_node.raft.errors import RaftError
-from kingbus_node.store.errors import PurgedError, StoreError
+from kingbus_node.store.entry import HEADER_SIZE, MAX_META, MAX_PAYLOAD, Json
+from kingbus_node.store.errors import CorruptLogError, PurgedError, StoreError
 from kingbus_node.store.log import Log
-from kingbus_node.store.repair import damage_in, damaged_tail
+from kingbus_node.store.repair import damage_in, damaged_tail, mend
+from kingbus_node.store.transfer import CopyError
 from kingbus_node.util.backoff import Backoff
 
 logger = logging.getLogger(__name__)
 
 FILES: Final = 0
 """A pseudo entry index for the list of source files, which is repaired by rebuilding it from the log."""
+_MAX_ENTRIES: Final = HEADER_SIZE + MAX_META + 2 * MAX_PAYLOAD
+"""The size of the largest entry in bytes, with a packet table as long as its payload."""
 _FIRST_WAIT: Final = 2.0
 _LONGEST_WAIT: Final = 300.0
 
@@ -37,24 +47,47 @@ class _Case:
     backoff: Backoff = field(default_factory=lambda: Backoff(_FIRST_WAIT, _LONGEST_WAIT))
 
 
-class Mender:
-    """The repair thread. Start and close it once. Thread-safe.
+class _Holder:
+    """A `store.repair.Holder` that reads from a peer's `SegmentServer`."""
 
-    :param mend: see ``Cluster.mend``
-    :param doubt_tail: see ``Cluster._doubt_tail``
-    :param on_damage: is called once for each segment that is confirmed corrupt, for metrics
-    """
+    def __init__(self, connection: socket.socket, answers: BinaryIO, peer: str) -> None:
+        self._connection = connection
+        self._answers = answers
+        self._peer = peer
+
+    def entries(self, first: int, last: int) -> bytes:
+        send_json(self._connection, {"op": "entries", "first": first, "last": last})
+        size = receive_json(self._answers)
+        if not isinstance(size, int) or not 0 < size <= _MAX_ENTRIES:
+            raise CopyError(f"{self._peer} has no entry {first}")
+        data = self._answers.read(size)
+        if len(data) < size:
+            raise CopyError(f"the connection to {self._peer} closed while reading from entry {first}")
+        return data
+
+    def state(self, index: int) -> dict[str, Json]:
+        send_json(self._connection, {"op": "state", "index": index})
+        state = receive_json(self._answers)
+        if not isinstance(state, dict):
+            raise CopyError(f"{self._peer} has no state after entry {index}")
+        return state
+
+
+class Mender:
+    """The repair thread. Start and close it once. Thread-safe. `on_damage` is called once per corrupt segment."""
 
     def __init__(
         self,
         log: Log,
-        mend: Callable[[int], str],
-        doubt_tail: Callable[[int | None], bool],
+        journal: Journal,
+        loop: Loop,
+        reigns: Reigns,
+        roster: Roster,
+        open_stream: OpenStream,
         on_damage: Callable[[], None],
     ) -> None:
-        self._log = log
-        self._mend = mend
-        self._doubt_tail = doubt_tail
+        self._log, self._journal, self._loop = log, journal, loop
+        self._reigns, self._roster, self._open_stream = reigns, roster, open_stream
         self._on_damage = on_damage
         self._cases = {first: _Case() for first in log.damaged}
         self._changed = threading.Condition()
@@ -102,6 +135,70 @@ class Mender:
             )
             return first not in self._cases
 
+    def repair_segment(self, first_index: int) -> str:
+        """Repair the segment that starts at `first_index` from another member, and return that member's name.
+
+        Blocks, so never call it in the loop's thread. Raises CopyError, or StoreError if there is no such segment.
+        """
+        if len(self._roster.members()) < 2:
+            raise CopyError(
+                "this cluster has no other node to repair from. Purge the binlogs in the corrupt segment, or read them "
+                "from the source again with an empty data directory"
+            )
+        problems = []
+        for member in self._roster.members():
+            if member.address == self._loop.raft.address or not member.reachable:
+                continue
+            try:
+                self._repair_from(member.address, first_index)
+            except (CopyError, OSError, RaftError) as error:
+                problems.append(f"{member.name}: {error}")
+            else:
+                self._journal.forget_reads()
+                return member.name
+        raise CopyError(f"no member has an intact copy: {'; '.join(problems) or 'no other member is connected'}")
+
+    def _repair_from(self, peer: str, first_index: int) -> None:
+        with segment_stream(peer, self._open_stream) as (connection, answers):
+            try:
+                mend(self._log, first_index, _Holder(connection, answers, peer))
+            except CopyError:
+                send_json(connection, {"op": "look", "entry": first_index})
+                raise
+
+    def _doubt_tail(self, index: int | None) -> bool:
+        """Discard the corrupt uncommitted tail from `index` on if that is safe, and return whether it is gone.
+
+        Otherwise this node must not lead, because it could not replicate those entries. None: the tail is intact.
+        """
+        with self._loop.lock:
+            self._journal.forget_reads()
+            given_up = index is None or self._loop.raft.give_up(index, time.monotonic())
+            self._journal.spoiled = 0 if given_up or index is None else index
+            self._reigns.refresh()
+        self._loop.wake()
+        return given_up
+
+    def on_read_error(self, damage: CorruptLogError) -> bool:
+        """Schedule a repair, as `Log.heal`. Returns False: the reader that hit the corruption retries by itself."""
+        self.look(damage.segment or 0)
+        return False
+
+    def notify_peer(self, address: str, entry: int) -> None:
+        """Ask a peer, in the background, to verify an entry that arrived corrupt from it."""
+
+        def tell() -> None:
+            try:
+                with segment_stream(address, self._open_stream) as (connection, _):
+                    send_json(connection, {"op": "look", "entry": entry})
+            except (OSError, RaftError) as error:
+                logger.info("cannot notify %s that its entry %d is corrupt: %s", address, entry, error)
+
+        try:
+            threading.Thread(target=tell, name="doubt", daemon=True).start()
+        except RuntimeError as error:  # thread limit; the peer will detect the corruption by itself
+            logger.info("cannot notify %s that its entry %d is corrupt: %s", address, entry, error)
+
     def _first_of(self, entry: int) -> int:
         return FILES if entry == FILES else self._log.segment_of(entry)
 
@@ -145,7 +242,7 @@ class Mender:
         if damage is None:
             return self._attend_tail(case)
         self._found(case, str(damage))
-        logger.warning("%s is intact again: repaired from %s", damage.path, self._mend(first))
+        logger.warning("%s is intact again: repaired from %s", damage.path, self.repair_segment(first))
         return ""
 
     def _attend_tail(self, case: _Case) -> str:

@@ -1,0 +1,169 @@
+"""Creates a cluster on this node: by a command, or at start-up if the node is standalone."""
+
+from __future__ import annotations
+
+import time
+import uuid
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+
+from kingbus_node.cluster.journal import Journal
+from kingbus_node.cluster.leader_term import Reigns
+from kingbus_node.cluster.loop import Loop
+from kingbus_node.cluster.membership import Membership
+from kingbus_node.cluster.transport.handshake import CONNECT_SECONDS
+from kingbus_node.raft.core import Raft
+from kingbus_node.raft.errors import ChangeRefusedError, DeadlineError, RaftError
+from kingbus_node.raft.expected_cluster import check_birth, is_copy, stranger
+from kingbus_node.raft.incarnation import successor
+from kingbus_node.store.log import Log
+from kingbus_node.store.state import FACT_CLUSTER_UUID
+from kingbus_node.store.transfer import Staged
+from kingbus_node.util.addresses import Address
+from kingbus_node.util.standalone import NO_ADDRESS
+
+RECONNECT_SECONDS = 2.0
+"""Longer than the longest pause between a peer's attempts to connect."""
+CLAIM_SECONDS = CONNECT_SECONDS + RECONNECT_SECONDS
+"""How long the members of an existing cluster get to reach a node before a new cluster is initialised on it: the time
+for a pending connection attempt to fail, and for the next one to start.
+"""
+NOWHERE = Address(NO_ADDRESS.partition(":")[0], 0)
+"""The address of a node without ``raft.listen``."""
+
+
+@dataclass(frozen=True, slots=True)
+class Born:
+    """The result of a bootstrap: the cluster id, and in `disk` the incarnation of the bootstrapping node."""
+
+    cluster_id: str
+    disk: int
+    warnings: Sequence[str] = ()
+
+
+class Bootstrapper:
+    """The bootstrap commands. They raise ChangeRefusedError, DeadlineError, or OSError if the disk fails."""
+
+    def __init__(
+        self, loop: Loop, journal: Journal, reigns: Reigns, membership: Membership, listens_at: Address
+    ) -> None:
+        self._loop, self._raft, self._journal = loop, loop.raft, journal
+        self._name, self._own_cluster = loop.name, loop.options.own_cluster
+        self._reigns, self._membership = reigns, membership
+        # On loopback no attempt is left pending: a connection is accepted or refused at once.
+        direct = listens_at.is_loopback and loop.raft.address == str(listens_at)
+        self._claim_seconds = RECONNECT_SECONDS if direct else CLAIM_SECONDS
+
+    def begin_cluster(self, cluster_id: str | None, disk: int | None, voters: int, deadline: float) -> Born:
+        """Bootstrap a cluster on this node's new data directory, and return once the node is its leader.
+
+        It first waits a few seconds for any cluster that lists this node as a member to connect. The command may be
+        repeated with the same `cluster_id`; on the leader, a repeat may also lower `voters`.
+
+        :param disk: the expected incarnation; the command is refused if the node has another
+        :param voters: the number of voters to wait for before reading from the source
+        """
+        known, awaited = self._raft.disk.identity, self._raft.configuration.awaited
+        self._check_disk(disk)
+        if known.belongs and (cluster_id == known.cluster or (cluster_id is None and awaited > voters)):
+            self._membership.lower_awaited_voters(voters, deadline)
+            return Born(known.cluster, known.incarnation)
+        check_birth(cluster_id, self._own_cluster)
+        self._await_peers(deadline)
+        with self._loop.lock:
+            self._raft.begin_cluster(cluster_id or str(uuid.uuid4()), self._name, voters, time.monotonic())
+        return self._founded(deadline)
+
+    def _check_disk(self, disk: int | None) -> None:
+        actual = self._raft.disk.identity.incarnation
+        if disk not in (None, actual):
+            raise ChangeRefusedError(
+                f"this node's data directory was replaced: its incarnation (disk) is {actual}, not {disk}"
+            )
+
+    def check_new(self, cluster_id: str | None, disk: int | None) -> None:
+        """Raise ChangeRefusedError if that cluster could not be bootstrapped here now. See `begin_cluster`."""
+        self._check_disk(disk)
+        check_birth(cluster_id, self._own_cluster)
+        with self._loop.lock:
+            self._raft.check_new()
+
+    def begin_with(self, staged: Staged, cluster_id: str, deadline: float) -> Born:
+        """Like `begin_cluster`, from a staged log whose last configuration has only this node. May raise StoreError.
+
+        The caller must have called `check_new` at least `CLAIM_SECONDS` ago.
+        """
+        adopt = partial(self._journal.adopt_as, staged)
+        with self._loop.lock:
+            self._raft.begin_with(cluster_id, staged.state.term, adopt, time.monotonic())
+        return self._founded(deadline)
+
+    def _await_peers(self, deadline: float) -> None:
+        """Give the nodes that count this one as a member time to connect: the network may have been down until now."""
+        time.sleep(max(0.0, min(self._claim_seconds, deadline - time.monotonic())))
+
+    def begin_from_log(self, deadline: float) -> Born:
+        """Force a new single-node cluster from this node's log: see ``Raft.begin_from_log``."""
+        if (reason := stranger(self._raft.disk.identity.cluster, self._own_cluster)) is not None:
+            raise ChangeRefusedError(f"cannot bootstrap: {reason}")
+        self._await_peers(deadline)
+        with self._loop.lock:
+            raft, now = self._raft, time.monotonic()
+            members = [member.address for member in raft.configuration.members]
+            if self._own_cluster is not None and is_copy(raft.address, members):
+                for peer in sorted(raft.peers):  # the loop closes these links, because the cluster id changes
+                    raft.disconnected(peer, now)
+            raft.begin_from_log(successor(raft.disk.identity.cluster), self._name, now)
+        return self._founded(deadline)
+
+    def _founded(self, deadline: float) -> Born:
+        """Wait until this node is the leader, which the next command may require, and return the result."""
+        self._loop.wake()
+        reigns = self._reigns
+        if not reigns.wait(lambda: reigns.current is not None or reigns.failure is not None, deadline):
+            why = self._raft.suspended or self._journal.low_reason or "check whether its disk is full"
+            raise DeadlineError(f"the cluster was bootstrapped, but this node is not its leader yet: {why}")
+        identity = self._raft.disk.identity
+        return Born(identity.cluster, identity.incarnation)
+
+
+def migrate_cluster_id(log: Log, journal: Journal) -> None:
+    """Copy the cluster id into the identity file. Release 0.1.0 kept it only in the log."""
+    identity, known = journal.identity(), log.state.facts.get(FACT_CLUSTER_UUID)
+    if not identity.cluster and not identity.outdated and isinstance(known, str):
+        journal.save_identity(replace(identity, cluster=known))
+
+
+def update_sole_address(journal: Journal, address: str, name: str, *, listens: bool) -> None:
+    """Update the address of a single-node cluster to its node's current one. No peer depends on the old address.
+
+    If both the address *and* the name have changed, the host may be a clone that is meant to become a second node. It
+    would be a second leader, so it is left as a non-member that waits for a command.
+    """
+    identity = journal.identity()
+    founders = identity.founders
+    if len(founders.members) != 1 or founders.members[0].address == address:
+        return
+    (first,) = founders.members
+    if listens and first.address != str(NOWHERE) and first.name not in ("", name):
+        return
+    moved = replace(founders, members=(replace(first, address=address, name=name),))
+    journal.save_identity(replace(identity, founders=moved))
+
+
+def run_standalone(raft: Raft, name: str) -> None:
+    """Run a node without ``raft.listen`` as a single-node cluster. Raises RaftError if it belongs to a larger one."""
+    if raft.disk.is_new:
+        raft.begin_cluster(str(uuid.uuid4()), name, 1, time.monotonic())
+    members, identity = raft.configuration.members, raft.disk.identity
+    if identity.outdated and not identity.cluster and {member.address for member in members} <= {raft.address}:
+        # The identity file was lost, but the log has never had another member.
+        raft.begin_from_log(str(uuid.uuid4()), name, time.monotonic())
+    if not raft.configuration.is_voter(raft.address):
+        addresses = ", ".join(member.address for member in members) or "members unknown"
+        raise RaftError(
+            f"this data directory belongs to a networked cluster ({addresses}): set raft.listen, and set "
+            "raft.advertise to its previous value"
+        )
+    raft.hurry()

@@ -1,0 +1,122 @@
+"""The commands that add and remove members, and transfer the leadership."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import replace
+
+from kingbus_node.cluster.leader_term import Reigns
+from kingbus_node.cluster.loop import Loop
+from kingbus_node.cluster.members import MemberKind, Roster
+from kingbus_node.cluster.transport.transport import Transport
+from kingbus_node.raft.configuration import Configuration, Member, MemberRole
+from kingbus_node.raft.errors import ChangeRefusedError, DeadlineError, RaftError
+from kingbus_node.util.addresses import Address
+
+ASK_SECONDS = 5.0
+"""Seconds that a prospective member has to respond."""
+
+
+class Membership:
+    """The membership commands. They raise NotLeaderError, ChangeRefusedError, or DeadlineError if they may still
+    succeed.
+    """
+
+    def __init__(self, loop: Loop, reigns: Reigns, roster: Roster, transport: Transport, *, listens: bool) -> None:
+        self._loop, self._raft, self._reigns = loop, loop.raft, reigns
+        self._roster, self._transport, self._listens = roster, transport, listens
+
+    def add(self, name: str, address: str, role: MemberKind, priority: int, deadline: float) -> None:
+        """Add a member, and return once the change is committed. Raises ValueError for an invalid `address`.
+
+        A voter joins as a learner, and is promoted when it has caught up (`MemberStatus.joining`). The second voter is
+        promoted only together with a third. Once the node connects, its own configured name and priority apply.
+        """
+        address, reign = str(Address.parse(address)), self._reigns.refreshed()
+        name = self._candidate(name, address, deadline)
+        if role == "witness":
+            priority = min(priority, -1)
+        member = Member(address, MemberRole.LEARNER if role == "learner" else MemberRole.JOINING, priority, name=name)
+
+        def added(configuration: Configuration) -> Configuration:
+            for known in configuration.members:
+                if known.address == address:
+                    raise ChangeRefusedError(f"{known.name or address} ({address}) is already a member")
+                if known.name == name:
+                    raise ChangeRefusedError(
+                        f"the node at {address} has the same name, {name}, as the member at {known.address}: "
+                        "change its node.name and restart it"
+                    )
+            return configuration.with_member(member)
+
+        reign.change_members(added, deadline)
+
+    def _candidate(self, name: str, address: str, deadline: float) -> str:
+        """Check that the node at `address` may join, and return its name. Raises ChangeRefusedError if it may not."""
+        if not self._listens:
+            raise ChangeRefusedError(
+                "this node does not accept connections from other nodes: set raft.listen (and raft.advertise, if they "
+                "reach it at another address) and restart it"
+            )
+        if address == self._raft.address:
+            raise ChangeRefusedError(f"{address} is this node's own address")
+        patience = min(deadline, time.monotonic() + ASK_SECONDS)
+        try:
+            there = self._transport.ask_who(address, patience)
+            self._transport.check_way_back(address, patience)
+        except (OSError, RaftError) as error:
+            raise ChangeRefusedError(
+                f"cannot add {address}: {str(error) or type(error).__name__}. "
+                "Check that the node is running, and that this is its Raft address (raft.listen or raft.advertise)"
+            ) from error
+        with self._loop.lock:
+            members = self._raft.configuration.members
+        disks = {self._raft.disk.identity.incarnation: self._loop.name} | {
+            m.incarnation: m.name for m in members if m.address != address
+        }
+        if there.incarnation in disks:
+            raise ChangeRefusedError(
+                f"{address} has a copy of the data directory of {disks[there.incarnation]}: empty it and restart"
+            )
+        return there.name if name in ("", address) else name
+
+    def remove(self, name: str, deadline: float) -> None:
+        """Remove the member with this name or address, and wait for the commit. A leader then transfers leadership."""
+        self._reigns.refreshed().change_members(lambda members: members.without(self._require(name)), deadline)
+
+    def transfer(self, name: str | None, deadline: float) -> str:
+        """Transfer leadership to this name or address (None: the best voter), and return the new leader's name."""
+        reign, reigns = self._reigns.refreshed(), self._reigns
+        with self._loop.lock:
+            chosen = self._raft.transfer(None if name is None else self._require(name), time.monotonic())
+            reigns.refresh()
+        self._loop.wake()
+
+        def is_settled() -> bool:
+            if not reign.over:
+                return reigns.successor is None
+            return reigns.leader is not None or reigns.failure is not None or reigns.closed
+
+        chosen_name = self._roster.name_of(chosen)
+        if not reigns.wait(is_settled, deadline):
+            raise DeadlineError(f"leadership transfer to {chosen_name} timed out; it may still complete")
+        leader = self._roster.leader
+        if not reign.over or leader is None:
+            raise ChangeRefusedError(f"leadership transfer to {chosen_name} failed")
+        return leader
+
+    def lower_awaited_voters(self, voters: int, deadline: float) -> None:
+        """Lower the number of voters that the cluster waits for, if it is above `voters`."""
+        if self._raft.configuration.awaited > voters:
+            if self._reigns.current is None:
+                leader = self._roster.leader or "unknown"
+                raise ChangeRefusedError(f"only the leader can lower the number of voters to {voters}: it is {leader}")
+            self._reigns.refreshed().change_members(lambda members: replace(members, awaited=voters), deadline)
+
+    def _require(self, name: str) -> str:
+        """Return the address of the member with this name or address. The caller holds the loop's lock."""
+        address = self._roster.find(name)
+        if address is None:
+            names = ", ".join(self._roster.name_of(member.address) for member in self._raft.configuration.members)
+            raise ChangeRefusedError(f"there is no member {name}: the members are {names}")
+        return address
