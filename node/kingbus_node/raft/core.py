@@ -16,7 +16,7 @@ The rules, with their sections in Ongaro's dissertation and the code that enforc
 8. A configuration takes effect as soon as it is in the log (4.1): ``_configured``.
 9. A response counts only in the term in which it was sent (3.3): ``step``.
 10. A node takes part only if its persistent state is intact, and only with the incarnation that the configuration
-    records for it (3.8): ``own_disk``, ``_is_known``.
+    records for it (3.8): ``incarnation``, ``_is_known``.
 
 The driver (``cluster.loop`` or the simulator) supplies every input: ``step`` for a message, ``tick`` at ``deadline``,
 ``connected`` and ``disconnected``, ``propose``, ``change``, and ``sync_started`` and ``sync_finished`` around a sync.
