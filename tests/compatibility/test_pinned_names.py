@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 from unit.admin.fakes import FakeNode, FakeOrders
 
-from kingbus_node.admin.http import AdminServer
 from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.openapi import document
+from kingbus_node.admin.server import AdminServer
 from kingbus_node.archive import format as archive_format
 from kingbus_node.config import AdminSettings
 from kingbus_node.serve.connections import ReplicaReport

@@ -1,7 +1,3 @@
-"""The admin HTTP API of a node, used by the status page, probes, Prometheus and the command line.
-
-``views`` defines the response types, ``metrics`` exports them to Prometheus, and ``http`` is the server. They access
-the node only through the ``views.Node`` protocol, which returns snapshots.
-"""
+"""The admin HTTP API, for the status page, probes, Prometheus and the CLI. It sees the node through `views.Node`."""
 
 from __future__ import annotations

@@ -15,8 +15,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-_KEEP_READING: Final = 60.0
-"""Seconds for which reading continues after a request. It is limited because each file costs a download."""
+_KEEP_READING: Final = 60.0  # seconds after a request; limited, because each file costs a download
 
 
 class FileStarts:
@@ -32,10 +31,7 @@ class FileStarts:
         self._reading = False
 
     def get(self, indexes: Sequence[int], timeout: float) -> dict[int, FileStart]:
-        """Return the starts at `indexes` that are known within `timeout` seconds, and forget all others.
-
-        They are read in the order given.
-        """
+        """Read the starts at `indexes` in order, return those known within `timeout` seconds, and forget all others."""
         with self._changed:
             self._found = {index: self._found[index] for index in indexes if index in self._found}
             self._pending = [index for index in reversed(indexes) if index not in self._found]

@@ -21,8 +21,7 @@ from aiohttp import web
 from kingbus_node.admin.problems import problem
 from kingbus_node.util.tokens import TokenError, TokenFile
 
-PROTECTED = "/v1/"
-"""Paths with this prefix need the token."""
+PROTECTED = "/v1/"  # paths with this prefix need the token
 
 
 _UNKNOWN_NAME = (
@@ -32,10 +31,7 @@ _UNKNOWN_NAME = (
 
 
 def refusal(request: web.Request, token: TokenFile | None, advertised: str = "") -> web.Response | None:
-    """Return the error response for a request that is not allowed, or None. Reads the token file.
-
-    `advertised` is this node's host and port from ``admin.advertise``. It matters only without a token.
-    """
+    """Return the error response for a forbidden request, or None. `advertised` is HOST:PORT of ``admin.advertise``."""
     if request.method not in ("GET", "HEAD") and _is_cross_site(request):
         return problem(HTTPStatus.FORBIDDEN, "cross-site requests may not change anything")
     if not request.path.startswith(PROTECTED):

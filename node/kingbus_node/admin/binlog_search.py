@@ -1,13 +1,11 @@
 """The time range and GTIDs of each binlog file, and the search for a transaction by time or GTID.
 
-There may be thousands of files, so only one index record and the header events of each are read. The header lists the
-GTIDs executed before the file, so the difference between two consecutive headers is the first file's content. If
-another source wrote the second file, or transactions were skipped, the log's state is used instead. Files that have
-left the disk are looked up in the archive: see `archived_files`.
+There may be thousands of files, so only one index record and the header events of each are read. A file's GTIDs are the
+difference between its header and the next; after a source switch or skipped transactions, the log's state is used
+instead. For files that have left the disk, see `archived_files`.
 
-The search by time scans the files' end times in order. Any transaction can have any timestamp (``SET TIMESTAMP``),
-which would mislead a binary search. If the source's clock was set back, a time occurs twice, and the search may return
-the later occurrence.
+The search by time scans the files' end times in order, because ``SET TIMESTAMP`` would mislead a binary search. If the
+source's clock was set back, a time occurs twice, and the search may return the later occurrence.
 """
 
 from __future__ import annotations
@@ -51,9 +49,6 @@ _END_OF_TIME: Final = 2**32 - 1  # the largest event timestamp
 _BLOCK: Final = 64 << 10
 
 
-# File contents
-
-
 @dataclass(frozen=True, slots=True)
 class _Head:
     """A file's header: its start time, the server that wrote it, and the GTIDs executed before it."""
@@ -72,9 +67,7 @@ class _Told(NamedTuple):
 
 
 class Contents:
-    """A thread-safe listing of binlog files with their times and GTIDs. Closed files are cached, so a listing that
-    times out is continued by the next one.
-    """
+    """A thread-safe listing of binlog files. Closed files are cached, so the next listing continues a slow one."""
 
     def __init__(self, reader: LogReader, archived: FileStarts | None = None) -> None:
         self._reader = reader
@@ -232,11 +225,7 @@ def _between(before: ExecutedSet | None, after: ExecutedSet | None) -> str | Non
     return ",".join(out)
 
 
-# Search
-
-
 def find(reader: LogReader, moment: int | None, gtid: str | None) -> Found:
-    """See `views.Node.find`."""
     try:
         return _of_gtid(reader, gtid or "") if moment is None else _at_time(reader, min(moment, _END_OF_TIME))
     except PurgedError as error:
@@ -267,9 +256,7 @@ def _at_time(reader: LogReader, moment: int) -> Found:
 
 
 def _last_begun(reader: LogReader, files: Sequence[FileInfo], moment: int) -> int:
-    """Return the position in `files` of the last archive-only file that started before `moment`. Each probe is a
-    download, so this is a binary search on the header times, which come from the source's clock.
-    """
+    """Bisect the archive-only `files`, at a download per probe, for the last whose header is before `moment`."""
     low, high = 0, sum(file.start_index < reader.first_here for file in files)
     while low < high:
         middle = (low + high) // 2

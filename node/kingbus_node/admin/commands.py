@@ -1,7 +1,4 @@
-"""Administrative commands, from the HTTP API or the CLI. Any node accepts them, and the leader runs them.
-
-This thin layer validates, proposes, waits for the commit, and turns failures into messages for an administrator.
-"""
+"""Administrative commands. Any node accepts them; the leader validates, proposes, and waits for the commit."""
 
 from __future__ import annotations
 
@@ -39,8 +36,7 @@ from kingbus_node.util.tokens import TokenError, TokenFile
 _ORDER_SECONDS: Final = 180.0
 """Timeout for a forwarded command. Some commands wait for a member to catch up."""
 _LOOK_SECONDS: Final = 3.0
-_CLIENT_SECONDS: Final = 10.0
-"""How long a SQL client waits for a leader to be elected."""
+_CLIENT_SECONDS: Final = 10.0  # how long a SQL client waits for a leader to be elected
 _FIRST_WORD: Final = 5.0
 _GLANCE: Final = 0.05
 
@@ -101,7 +97,6 @@ class Orders:
     # -- callable on any node
 
     def source(self) -> SourceDetails:
-        """Return the source's settings and replication status."""
         return self._look_by_leader(self._source)
 
     def set_source(self, changes: Mapping[str, Json]) -> SourceDetails:
@@ -113,29 +108,22 @@ class Orders:
         self._by_leader(self._stop_source)
 
     def start_source(self) -> None:
-        """Resume replication from the source."""
         self._by_leader(self._start_source)
 
     def switch_source(
         self, changes: Mapping[str, Json], *, force: bool, accept_purged: bool = False, begin_anew: bool = False
     ) -> SourceDetails:
-        """Switch to another source after checking that it has every transaction in the log. If the check fails, nothing
-        changes and replication from the old source continues.
-        """
+        """Switch to another source if it has every transaction in the log. Otherwise the old source stays in use."""
         return self._by_leader(self._switch_source, changes, force, accept_purged, begin_anew)
 
     def primary(self) -> Primary:
-        """Return the state of the source and the candidates."""
         return self._look_by_leader(self._primary)
 
     def promote(self, to: str | None, *, lossy: bool, rehearse: bool) -> Promoted:
-        """Promote `to`, or the first promotable candidate if it is None, and return the steps taken. `lossy` accepts
-        the possible loss of transactions. `rehearse` makes it a dry run.
-        """
+        """Promote `to`, or else the first promotable candidate. `lossy` accepts the possible loss of transactions."""
         return self._by_leader(self._promote, to, lossy, rehearse)
 
     def readmit(self, server: str) -> None:
-        """Make a former source a replica of this cluster."""
         self._by_leader(self._readmit, server)
 
     def add_member(self, name: str, address: str, role: MemberKind, priority: int) -> None:
@@ -151,9 +139,7 @@ class Orders:
         return self._by_leader(self._transfer, to)
 
     def purge(self, to: str | None, before: float | None, *, dry_run: bool = False) -> PurgeOutcome | None:
-        """Purge the binlogs before the file `to`, or those that ended before the time `before` (Unix seconds). Files
-        that a connected replica needs are kept. Returns None if nothing matches.
-        """
+        """Purge the binlogs before the file `to` or the Unix time `before`: see `RetentionKeeper.purge`."""
         return self._by_leader(self._purge, to, before, dry_run)
 
     def free_disk(self, to: str | None, before: float | None, *, dry_run: bool = False) -> int:
@@ -208,18 +194,14 @@ class Orders:
                 "cannot change the endpoints while source.failover is on: use `kingbus source promote`, which enables "
                 "semi-sync on the new source before clients write to it",
             )
-        reign = self._order(
-            "the source settings are being changed",
-            lambda facts: settings.changed(self._config, facts, changes),
-        )
+        action = "the source settings are being changed"
+        reign = self._order(action, lambda facts: settings.changed(self._config, facts, changes))
         self._await_source(reign)
         return self._details()
 
     def _stop_source(self) -> None:
-        reign = self._order(
-            "replication from the source is being stopped",
-            lambda facts: settings.stopped(self._config, facts, value=True),
-        )
+        action = "replication from the source is being stopped"
+        reign = self._order(action, lambda facts: settings.stopped(self._config, facts, value=True))
         with explained():
             if not self._work.await_obeyed(reign, PATIENCE):
                 raise DeadlineError(
@@ -228,10 +210,8 @@ class Orders:
                 )
 
     def _start_source(self) -> None:
-        reign = self._order(
-            "replication from the source is being started",
-            lambda facts: settings.stopped(self._config, facts, value=False),
-        )
+        action = "replication from the source is being started"
+        reign = self._order(action, lambda facts: settings.stopped(self._config, facts, value=False))
         self._await_source(reign)
 
     def _await_source(self, reign: Reign) -> None:
@@ -245,9 +225,7 @@ class Orders:
             time.sleep(_GLANCE)
 
     def _order(self, what: str, make: Callable[[Mapping[str, Json]], dict[str, Json]]) -> Reign:
-        """Commit and apply the source settings that `make` derives from the cluster metadata, unless they are
-        unchanged. Return the leader term in which that happened.
-        """
+        """Commit and apply the settings that `make` derives from the metadata, if changed. Return the leader term."""
 
         def changes(facts: Mapping[str, Json]) -> dict[str, Json]:
             wanted = make(facts)
@@ -336,7 +314,6 @@ class Orders:
 
 @contextmanager
 def _archive_errors() -> Iterator[None]:
-    """Refuse a purge that needs the archive while the archive cannot be read."""
     try:
         yield
     except LaterError as error:

@@ -87,7 +87,6 @@ class Doors:
 
     @web.middleware
     async def answering(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Track the connections that have a request in progress."""
         self._answered.add(request.protocol)
         try:
             return await handler(request)

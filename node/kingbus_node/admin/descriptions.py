@@ -1,7 +1,4 @@
-"""The schema names, and the description of every response field, for the OpenAPI document and docs/http.md.
-
-Request fields are described in `admin.bodies`. A test fails if a field has no description.
-"""
+"""The schema names and response field descriptions for OpenAPI and docs/http.md. `admin.bodies` has the requests'."""
 
 from __future__ import annotations
 

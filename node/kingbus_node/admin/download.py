@@ -1,7 +1,5 @@
-"""Rebuilds a binlog file from the log as the source has it on disk: magic number, FORMAT_DESCRIPTION, events.
-
-The log stores protocol packets, so the framing between events is removed. If the source skipped transactions that the
-log already had, the gap is not padded: events follow each other directly, as with ``mysqlbinlog --raw``.
+"""Rebuilds a binlog file as the source has it on disk, by removing the packet framing. Where the source skipped
+transactions that the log already had, the gap is not padded, as with ``mysqlbinlog --raw``.
 """
 
 from __future__ import annotations
@@ -20,18 +18,14 @@ from kingbus_node.store.errors import NoEventError, PositionPastEndError, Purged
 from kingbus_node.store.reader import LogReader
 from kingbus_node.util.errors import Declined
 
-MAGIC: Final = b"\xfebin"
-"""The first bytes of every binlog file."""
+MAGIC: Final = b"\xfebin"  # the first bytes of every binlog file
 
 _PIECE: Final = 1 << 20
 _FEW: Final = 64  # up to this many packets, slicing is faster than a mask
 
 
 def binlog(reader: LogReader, name: str, position: int) -> Iterator[bytes]:
-    """Return the file `name` in chunks, up to the last visible event. After the header, skip to `position`.
-
-    Raises ``Declined`` before the first chunk: 404 for an unknown file, 400 if no event starts at `position`.
-    """
+    """Return the file `name` in chunks, up to the last visible event: see `views.Node.binlog`."""
     visible = reader.visible_index
     file = reader.file_by_name(name)
     if file is None:

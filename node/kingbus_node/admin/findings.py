@@ -1,7 +1,4 @@
-"""The problems behind a health state: merged so that each appears once, and summarized in one short line.
-
-The command line uses this module too, so it imports only the standard library.
-"""
+"""The problems behind a health state, merged and summarized. Import only the standard library: the CLI uses this."""
 
 from __future__ import annotations
 

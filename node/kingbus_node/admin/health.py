@@ -1,7 +1,5 @@
-"""Assesses the cluster's health for `kingbus status`, the status page, the operator and the metrics.
-
-Each node assesses what it can see; the leader also covers the source, the members and the archive. The node that
-receives a status request combines the results of all nodes.
+"""Assesses the cluster's health. Each node assesses what it can see, the leader also the source, the members and the
+archive. The node that receives a status request combines the results.
 """
 
 from __future__ import annotations
@@ -21,15 +19,12 @@ WITH_FINDINGS: Final = "findings"
 """The RPC request for `to_rpc`'s long form. Older nodes send None, and accept only the short form."""
 
 _HEALTHY: Final = Verdict("healthy", "all is well", "all is well")
-_BEHIND: Final = 60.0
-"""Seconds, as in the alert KingbusSourceLagHigh."""
-_NOT_STORED: Final = 600.0
-"""Seconds, as in the alert KingbusArchiveBehind."""
+_BEHIND: Final = 60.0  # seconds, as in the alert KingbusSourceLagHigh
+_NOT_STORED: Final = 600.0  # seconds, as in the alert KingbusArchiveBehind
 _NAMED: Final = 3
 _CLOCK: Final = 60.0
 _DAY: Final = 86400.0
-_SOON: Final = 14 * _DAY
-"""Seconds, as in the alert KingbusCertificateEnds."""
+_SOON: Final = 14 * _DAY  # seconds, as in the alert KingbusCertificateEnds
 _HANG_ADVICE: Final = "Restore a majority, or see docs/failover.md#take-writes-while-the-cluster-is-down"
 
 
@@ -162,7 +157,6 @@ def _source_advice(status: Status) -> str:
 
 
 def _binlogs(status: Status) -> Iterator[Finding]:
-    """Yield the findings about the archive and about retention."""
     if (archive := status.archive) is not None:
         if archive.trouble:
             yield Finding("cannot archive binlogs", archive.trouble)

@@ -1,7 +1,4 @@
-"""The last hour of throughput and lag, kept in memory so that the status page can plot it without Prometheus.
-
-Only the leader records samples. `merged` combines those of the current and former leaders.
-"""
+"""The last hour of throughput and lag, which each leader keeps in memory for the status page's plots."""
 
 from __future__ import annotations
 
@@ -12,8 +9,7 @@ from typing import Final
 
 from kingbus_node.admin.views import Counters, Moment, Status
 
-STEP: Final = 10.0
-"""Seconds between samples."""
+STEP: Final = 10.0  # seconds between samples
 _LENGTH: Final = 3600.0
 
 
@@ -47,7 +43,6 @@ class History:
         )
 
     def moments(self) -> list[Moment]:
-        """Return the samples, oldest first."""
         return list(self._moments)
 
 

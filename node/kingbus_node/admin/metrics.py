@@ -33,17 +33,14 @@ class Metrics:
     """The registry of one node. The histograms exist from the start; ``attach`` adds the metrics read at a scrape."""
 
     def __init__(self, version: str) -> None:
-        self._registry = CollectorRegistry(auto_describe=False)
+        self._registry = registry = CollectorRegistry(auto_describe=False)
         self._version = version
-        registry = self._registry
         self._latencies = _Latencies()
         registry.register(self._latencies)
+        # Each takes seconds, from one thread at a time. `_Latencies.collect` describes them.
         self.observe_commit = self._latencies.commit.observe
-        """Record the seconds from the proposal of a batch to its commit. One thread at a time, like the next two."""
         self.observe_fsync = self._latencies.fsync.observe
-        """Record the seconds that one fdatasync took."""
         self.observe_ack = self._latencies.ack.observe
-        """Record the seconds from a commit on the source to its acknowledgement."""
         text = "Corruptions found in the log by readers, other nodes, scrubs and verification."
         self._corruptions = Counter("kingbus_store_corruptions", text, registry=registry)
 
@@ -51,20 +48,15 @@ class Metrics:
         """Return the number of committed batches, and the total seconds that they took."""
         return sum(self._latencies.commit.counts), self._latencies.commit.seconds
 
-    def note_corruptions(self, count: int) -> None:
+    def note_corruption(self, count: int = 1) -> None:
         """Count corruptions found in the log. Thread-safe."""
         self._corruptions.inc(count)
-
-    def note_corruption(self) -> None:
-        """Count one corruption found while reading the log. Thread-safe."""
-        self._corruptions.inc()
 
     def attach(self, node: Node) -> None:
         """Read the other metrics from ``node`` at each scrape. Call it once."""
         self._registry.register(_Snapshot(node, self._version))
 
     def exposition(self) -> bytes:
-        """Return the metrics in the text format of ``CONTENT_TYPE``."""
         return generate_latest(self._registry)
 
 
@@ -75,9 +67,8 @@ class _Latencies(Collector):
         self.commit, self.fsync, self.ack = LatencyHistogram(), LatencyHistogram(), LatencyHistogram()
 
     def collect(self) -> Iterable[Metric]:
-        yield _histogram(
-            "raft_commit_seconds", "Time from a batch being proposed on this node to its commit.", self.commit
-        )
+        text = "Time from a batch being proposed on this node to its commit."
+        yield _histogram("raft_commit_seconds", text, self.commit)
         yield _histogram("fsync_seconds", "Time that one fdatasync of the log took.", self.fsync)
         text = (
             "Time from a commit on the source to its semi-sync acknowledgement. Where the source logs no commit time "
@@ -102,10 +93,7 @@ def snapshot(status: Status, counters: Counters, version: str) -> Iterator[Metri
     """Yield the current metrics. An unknown value (``None``) has no sample."""
 
     def gauge(name: str, text: str, value: float | None) -> Metric:
-        family = GaugeMetricFamily(f"kingbus_{name}", text)
-        if value is not None:
-            family.add_metric([], value)
-        return family
+        return GaugeMetricFamily(f"kingbus_{name}", text, value=value)
 
     def counter(name: str, text: str, value: int) -> Metric:
         return CounterMetricFamily(f"kingbus_{name}", text, value=value)
@@ -114,15 +102,9 @@ def snapshot(status: Status, counters: Counters, version: str) -> Iterator[Metri
     build.add_metric([version, platform.python_version()], 1)
     yield build
 
-    verdict = GaugeMetricFamily(
-        "kingbus_verdict",
-        "1 for the cluster's health as this node sees it: healthy, degraded or down.",
-        labels=["state"],
-    )
     health = judge(status).state
-    for name in get_args(Health):
-        verdict.add_metric([name], name == health)
-    yield verdict
+    text = "1 for the cluster's health as this node sees it: healthy, degraded or down."
+    yield _gauges("verdict", text, "state", [(name, name == health) for name in get_args(Health)])
 
     yield gauge("raft_term", "Current Raft term.", status.term)
     yield gauge("raft_is_leader", "1 on the leader, else 0.", status.role == "leader")
@@ -156,51 +138,25 @@ def snapshot(status: Status, counters: Counters, version: str) -> Iterator[Metri
     text = "Total bytes of the log to copy from another node. Only during a copy."
     yield gauge("store_copy_total_bytes", text, None if copying is None else copying.total_bytes)
 
-    connected = GaugeMetricFamily(
-        "kingbus_raft_member_connected", "1 while this node is connected to the member.", labels=["member"]
-    )
-    matched = GaugeMetricFamily(
-        "kingbus_raft_member_match_index", "Last log entry known to be durable on that member.", labels=["member"]
-    )
-    round_trip = GaugeMetricFamily(
-        "kingbus_raft_member_round_trip_seconds", "Round-trip time to the member.", labels=["member"]
-    )
-    in_flight = GaugeMetricFamily(
-        "kingbus_raft_member_in_flight_bytes", "Bytes sent to the member and not yet acknowledged.", labels=["member"]
-    )
-    for member in status.members:
-        connected.add_metric([member.name], member.connected)
-        for family, value in (
-            (matched, member.match_index),
-            (round_trip, member.round_trip_seconds),
-            (in_flight, member.in_flight_bytes),
-        ):
-            if value is not None:
-                family.add_metric([member.name], value)
-    yield from (connected, matched, round_trip, in_flight)
+    for name, text in (
+        ("connected", "1 while this node is connected to the member."),
+        ("match_index", "Last log entry known to be durable on that member."),
+        ("round_trip_seconds", "Round-trip time to the member."),
+        ("in_flight_bytes", "Bytes sent to the member and not yet acknowledged."),
+    ):
+        yield _gauges(f"raft_member_{name}", text, "member", [(m.name, getattr(m, name)) for m in status.members])
 
-    source = status.source
-    state = GaugeMetricFamily(
-        "kingbus_source_state", "1 for the current state of replication from the source. Leader only.", labels=["state"]
-    )
-    for name in get_args(StateName) if status.role == "leader" else ():
-        state.add_metric([name], name == source.state)
-    yield state
-    missing = GaugeMetricFamily(
-        "kingbus_source_missing",
-        "1 while the source is refused because it has purged these GTIDs or never had them.",
-        labels=["gtids"],
-    )
-    if source.missing:
-        missing.add_metric([source.missing.replace("\n", "")], 1)
-    yield missing
+    source, states = status.source, get_args(StateName) if status.role == "leader" else ()
+    text = "1 for the current state of replication from the source. Leader only."
+    yield _gauges("source_state", text, "state", [(name, name == source.state) for name in states])
+    text = "1 while the source is refused because it has purged these GTIDs or never had them."
+    yield _gauges("source_missing", text, "gtids", [(source.missing.replace("\n", ""), 1)] if source.missing else [])
     yield gauge("source_connected", "1 while this node replicates from the source.", source.state == "connected")
     yield gauge("source_lag_seconds", "Age of the newest event received; 0 when caught up.", source.lag_seconds)
     yield counter("source_events", "Binlog events received from the source.", counters.source_events)
     yield counter("source_bytes", "Bytes of binlog events received from the source.", counters.source_bytes)
-    yield counter(
-        "source_transactions", "Complete transactions received from the source.", counters.source_transactions
-    )
+    text = "Complete transactions received from the source."
+    yield counter("source_transactions", text, counters.source_transactions)
     yield counter("source_reconnects", "Connections to the source after the first.", counters.source_reconnects)
     yield gauge("source_semisync", "1 while the source waits for this node's acknowledgements.", source.semi_sync)
     text = "Seconds that commits on the source have waited for an acknowledgement without any of them finishing."
@@ -214,14 +170,18 @@ def snapshot(status: Status, counters: Counters, version: str) -> Iterator[Metri
     yield gauge("certificate_expiry_timestamp_seconds", text, status.certificate_ends)
 
     yield gauge("replicas", "Connections that receive binlogs from this node.", len(status.replicas))
-    yield counter(
-        "replicas_sent_bytes", "Bytes that this node sent to replicas, past and present.", counters.sent_bytes
-    )
+    text = "Bytes that this node sent to replicas, past and present."
+    yield counter("replicas_sent_bytes", text, counters.sent_bytes)
     if (queries := status.query_connections) is not None:
         yield gauge("query_connections", "Pass-through connections from this node to the source.", queries.open)
         yield gauge("query_connections_limit", "The setting serve.max_query_connections.", queries.limit)
     yield from _replicas(status.replicas)
-    yield _send_latency(counters.send_latency)
+    text = (
+        "Time from a commit on the source until this node had sent it to all replicas that were caught up; one sample "
+        "for each batch, from its oldest transaction. Where the source logs no commit time (MariaDB, MySQL before "
+        "8.0), from when the transaction was committed in this node's log."
+    )
+    yield _histogram("replica_send_latency_seconds", text, counters.send_latency)
     errors = CounterMetricFamily("kingbus_replica_errors", "Errors sent to replicas, by error number.", labels=["code"])
     # Always export 1236 (binlog not available): an alert sees the first increase only if the series existed at zero.
     for code, count in sorted(({1236: 0} | dict(counters.replica_errors)).items()):
@@ -239,15 +199,6 @@ def snapshot(status: Status, counters: Counters, version: str) -> Iterator[Metri
     yield gauge("store_oldest_timestamp_seconds", "Timestamp of the oldest event in the log.", storage.oldest)
 
 
-def _send_latency(latency: LatencyHistogram) -> Metric:
-    text = (
-        "Time from a commit on the source until this node had sent it to all replicas that were caught up; one sample "
-        "for each batch, from its oldest transaction. Where the source logs no commit time (MariaDB, MySQL before "
-        "8.0), from when the transaction was committed in this node's log."
-    )
-    return _histogram("replica_send_latency_seconds", text, latency)
-
-
 def _histogram(name: str, text: str, latency: LatencyHistogram) -> Metric:
     buckets = list(zip([*map(str, BUCKETS), "+Inf"], accumulate(latency.counts), strict=True))
     return HistogramMetricFamily(f"kingbus_{name}", text, buckets=buckets, sum_value=latency.seconds)
@@ -255,17 +206,21 @@ def _histogram(name: str, text: str, latency: LatencyHistogram) -> Metric:
 
 def _replicas(replicas: Sequence[Replica]) -> Iterator[Metric]:
     """Yield the per-replica metrics. A reconnecting replica briefly has two connections; the newer one counts."""
-    lag_seconds = GaugeMetricFamily("kingbus_replica_lag_seconds", "Age of the next event to send.", labels=["replica"])
-    lag_bytes = GaugeMetricFamily("kingbus_replica_lag_bytes", "Committed bytes not sent yet.", labels=["replica"])
-    sent = CounterMetricFamily(
-        "kingbus_replica_sent_bytes",
-        "Bytes sent to the replica by this node, on all its connections.",
-        labels=["replica"],
-    )
-    for replica in {one.id: one for one in sorted(replicas, key=lambda one: one.connection)}.values():
-        if replica.lag_seconds is not None:
-            lag_seconds.add_metric([replica.id], replica.lag_seconds)
-        if replica.lag_bytes is not None:
-            lag_bytes.add_metric([replica.id], replica.lag_bytes)
+    newest = {one.id: one for one in sorted(replicas, key=lambda one: one.connection)}.values()
+    text = "Age of the next event to send."
+    yield _gauges("replica_lag_seconds", text, "replica", [(r.id, r.lag_seconds) for r in newest])
+    text = "Committed bytes not sent yet."
+    yield _gauges("replica_lag_bytes", text, "replica", [(r.id, r.lag_bytes) for r in newest])
+    text = "Bytes sent to the replica by this node, on all its connections."
+    sent = CounterMetricFamily("kingbus_replica_sent_bytes", text, labels=["replica"])
+    for replica in newest:
         sent.add_metric([replica.id], replica.sent_bytes)
-    yield from (lag_seconds, lag_bytes, sent)
+    yield sent
+
+
+def _gauges(name: str, text: str, label: str, samples: Iterable[tuple[str, float | None]]) -> Metric:
+    family = GaugeMetricFamily(f"kingbus_{name}", text, labels=[label])
+    for key, value in samples:
+        if value is not None:
+            family.add_metric([key], value)
+    return family

@@ -17,28 +17,23 @@ from kingbus_node.util.adapters import adapter
 Who = Literal["any", "leader", "all"]
 
 JSON = "application/json"
+BINLOG = "application/octet-stream"
+LINES = "application/x-ndjson"
 
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """One operation of the API.
-
-    :param answer: the type or the JSON schema of the response body; None if there is none, or it is not JSON
-    :param body: the type of the request body, if there is one
-    :param query: the names and descriptions of the query parameters, which are all optional
-    :param media: the media type of the response
-    :param who: which node handles it: the one that receives it, the leader, or all nodes together
-    """
+    """One operation of the API."""
 
     method: str
     path: str
     summary: str
     handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
-    answer: type | Mapping[str, object] | None = None
-    body: type | None = None
-    query: Mapping[str, str] | None = None
-    media: str = JSON
-    who: Who = "any"
+    answer: type | Mapping[str, object] | None = None  # the type or JSON schema of a JSON response body
+    body: type | None = None  # the type of the request body
+    query: Mapping[str, str] | None = None  # the description of each query parameter; all are optional
+    media: str = JSON  # of the response
+    who: Who = "any"  # the node that handles it: the one that receives it, the leader, or all together
 
     @property
     def answer_schema(self) -> Mapping[str, object] | None:
@@ -47,12 +42,10 @@ class Route:
 
     @property
     def body_schema(self) -> Mapping[str, object] | None:
-        """The JSON schema of the request body."""
         return _schema(self.body)
 
     @property
     def success(self) -> int:
-        """The HTTP status of a successful response."""
         return 204 if self.answer is None and self.media == JSON else 200
 
     @property
@@ -61,8 +54,7 @@ class Route:
         return self.path.startswith(PROTECTED)
 
 
-REFERENCE = "#/components/schemas/{model}"
-"""The template for references between schemas."""
+REFERENCE = "#/components/schemas/{model}"  # the template for references between schemas
 
 
 def flat_object(**fields: tuple[str, str]) -> dict[str, object]:

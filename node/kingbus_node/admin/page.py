@@ -1,7 +1,5 @@
-"""The status page: one self-contained HTML document that polls ``/v1/status`` and ``/v1/history``.
-
-The page holds no data, so it needs no token; it prompts for one if the API does. Its Content-Security-Policy allows
-only its own script and styles, so a replica's user name cannot inject any.
+"""The status page: one HTML document that polls ``/v1/status`` and ``/v1/history``. It holds no data, so it needs no
+token. Its Content-Security-Policy allows only its own script and styles, so a replica's user name cannot inject any.
 """
 
 from __future__ import annotations
@@ -16,13 +14,7 @@ from typing import Final
 _INLINE: Final = re.compile(rb"<(script|style)>(.*?)</\1>", re.DOTALL)
 
 
-def document() -> bytes:
-    """Return the page in UTF-8."""
-    return _DOCUMENT
-
-
 def _policy(html: bytes) -> str:
-    """Return a Content-Security-Policy that allows only the page's own script, styles and server."""
     allowed = {
         kind.decode(): base64.b64encode(hashlib.sha256(text).digest()).decode() for kind, text in _INLINE.findall(html)
     }
@@ -32,12 +24,11 @@ def _policy(html: bytes) -> str:
     )
 
 
-_DOCUMENT: Final = resources.files(__package__).joinpath("page.html").read_bytes()
+DOCUMENT: Final = resources.files(__package__).joinpath("page.html").read_bytes()
 
 HEADERS: Final[Mapping[str, str]] = {
-    "Content-Security-Policy": _policy(_DOCUMENT),
+    "Content-Security-Policy": _policy(DOCUMENT),
     "X-Content-Type-Options": "nosniff",
     "Referrer-Policy": "no-referrer",
     "Cache-Control": "no-cache",
 }
-"""The response headers of the page."""

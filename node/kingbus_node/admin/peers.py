@@ -1,17 +1,14 @@
-"""Queries the admin APIs of the other nodes, and merges their responses.
-
-A request between nodes carries the `HOP` header, and is answered from local state only. The client's ``Authorization``
-header is passed along, because all nodes share one token.
+"""Queries the admin APIs of the other nodes, and merges their responses. A request carries the `HOP` header, which
+limits the response to local state, and the client's ``Authorization`` header, because all nodes share one token.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import ssl
 import time
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from email.utils import parsedate_to_datetime
 from http import HTTPStatus
@@ -26,15 +23,13 @@ from kingbus_node.admin.views import Binlog, Member, Verdict
 
 logger = logging.getLogger(__name__)
 
-HOP: Final = "Kingbus-Forwarded-By"
-"""The header of a request that a node makes on behalf of a client. Its value is that node's name."""
+HOP: Final = "Kingbus-Forwarded-By"  # the header with the name of the node that asks for a client
 
 _LOOK_SECONDS: Final = 1.5  # per peer, so that a hung node does not block the others' responses
 _LEADERS: Final = ("source", "members", "protected", "archive", "losing")
 """The status fields that are taken from the leader."""
 _LATELY: Final = 86400.0
-_ROTATE: Final = 100
-"""The maximum size of the ROTATE event that ends a file, in bytes. Transactions are hardly ever this short."""
+_ROTATE: Final = 100  # bytes of the ROTATE event that ends a file; transactions are hardly ever this short
 _GONE: Final = ("purged", "first log file")
 """Phrases in the errors sent to replicas whose next binlog file is gone."""
 _PLACE: Final = ("file", "position", "gtid_sent", "lag_bytes", "lag_seconds")
@@ -54,9 +49,7 @@ class Peers:
     async def ask_all(
         self, request: web.Request, members: Sequence[Member], path: str, method: str = "GET"
     ) -> tuple[Mapping[str, tuple[int, object]], Sequence[str]]:
-        """Request ``path`` from every other node, with the credentials of ``request``. Return the HTTP status and
-        parsed body for each node that responded, and the names of those that did not.
-        """
+        """Ask all other nodes with the credentials of `request`. Return each status and body, and who was silent."""
         others = [member for member in members if member.name != self._node]
         answers = await asyncio.gather(*(self._look(request, member, method, path) for member in others))
         told = {m.name: answer for m, answer in zip(others, answers, strict=True) if answer is not None}
@@ -65,8 +58,13 @@ class Peers:
     async def _look(self, request: web.Request, member: Member, method: str, path: str) -> tuple[int, object] | None:
         if member.admin is None:
             return None
-        try:
-            async with self._ask(request, method, member.admin, path) as answer:
+        url, headers = member.admin.rstrip("/") + path, {HOP: self._node}
+        if "Authorization" in request.headers:
+            headers["Authorization"] = request.headers["Authorization"]
+        limit = aiohttp.ClientTimeout(total=_LOOK_SECONDS)
+        try:  # no redirects: the token must not be sent anywhere else
+            call = self._session.request(method, url, headers=headers, allow_redirects=False, timeout=limit)
+            async with call as answer:
                 body = await answer.read()
                 is_json = answer.content_type == "application/json"
                 told = await answer.json() if body and is_json else None
@@ -74,22 +72,6 @@ class Peers:
         except (aiohttp.ClientError, TimeoutError, ValueError) as error:
             logger.debug("no response from %s at %s: %s", member.name, member.admin, error)
             return None
-
-    @contextlib.asynccontextmanager
-    async def _ask(
-        self, request: web.Request, method: str, url: str, path: str
-    ) -> AsyncIterator[aiohttp.ClientResponse]:
-        headers = {HOP: self._node}
-        if "Authorization" in request.headers:
-            headers["Authorization"] = request.headers["Authorization"]
-        async with self._session.request(
-            method,
-            url.rstrip("/") + path,
-            headers=headers,
-            allow_redirects=False,  # the token must not be sent anywhere else
-            timeout=aiohttp.ClientTimeout(total=_LOOK_SECONDS),
-        ) as answer:
-            yield answer
 
 
 def _by_our_clock(told: object, date: str | None) -> object:
@@ -111,9 +93,8 @@ def put_together(
     silent: Sequence[str],
     leaders: Verdict | None = None,
 ) -> dict[str, object]:
-    """Merge this node's status with the replicas, versions and health of all nodes, and the leader's fields.
-
-    `leaders` is the leader's health, fetched over the Raft connection if its admin API did not respond.
+    """Merge this node's status with the replicas, versions and health of all nodes, and the leader's fields. `leaders`
+    is the leader's health, fetched over the Raft connection if its admin API did not respond.
     """
     merged = dict(local)
     own = local["replicas"]
@@ -146,7 +127,6 @@ def put_together(
 
 
 def _who(replica: Mapping[str, object]) -> str:
-    """Return a replica's ID and host."""
     return f"{replica['id']} ({str(replica.get('host')).rpartition(':')[0]})"
 
 
@@ -157,10 +137,8 @@ def _is_refused(replica: Mapping[str, object]) -> bool:
 
 
 def _once_each(replicas: Sequence[object]) -> list[object]:
-    """Return all connected replicas, then each disconnected one once, the most recently seen first.
-
-    The node that saw a replica last supplies its record. If that node sent it nothing, the position comes from an
-    earlier record, unless the replica was refused: then it asked for a different position.
+    """Return all connected replicas, then each disconnected one's latest record, newest first. If that has no position,
+    an earlier record supplies it, unless the replica was refused: then it asked for a different one.
     """
     known = [replica for replica in replicas if isinstance(replica, dict)]
     connected = [replica for replica in known if replica.get("connected", True)]
@@ -174,9 +152,7 @@ def _once_each(replicas: Sequence[object]) -> list[object]:
 
 
 def cut_off(status: Mapping[str, object], gone: Sequence[Binlog]) -> list[object]:
-    """Return the disconnected replicas that still need one of the `gone` files. A replica that lacks only the final
-    ROTATE event does not count, unless it replicates by file and position.
-    """
+    """Return the disconnected replicas that need one of the `gone` files. By GTID, the final ROTATE is not needed."""
     if not gone:
         return []
     last, names = gone[-1], {file.name for file in gone}

@@ -15,13 +15,10 @@ from kingbus_node.util.errors import Declined
 logger = logging.getLogger(__name__)
 
 PROBLEM = "application/problem+json"
-"""The media type."""
 
 
 def keep_requests_out_of_the_log() -> None:
-    """Suppress aiohttp's log records about malformed requests; the client still gets a 400. They quote the offending
-    header, which could leak a token or let an unauthenticated client fill the disk.
-    """
+    """Suppress aiohttp's records of malformed requests: they could leak a token, or let any client fill the disk."""
     logging.getLogger("aiohttp.server").addFilter(_is_about_us)
 
 

@@ -38,10 +38,7 @@ class ReplicaPositions:
         return replace(report, index=index, file=file, position=position, timestamp=timestamp)
 
     def lag_seconds(self, report: ReplicaReport, now: float) -> float | None:
-        """Return the age of what a replica that is behind will be sent next; None if it is unknown.
-
-        For a disconnected replica, or if that entry is not on this disk, use the last event that it was sent.
-        """
+        """Return the age of the next event to send; of the last one sent if disconnected or the next is not on disk."""
         if not report.last_seen and report.file:
             if report.index not in self._next_timestamps:
                 self._next_timestamps[report.index] = self._next_timestamp(report.index)

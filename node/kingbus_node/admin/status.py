@@ -1,122 +1,35 @@
-"""Builds the admin API's views from the state of a node's components. It only reads."""
+"""Builds the views of members, replicas and binlogs, and the row of SHOW REPLICA STATUS. It only reads."""
 
 from __future__ import annotations
 
-import shutil
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
-from kingbus_node import __version__
 from kingbus_node.admin.replica_lag import ReplicaPositions
-from kingbus_node.admin.views import (
-    Archived,
-    Binlog,
-    Copying,
-    Counters,
-    Gtid,
-    Member,
-    QueryConnections,
-    Readiness,
-    Replica,
-    Role,
-    Status,
-    Storage,
-)
+from kingbus_node.admin.views import Binlog, Copying, Member, Replica, Role
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.members import MemberStatus
 from kingbus_node.config import Config
-from kingbus_node.failover.protection import Protection
 from kingbus_node.ingest.status import Source, source_view
-from kingbus_node.retention.disconnected_replicas import Losing
 from kingbus_node.serve.connections import ReplicaReport
-from kingbus_node.serve.supervisor import Supervisor
 from kingbus_node.source.reader import SourceState, SourceStatus
-from kingbus_node.source.settings import ignored
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import FACT_SOURCE, LogState
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.certificates import first_end
 from kingbus_node.util.standalone import NO_ADDRESS
 
 CR_CONN_HOST_ERROR: Final = 2003
 ER_REPLICA_FATAL_ERROR: Final = 1593
 INFO_ADMIN: Final = "admin"
 """The key in `ClusterOptions.info` under which a node publishes the URL of its admin API."""
-
-
-def status(
-    config: Config,
-    log: Log,
-    cluster: Cluster,
-    members: Sequence[Member],
-    source: SourceStatus,
-    replicas: Sequence[Replica],
-    readiness: Readiness,
-    *,
-    quorum: bool,
-    damaged: int,
-    scrubbed: int | None,
-    protected: Protection | None = None,
-    archive: Archived | None = None,
-    losing: Sequence[Losing] = (),
-    unreadable: str = "",
-    users_error: str = "",
-    query_connections: int = 0,
-) -> Status:
-    """Return this node's view for ``GET /v1/status``. `quorum` says whether it has quorum contact; `damaged` and
-    `scrubbed` are the fields of `Storage`.
-    """
-    state, stats = log.state, log.stats()
-    shown = {tls.cert for tls in (config.raft.tls, config.serve.tls, config.source.tls, config.admin.tls)}
-    return Status(
-        node=config.node.name,
-        role=_own_role(cluster, members),
-        term=cluster.term,
-        leader=cluster.leader,
-        quorum=quorum,
-        commit_index=log.commit_index,
-        last_index=log.last_index,
-        members=members,
-        source=_source(source, state, cluster),
-        gtid=Gtid(executed=_printed(state.executed), purged=_printed(state.purged)),
-        replicas=replicas,
-        storage=Storage(
-            segments=stats.segments,
-            bytes=stats.bytes,
-            oldest=stats.oldest_timestamp or None,
-            free_bytes=stats.free_bytes,
-            capacity_bytes=shutil.disk_usage(log.directory).total,
-            damaged=damaged,
-            scrubbed=scrubbed,
-        ),
-        ready=readiness.ready,
-        version=__version__,
-        reasons=readiness.reasons,
-        suspended=cluster.suspended,
-        waiting_for=cluster.waiting_for,
-        cluster_id=cluster.cluster_id,
-        disk=str(cluster.disk),
-        awaited_voters=cluster.awaited_voters,
-        members_change=cluster.members_change,
-        last_term=log.last_term,
-        overruled=ignored(config, state.facts),
-        copying=_copying(cluster),
-        certificate_ends=first_end(file for file in shown if file is not None),
-        protected=protected,
-        archive=archive,
-        losing=list(losing),
-        unreadable=unreadable,
-        users_error=users_error,
-        failover=config.source.failover.mode,
-        query_connections=QueryConnections(query_connections, config.serve.max_query_connections),
-    )
+_Ends = Mapping[str, tuple[int, int]]
 
 
 def members(cluster: Cluster) -> list[Member]:
@@ -144,12 +57,12 @@ def _shown_address(address: str) -> str:
     return "" if address == NO_ADDRESS else address
 
 
-def _copying(cluster: Cluster) -> Copying | None:
+def copying(cluster: Cluster) -> Copying | None:
     now = cluster.copying
     return None if now is None else Copying(now.peer, now.done_bytes, now.total_bytes)
 
 
-def _own_role(cluster: Cluster, members: Sequence[Member]) -> Role:
+def own_role(cluster: Cluster, members: Sequence[Member]) -> Role:
     if cluster.is_leader:
         return "leader"
     if any(one.belongs is False for one in cluster.members() if one.address == cluster.address):
@@ -162,9 +75,7 @@ def _own_role(cluster: Cluster, members: Sequence[Member]) -> Role:
 
 
 def admin_url(config: Config, listening: Address) -> str | None:
-    """Return the URL at which other nodes reach the admin API that listens at `listening`. Return None if it listens on
-    loopback and the other nodes are on other machines.
-    """
+    """Return the admin API's URL for other nodes; None if it listens on loopback and they are on other machines."""
     if config.admin.advertise is not None:
         return config.admin.advertise
     host, known = listening.host, config.raft.advertise or config.raft.listen
@@ -203,13 +114,7 @@ def _only_there(has: str, executed: ExecutedSet | None) -> str | None:
     return ",".join(filter(None, (str(more.only(uuid)) for uuid in ours))) or None
 
 
-def _replica(
-    report: ReplicaReport,
-    ends: Mapping[str, tuple[int, int]],
-    node: str,
-    positions: ReplicaPositions,
-    only_there: str | None,
-) -> Replica:
+def _replica(report: ReplicaReport, ends: _Ends, node: str, positions: ReplicaPositions, errant: str | None) -> Replica:
     behind = bytes_after(report.file, report.position, ends) if report.file else None
     return Replica(
         id=report.identity or f"connection-{report.connection_id}@{node}",
@@ -234,7 +139,7 @@ def _replica(
         last_seen=int(report.last_seen) or None,
         error=report.error or None,
         by_gtid=report.by_gtid,
-        only_there=only_there,
+        only_there=errant,
     )
 
 
@@ -248,13 +153,13 @@ def ends_of(files: Sequence[Binlog]) -> dict[str, tuple[int, int]]:
     return ends
 
 
-def bytes_after(name: str, position: int, ends: Mapping[str, tuple[int, int]]) -> int | None:
+def bytes_after(name: str, position: int, ends: _Ends) -> int | None:
     """Return the binlog bytes after a position, given the result of `ends_of`. Return None if the file is gone."""
     found = ends.get(name)
     return None if found is None else max(0, found[0] - position) + found[1]
 
 
-def _source(now: SourceStatus, state: LogState, cluster: Cluster) -> Source:
+def source_state(now: SourceStatus, state: LogState, cluster: Cluster) -> Source:
     view = source_view(now, state, leads=cluster.is_leader)
     if cluster.leader is None and view.state != "stopped":
         return replace(view, error="there is no leader, and only the leader replicates from the source")
@@ -288,7 +193,7 @@ def replica_status(config: Config, log: Log, now: SourceStatus) -> dict[str, str
         "lag_seconds": None if not connected or now.lag_seconds is None else int(now.lag_seconds),
         "server_id": server_id if isinstance(server_id, int) else 0,
         "uuid": server_uuid if isinstance(server_uuid, str) else "",
-        "executed": _printed(state.executed),
+        "executed": format_gtids(state.executed),
         "auto_position": 1,
         "using_gtid": "Slave_Pos",
     }
@@ -322,26 +227,8 @@ def _error_code(now: SourceStatus) -> int:
     return ER_REPLICA_FATAL_ERROR if now.state is SourceState.REFUSED else CR_CONN_HOST_ERROR
 
 
-def counters(source: SourceStatus, supervisor: Supervisor, leader_changes: int = 0) -> Counters:
-    """Return the counters for the metrics."""
-    return Counters(
-        leader_changes=leader_changes,
-        source_events=source.events,
-        source_bytes=source.bytes,
-        source_transactions=source.transactions,
-        source_reconnects=source.reconnects,
-        semisync_acks=source.acks,
-        clock_ahead=None if source.clock is None else time.time() - source.clock,
-        replica_errors=supervisor.refusals(),
-        sent_bytes=supervisor.sent_bytes(),
-        send_latency=supervisor.send_latency(),
-    )
-
-
 def binlogs(reader: LogReader, index: int = 0) -> list[Binlog]:
-    """Return the served files, oldest first, without times and GTIDs (see `Contents.listed`). For `index`, see
-    `LogReader.files`.
-    """
+    """Return the views of `LogReader.files`, oldest first, without times and GTIDs (see `Contents.listed`)."""
     since = since_file(reader)
     return [binlog(file, since) for file in reader.files(index)]
 
@@ -354,10 +241,9 @@ def since_file(reader: LogReader) -> int:
 
 
 def binlog(file: FileInfo, since: int) -> Binlog:
-    """Return the view of one file. `since` is the result of `since_file`."""
     source_name = file.source_name if file.id >= since else None
     return Binlog(file.name, file.size, file.closed, source_name, file.left_out)
 
 
-def _printed(gtids: ExecutedSet | None) -> str:
+def format_gtids(gtids: ExecutedSet | None) -> str:
     return "" if gtids is None else str(gtids)

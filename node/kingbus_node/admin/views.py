@@ -1,9 +1,7 @@
-"""The response types of the admin API, and the `Node` protocol that supplies them.
+"""The response types of the admin API, and the `Node` protocol that supplies them. `admin.descriptions` has details.
 
-They are immutable snapshots, serialized as JSON under these field names. `admin.descriptions` describes each field.
-
-The names and shapes are a public interface: fields may be added, but not renamed. Sizes and positions are in bytes,
-durations in seconds, and times in Unix seconds. ``None`` means "unknown" or "not applicable", never zero.
+The field names are a public interface: add fields, but rename none. Sizes and positions are in bytes, durations in
+seconds, and times in Unix seconds. ``None`` means "unknown" or "not applicable", never zero.
 """
 
 from __future__ import annotations
@@ -290,7 +288,6 @@ class Node(Protocol):
 
     def status(self) -> Status:
         """Return this node's view of the cluster, with only its own replicas."""
-        ...
 
     def readiness(self) -> Readiness: ...
 
@@ -299,56 +296,40 @@ class Node(Protocol):
     def binlogs(self) -> Sequence[Binlog]: ...
 
     def binlog(self, name: str, position: int) -> Iterator[bytes]:
-        """Return a binlog file in chunks, up to the last committed event. After the header, skip to ``position``.
-
-        Raises ``Declined`` before the first chunk if there is no such file, or no event starts at ``position``.
+        """Return a file's header, then its committed events from `position` on, in chunks. Raises ``Declined`` before
+        the first chunk: 404 for an unknown file, 400 if no event starts at `position`.
         """
-        ...
 
     def find(self, moment: int | None, gtid: str | None) -> Found:
-        """Return the first transaction at or after `moment` (Unix time), or else the one with this GTID.
-
-        Raises ``Declined`` if there is none; the message says what is available.
-        """
-        ...
+        """Return the first transaction at or after Unix time `moment`, or else with this GTID. Raises ``Declined``."""
 
     @property
     def log_directory(self) -> Path:
         """The directory of the log, for other processes to read."""
-        ...
 
     def stale(self) -> str | None:
         """Return why this node's data may be out of date, or None if it is caught up with a quorum. Does not block."""
-        ...
 
     def is_primary(self, server: str) -> bool:
         """Return whether applications should write to this server. Return False if this node cannot know."""
-        ...
 
     def leaders_verdict(self) -> Verdict | None:
         """Fetch the leader's health over the Raft connection. Return None if it does not respond within seconds."""
-        ...
 
     def remembered(self) -> Sequence[Replica]:
         """Return the replicas that were connected to this node and are now disconnected."""
-        ...
 
     def kill_replica(self, replica_id: str) -> bool:
         """Close a replica's connections. Return False if no connected replica has this ID."""
-        ...
 
     def forget_replica(self, replica_id: str) -> bool:
         """Forget a disconnected replica. Return False if none has this ID."""
-        ...
 
     def found(self, damages: Sequence[Mapping[str, Json]]) -> None:
         """Report the corruption that a verification found, as `store.verify.Damage` in JSON form."""
-        ...
 
     def begin_from_archive(self, order: Birth, wait: float | None = None) -> Founded:
         """Bootstrap an empty node from the archive, or return the progress after `wait` s. Raises ``Declined``."""
-        ...
 
     def mend(self, segment: str) -> Mended:
         """Repair the segment file of this name with a copy from another member. Raises ``Declined``."""
-        ...

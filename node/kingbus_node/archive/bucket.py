@@ -1,7 +1,5 @@
-"""The object store client: the operations that Kingbus needs, with readable errors.
-
-The store must refuse to overwrite an existing object. Otherwise two leaders, or a cluster and its copy, could overwrite
-each other's objects. `Bucket.probe` tests this before anything is uploaded.
+"""The object store client. The store must refuse to overwrite an object, or two leaders, or a cluster and its copy,
+could overwrite each other's. `Bucket.probe` tests this before anything is uploaded.
 """
 
 from __future__ import annotations
@@ -19,11 +17,7 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
 import obstore
-from obstore.exceptions import (
-    AlreadyExistsError,
-    BaseError,
-    PreconditionError,
-)
+from obstore.exceptions import AlreadyExistsError, BaseError, PreconditionError
 from obstore.store import LocalStore, S3Store
 
 from kingbus_node.archive.s3_errors import describe, error_code
@@ -38,12 +32,10 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-PAGE: Final = 1000
-"""Object names per listing request."""
+PAGE: Final = 1000  # object names per listing request
 _NUMBER: Final = re.compile(r"0[0-8][0-9]{18}")
 _CONNECT: Final = "5s"
-_TIMEOUT: Final = "60s"
-"""Timeout of one request: enough for 16 MiB at 300 kB/s."""
+_TIMEOUT: Final = "60s"  # timeout of one request: enough for 16 MiB at 300 kB/s
 _PROBE: Final = "probe"
 _NO_KEY: Final = "NoSuchKey"
 _EMPTY: Final = "InvalidRange"
@@ -76,7 +68,7 @@ class NoObjectError(StoreError):
 
 
 class Bucket:
-    """The objects under the prefix of ``client.url``. Thread-safe; nothing is cached."""
+    """The objects under the prefix of ``archive.url``. Thread-safe; nothing is cached."""
 
     def __init__(self, settings: ArchiveSettings) -> None:
         """Create the client without contacting the store. Raises BucketError for invalid settings."""
@@ -92,9 +84,7 @@ class Bucket:
         return self._client.get()
 
     def create(self, name: str, data: bytes) -> bool:
-        """Create an object. Return False if it already exists, possibly from this same request if a response was lost.
-        Raises BucketError, or OSError for a ``file:`` archive.
-        """
+        """Create an object; False if it exists, even from this request, retried. Raises BucketError, OSError."""
         if self._folder is not None:
             return _create_file(self._folder / name, data)
         try:
@@ -106,9 +96,7 @@ class Bucket:
         return True
 
     def read(self, name: str, end: int) -> bytes:
-        """Read at most the first `end` bytes of an object, whose size is not trusted. Raises NoObjectError,
-        ColdObjectError, BucketError.
-        """
+        """Read at most `end` bytes: an object's size is not trusted. Raises NoObjectError, BucketError."""
         try:
             if self._folder is not None:
                 with (self._folder / name).open("rb") as file:
@@ -246,7 +234,7 @@ def _check_endpoint(endpoint: str, origin: str) -> None:
 
 
 def read_ca(path: Path) -> bytes:
-    """Return the PEM certificates in ``client.tls.ca``. Raises BucketError."""
+    """Return the PEM certificates in ``archive.tls.ca``. Raises BucketError."""
     from cryptography import x509  # slow to import
 
     try:
@@ -260,10 +248,7 @@ def read_ca(path: Path) -> bytes:
 
 
 def read_credentials(path: Path) -> S3Credential:
-    """Read an AWS credentials file. Raises BucketError.
-
-    The credentials expire at once, so that the client reads the file again for each request.
-    """
+    """Read AWS credentials, which expire at once so that each request rereads the file. Raises BucketError."""
     parser = configparser.ConfigParser(interpolation=None)
     try:
         parser.read_string(read_text(path))

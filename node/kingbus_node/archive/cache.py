@@ -1,7 +1,5 @@
-"""The archive cache: downloaded objects, unpacked into a local directory where readers open them like any segment.
-
-Each object is downloaded once for all readers, with read-ahead for sequential ones. When space runs out, the least
-recently opened objects are evicted. A reader that has one open can finish it.
+"""The archive cache: downloaded objects, unpacked into local segments for all readers, with read-ahead. When space runs
+out, the least recently opened are evicted; a reader that has one open can finish it.
 """
 
 from __future__ import annotations
@@ -29,15 +27,11 @@ from kingbus_node.store.segments import Segment, derive_index
 logger = logging.getLogger(__name__)
 
 _AT_ONCE: Final = 4
-_AHEAD: Final = 16
-"""The most objects to read ahead. Read-ahead is also limited to a quarter of the cache."""
-_FILES: Final = 1000
-"""The most objects in the cache, however small, because readers list the directory."""
-_TOLD: Final = 600.0
-"""Seconds for which a failed read is reported, unless a retry succeeds."""
+_AHEAD: Final = 16  # objects, and at most a quarter of the cache
+_FILES: Final = 1000  # the most objects in the cache, however small, because readers list the directory
+_TOLD: Final = 600.0  # seconds for which a failed read is reported, unless a retry succeeds
 _RECHECK: Final = 2.0
-_RECHECK_DAMAGED: Final = 30.0
-"""Seconds until a failed read is retried; longer if each attempt downloads a corrupt object."""
+_RECHECK_DAMAGED: Final = 30.0  # longer, because each retry downloads the corrupt object
 _PART: Final = ".part"
 
 
@@ -45,13 +39,10 @@ class Shelf:
     """The archive cache. It is this process's `Elsewhere`, and fills the directory for the others. Thread-safe."""
 
     def __init__(self, directory: Path, parcels: Parcels, limit: int, least: int = 0) -> None:
-        """`limit` is the cache's size, and `least` the disk space to keep free, both in bytes. Files from an earlier
-        process are deleted, because they may belong to another log.
-        """
+        """`limit` and `least` are in bytes. Files from an earlier process are deleted: they may be of another log."""
         self.directory = directory
         self.parcels = parcels
-        self.missing: int | None = None
-        """The last requested entry that no object holds."""
+        self.missing: int | None = None  # the last requested entry that no object holds
         self._trouble = ""
         self._failed = (0, -_TOLD)  # the entry, and when
         self._recheck_at = 0.0
@@ -179,9 +170,7 @@ class Shelf:
 
 
 def unpack(directory: Path, about: About, entries: bytes) -> None:
-    """Write an object as a segment, which readers see only when it is complete. Raises CorruptLogError for a corrupt
-    entry, and OSError.
-    """
+    """Write an object as a segment, which readers see only once it is complete. Raises CorruptLogError, OSError."""
     work = directory / f"{about.first}{_PART}"
     shutil.rmtree(work, ignore_errors=True)
     work.mkdir()

@@ -32,8 +32,7 @@ from kingbus_node.store.catalogue import CatalogueReader, FileInfo
 from kingbus_node.store.entry import Json
 from kingbus_node.store.state import LogState
 
-_HEAD: Final = 16 << 10
-"""Bytes to request when reading an object's metadata. A large GTID set needs a second request."""
+_HEAD: Final = 16 << 10  # bytes; a large GTID set needs a second request
 _KEPT: Final = 128
 _NO_END: Final = 1 << 62
 
@@ -65,8 +64,7 @@ class Parcels:
     def __init__(self, bucket: Bucket, keys: Keys, parts: Sequence[Part]) -> None:
         self.bucket = bucket
         self.keys = keys
-        self.parts = list(parts)
-        """Oldest first."""
+        self.parts = list(parts)  # oldest first
         self._names = [Names(bucket, part.name) for part in parts]
         self._lock = threading.Lock()
         self._known: OrderedDict[str, About] = OrderedDict()
@@ -126,9 +124,7 @@ class Parcels:
         return None
 
     def oldest(self, index: int) -> int | None:
-        """Return the first entry from `index` on that is still in the store, bypassing the cache. None if there is none
-        at all, which suggests a wrong location rather than deleted objects.
-        """
+        """Return the first stored entry from `index` on, bypassing the cache. None suggests a wrong location."""
         self.forget()
         try:
             return index if self.about(index) is not None else self.first_behind(index)
@@ -214,9 +210,8 @@ class Parcels:
 
 
 def unlisted(log: Path, state: LogState, before: Callable[[int, int], Iterable[FileInfo]]) -> list[FileInfo]:
-    """Return the log's binlog files that the catalogue in the directory `log` lacks, oldest first. A node that received
-    a copy of the log knows only the files that start in that copy. `before` lists the older ones, like
-    `Parcels.files_before`.
+    """Return the binlog files that the catalogue in `log` lacks, oldest first: a copied log lists only those that start
+    in the copy. `before` lists the older ones, like `Parcels.files_before`.
     """
     known = CatalogueReader(log)
     if state.file is None or known.first_id <= state.oldest_file:

@@ -1,6 +1,4 @@
-"""The core process's handle on the archive: it supervises the archive process, sends it requests, and tracks its
-progress.
-"""
+"""The core process's client of the archive process: it supervises it, sends it requests, and tracks its progress."""
 
 from __future__ import annotations
 
@@ -62,7 +60,6 @@ class Archive:
         log_level: Literal["debug", "info", "warning", "error"] = "info",
         log_format: Literal["text", "json"] = "text",
     ) -> None:
-        """`least` is ``storage.min_free_bytes``."""
         self.directory = log / FOLDER
         self.url = settings.url
         self.state = ArchiveState()
@@ -80,7 +77,6 @@ class Archive:
         self._thread.start()
 
     def stop(self) -> None:
-        """Stop the archive process."""
         self._stopping.set()
         with self._lock:
             if self._control is not None:

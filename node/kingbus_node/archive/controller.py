@@ -39,12 +39,9 @@ FACT_HOLE: Final = "archive_hole"
 _TOLD_FOR: Final = 86400.0
 _MISSING: Final = "archive-missing"
 _LISTED: Final = "archive-files"
-_FILES: Final = 10_000
-"""The most files to add to the catalogue at once."""
-_LEVELS: Final = 3600
-"""The most samples of the source's time to keep while nothing is being archived."""
-_SILENCE: Final = 60.0
-"""Seconds without knowing the archive's progress before that is reported. A file system can hang indefinitely."""
+_FILES: Final = 10_000  # the most files to add to the catalogue at once
+_LEVELS: Final = 3600  # the most samples of the source's time to keep while nothing is being archived
+_SILENCE: Final = 60.0  # seconds of unknown progress before it is reported: a file system can hang
 _INTERVAL: Final = 1.0
 _PATIENCE: Final = 10.0
 
@@ -97,7 +94,6 @@ class Archiving:
         rpc.answer(cluster, _LISTED, self._listed)
 
     def start(self) -> None:
-        """Start the background threads."""
         for thread in self._threads:
             thread.start()
 

@@ -1,4 +1,4 @@
-"""Watches for archives that earlier clusters left at ``client.url``, while this node has no cluster."""
+"""Watches for archives that earlier clusters left at ``archive.url``, while this node has no cluster."""
 
 from __future__ import annotations
 
@@ -16,8 +16,7 @@ logger = logging.getLogger(__name__)
 
 _NAME: Final = re.compile(r"[0-9a-f]{16}")
 _INTERVAL: Final = 5.0
-_FIRST_ANSWER: Final = 5.0
-"""Seconds for which `warnings` waits for the first answer of the store."""
+_FIRST_ANSWER: Final = 5.0  # seconds for which `warnings` waits for the first answer of the store
 
 
 def archive_names(bucket: Bucket) -> list[str]:
@@ -38,7 +37,6 @@ class ExistingArchives:
         self._stopping = threading.Event()
 
     def start(self) -> None:
-        """Start watching, if the node is empty."""
         if self._is_empty():
             threading.Thread(target=self._run, name="existing-archives", daemon=True).start()
 

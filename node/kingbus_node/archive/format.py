@@ -47,8 +47,7 @@ _OPTIONS: Final = {int(zstd.CompressionParameter.compression_level): 3, int(zstd
 _KEY_BYTES: Final = 32
 _PLAIN: Final = "plain"
 _MAX_ABOUT: Final = 64 << 20
-MAX_ENTRIES: Final = 256 << 20
-"""Limit on the uncompressed entries of an object, in bytes. A single entry can have about 128 MiB."""
+MAX_ENTRIES: Final = 256 << 20  # uncompressed bytes per object; a single entry can have about 128 MiB
 
 
 class ParcelError(StoreError):
@@ -86,23 +85,20 @@ class About:
     length: int = 0  # its own size in the store, once it is uploaded
 
     def up_to(self, last: int) -> About:
-        """Return the metadata cut off after entry `last`, for a log that diverged there. A transaction that is open at
-        that point counts as cancelled.
-        """
+        """Cut off after entry `last`, for a log that diverged there. A transaction open there counts as cancelled."""
         times = [(index, at) for index, at in self.times if index <= last]
         return replace(self, last=last, times=times, cancelled=True)
 
 
 class Keys:
-    """The keys from ``archive.encryption.key_file``. The last one encrypts, and all of them decrypt.
-
-    Anyone with write access to the bucket could forge an unencrypted object. With keys, it is accepted only if `plain`.
+    """The keys from ``archive.encryption.key_file``. The last one encrypts, and all of them decrypt. With keys, an
+    unencrypted object is accepted only if `plain`, because anyone who can write to the bucket could forge one.
     """
 
     def __init__(self, keys: Sequence[bytes] = (), *, plain: bool = False) -> None:
         self._plain = plain or not keys
         self._keys = {_number_of(key): AESGCM(key) for key in keys}
-        self._newest = _number_of(keys[-1]) if keys else 0
+        self.newest = _number_of(keys[-1]) if keys else 0  # the id of the key that encrypts; 0 if there is none
 
     @classmethod
     def read(cls, path: Path | None) -> Keys:
@@ -132,17 +128,12 @@ class Keys:
             )
         return cls(keys, plain=_PLAIN in lines)
 
-    @property
-    def newest(self) -> int:
-        """The id of the key that encrypts; 0 if there is none."""
-        return self._newest
-
     def seal(self, data: bytes, name: str) -> bytes:
         """Encrypt `data` and bind it to `name`. Without a key, return it unchanged."""
-        if not self._newest:
+        if not self.newest:
             return data
         nonce = os.urandom(_NONCE)
-        return nonce + self._keys[self._newest].encrypt(nonce, data, name.encode())
+        return nonce + self._keys[self.newest].encrypt(nonce, data, name.encode())
 
     def open(self, data: bytes, number: int, name: str, part: str) -> bytes:
         """Decrypt data that is bound to ``name/part``, with the key whose id is `number`. Raises ParcelError."""
@@ -168,12 +159,10 @@ def _number_of(key: bytes) -> int:
 
 
 def name_of(archive: str, first: int) -> str:
-    """Return the name of the object that starts at entry `first`."""
     return f"{archive}/{first:020d}"
 
 
 def pack(about: About, entries: bytes | bytearray, keys: Keys, name: str) -> bytes:
-    """Return the bytes of an archive object."""
     told = {
         "first": about.first,
         "last": about.last,
@@ -250,7 +239,6 @@ def read_entries(data: bytes, about: About, layout: Layout, keys: Keys, name: st
 
 
 def headers_in(entries: bytes) -> Iterator[Header]:
-    """Yield the headers of an object's entries."""
     at = 0
     while at < len(entries):
         header = parse_header(entries, at)

@@ -1,7 +1,5 @@
-"""Looks up the objects of one archive part without listing them all: a year produces three million.
-
-An object store lists names in pages, starting after any given name. The object that holds an entry is found by
-bisection, and a few cached pages serve the sequential reads that follow.
+"""Looks up the objects of one archive part without listing them all: a year produces three million. It bisects with
+listings that start after a given name, and caches a few pages for the sequential reads that follow.
 """
 
 from __future__ import annotations
@@ -14,8 +12,7 @@ from typing import Final
 from kingbus_node.archive.bucket import PAGE, Bucket
 
 _KEPT: Final = 32
-_LEAP: Final = 4
-"""The factor by which the search advances while the end of the names is unknown."""
+_LEAP: Final = 4  # the factor by which the search advances while the end of the names is unknown
 
 
 class Names:

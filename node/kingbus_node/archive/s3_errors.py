@@ -1,7 +1,4 @@
-"""Turns the S3 client's errors, which span dozens of lines, into one line with the cause and what to check.
-
-The client reports the cause only in its text: the store's XML answer, or a debug dump of the connection error.
-"""
+"""Extracts the cause from the S3 client's errors, which are long XML or debug dumps, and adds what to check."""
 
 from __future__ import annotations
 

@@ -17,18 +17,13 @@ from kingbus_node.store.state import LogState
 
 
 class FileStart(NamedTuple):
-    """The start of a binlog file."""
-
     name: str
     time: int  # of the file's first event, Unix seconds by the source's clock
     before: LogState  # the state at the end of the previous file
 
 
 def file_start(parcels: Parcels, index: int) -> FileStart | None:
-    """Return the first file start at or after entry `index`, within the object that holds that entry.
-
-    Downloads that object. Returns None if it is missing, corrupt or in cold storage. Raises BucketError.
-    """
+    """Return the first file start from entry `index` on in its object; None if unreadable. Raises BucketError."""
     try:
         found = parcels.entries(index)
     except (ParcelError, ColdObjectError):
@@ -50,10 +45,8 @@ def file_start(parcels: Parcels, index: int) -> FileStart | None:
 
 
 def oldest_file_object(parcels: Parcels) -> tuple[int | None, bool]:
-    """Return the first entry of the oldest readable object in which a file can start, and whether an older object is
-    in cold storage. A restore needs a file from its start, so the archive reaches back to there.
-
-    Reads only object headers, by bisection. Raises BucketError, ParcelError.
+    """Bisect the metadata for the first entry of the oldest readable object in which a file can start, which is where a
+    restore can begin. Also return whether an older object is in cold storage. Raises BucketError, ParcelError.
     """
     first, newest = parcels.first_behind(1), parcels.newest()
     if first is None or newest is None:

@@ -31,10 +31,8 @@ from kingbus_node.util.crc import crc32
 
 logger = logging.getLogger(__name__)
 
-MOST: Final = 16 << 20
-"""The most bytes of entries in one object, unless a single entry is larger."""
-CHECK: Final = 60
-"""Interval between checks for deleted objects, in multiples of ``client.interval``."""
+MOST: Final = 16 << 20  # the most bytes of entries in one object, unless a single entry is larger
+CHECK: Final = 60  # interval between checks for deleted objects, in multiples of ``archive.interval``
 _PATIENCE: Final = 30.0
 _LOOK: Final = 0.05
 _NOTED: Final = 1 << 17
@@ -68,7 +66,6 @@ class Moments:
         return inside + [(last, at) for _, at in following]
 
     def forget(self, index: int) -> None:
-        """Drop the samples up to entry `index`."""
         with self._lock:
             while self._noted and self._noted[0][0] <= index:
                 self._noted.popleft()
@@ -117,10 +114,8 @@ class Writer:
         self._segments = Segments(log, lambda: watermark.commit_index, lambda: watermark.changes)
         self._changes = watermark.changes
         self._state: LogState | None = None  # after the last archived entry; None if not known yet
-        self.newest: About | None = None
-        """The object that holds the last archived entry."""
-        self.skipped: int | None = None
-        """The first entry of the most recent gap, where entries were purged before they were archived."""
+        self.newest: About | None = None  # the object that holds the last archived entry
+        self.skipped: int | None = None  # the first entry of the latest gap: purged before it was archived
         self._checked = time.monotonic()
         self._waits_since: float | None = None  # waiting for this log to catch up with the archive
 
@@ -130,9 +125,7 @@ class Writer:
         return None if self._state is None else self._state.index
 
     def step(self) -> bool:
-        """Upload an object if one is due, and return False if there is nothing to do right now. Raises ForeignError,
-        GapError, other StoreErrors, and OSError.
-        """
+        """Upload an object if one is due. Return False if there is nothing to do now. Raises StoreError, OSError."""
         if self._watermark.changes != self._changes:  # the log was replaced
             self._state, self._changes = None, self._watermark.changes
         if self._state is not None and self._state.index + 1 < self._watermark.first_index:  # purged unarchived
@@ -165,11 +158,9 @@ class Writer:
         return True
 
     def _is_as_left(self) -> bool:
-        """Return whether the newest object is unchanged. Some stores accept two simultaneous uploads and keep the
-        later.
-
-        Raises GapError if it is missing. The wrong file system or bucket may be in place, and no local data must be
-        deleted on the strength of uploads to it.
+        """Return whether the newest object is unchanged: some stores accept two simultaneous uploads and keep the
+        later. Raises GapError if it is missing: uploads to the wrong file system or bucket must not justify local
+        deletes.
         """
         if self.newest is None:
             return True

@@ -47,8 +47,6 @@ def walk(parcels: Parcels, index: int | None) -> Iterator[tuple[About, bytes] | 
 
 
 class _ColdRun(NamedTuple):
-    """Consecutive objects in cold storage."""
-
     first: ColdObjectError
     last: ColdObjectError
     objects: int

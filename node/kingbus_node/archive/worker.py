@@ -38,14 +38,12 @@ from kingbus_node.util.control import ControlClosedError, ControlSocket, Message
 
 logger = logging.getLogger("kingbus_node.archive.worker")
 
-FOLDER: Final = "archived"
-"""The cache of downloaded objects, inside the log's directory."""
+FOLDER: Final = "archived"  # the cache of downloaded objects, inside the log's directory
 _LOOK: Final = 0.1
 _TOLD: Final = 1.0
 _RETRY: Final = 10.0
 """Longest pause in seconds after an object store error, and so the longest that status lags behind a recovery."""
-_FILES: Final = 100
-"""The most files in one response. Each may cost a request to the store."""
+_FILES: Final = 100  # per response; each may cost a request to the store
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,8 +52,7 @@ class Task:
 
     log: Path
     settings: ArchiveSettings
-    least: int
-    """Free disk space in bytes below which the node stops writing. The cache leaves twice as much free."""
+    least: int  # ``storage.min_free_bytes``; the cache leaves twice as much free
     control_fd: int
     log_level: Literal["debug", "info", "warning", "error"]
     log_format: Literal["text", "json"]
@@ -67,7 +64,6 @@ class Task:
 
     @classmethod
     def decode(cls, data: bytes) -> Task:
-        """Parse the output of `encode`."""
         told = json.loads(data)
         settings = ArchiveSettings.model_validate(told.pop("settings"))
         return cls(**{**told, "log": Path(told["log"]), "settings": settings})
@@ -91,8 +87,6 @@ class _Turn:
 
 
 class Archivist:
-    """The worker of the archive process."""
-
     def __init__(self, task: Task) -> None:
         self._task = task
         self._control = ControlSocket(socket.socket(fileno=task.control_fd))
@@ -328,7 +322,6 @@ def _warn_of_second_archive(parcels: Parcels) -> None:
 
 
 def main() -> None:
-    """Run the archive process."""
     task = Task.decode(sys.stdin.buffer.read())
     logging_setup.configure(task.log_level, task.log_format)
     code = Archivist(task).run()

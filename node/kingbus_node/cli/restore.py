@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import errno
 import os
-import secrets
-import socket
 import tempfile
 import time
 from contextlib import ExitStack
@@ -20,10 +18,8 @@ from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.times import moment
 
 if TYPE_CHECKING:
-    from kingbus_node.config import ServeSettings
     from kingbus_node.restore.server import Restore
     from kingbus_node.serve.connections import ReplicaReport
-    from kingbus_node.util.addresses import Address
 
 _LOOK: Final = 1.0
 _PORT: Final = 3307
@@ -46,7 +42,7 @@ _PORT: Final = 3307
     type=click.Path(file_okay=False, path_type=Path),
     help="The directory for downloaded binlogs, up to archive.cache bytes. By default, the temporary directory.",
 )
-@click.option("--folder", type=click.Path(file_okay=False, path_type=Path), hidden=True)  # former name of --cache-dir
+@click.option("--folder", "old_dir", type=click.Path(file_okay=False, path_type=Path), hidden=True)  # now --cache-dir
 @click.option(
     "--sql",
     metavar="FILE",
@@ -61,7 +57,7 @@ def restore(
     listen: str,
     archive: str | None,
     cache_dir: Path | None,
-    folder: Path | None,
+    old_dir: Path | None,
     sql: Path | None,
 ) -> None:
     """Serve archived binlogs up to a time or a GTID, for point-in-time recovery.
@@ -71,11 +67,11 @@ def restore(
     """
     if sum(one is not None for one in (until, until_gtid, before_gtid)) > 1:
         raise click.UsageError("give only one of --until, --until-gtid and --before-gtid")
-    cache_dir = cache_dir or folder
+    cache_dir = cache_dir or old_dir
     with needs_node_extra():
         from kingbus_node.config import ConfigError, load_reading
         from kingbus_node.restore.select_archive import parcels_of
-        from kingbus_node.restore.server import Restore
+        from kingbus_node.restore.server import Restore, start_serving
         from kingbus_node.restore.target import Until
         from kingbus_node.serve.tls import TlsError
         from kingbus_node.serve.users import UsersError
@@ -107,7 +103,7 @@ def restore(
             found = Restore(parcels_of(config.archive, archive), Path(place) / "binlogs", config.archive.cache, end)
             with ExitStack() as stack:
                 stack.callback(found.close)
-                statements = _serve(found, config.serve, address, Path(place), once=sql is not None)
+                statements = start_serving(found, config.serve, address, Path(place), once=sql is not None)
                 if found.end is None:
                     reaches = f"The archive ends at {found.reaches()}, and all of it is served."
                     if wanted is not None:
@@ -142,42 +138,6 @@ def _publish(path: Path, text: str) -> None:
         file.write(text)
         file.flush()
         path.hardlink_to(file.name)
-
-
-def _serve(found: Restore, serve: ServeSettings, address: Address, place: Path, *, once: bool) -> str:
-    """Start serving, with the node's users and certificate if they are readable here. Return the SQL for the server."""
-    from kingbus_node.restore.script import statements
-    from kingbus_node.serve.settings import ServeOptions
-    from kingbus_node.serve.users import replication_user
-
-    users, password = serve.users_file, "…"
-    user = None if once else replication_user(users)
-    if user is None:
-        users, user, password = place / "users", "restore", secrets.token_hex(16)
-        users.mkdir()
-        (users / user).write_text(password)
-    tls = all(file is not None and os.access(file, os.R_OK) for file in (serve.tls.cert, serve.tls.key))
-    host = socket.gethostname() if address.host in ("0.0.0.0", "::") else address.host
-    text = statements(found, host, address.port, user, password)
-    found.serve(
-        ServeOptions(
-            log_dir=place,
-            keys_dir=place / "keys",
-            users_file=users,
-            host=address.host,
-            port=address.port,
-            workers=1,
-            server_id=serve.server_id,
-            version=serve.advertised_version,
-            tls_certificate=serve.tls.cert if tls else None,
-            tls_key=serve.tls.key if tls else None,
-            # the node's users may need a client certificate
-            tls_ca=serve.tls.ca if users == serve.users_file else None,
-            tls_require=serve.tls.require,
-            log_level="warning",
-        )
-    )
-    return text
 
 
 class _Followed:

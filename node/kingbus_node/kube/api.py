@@ -1,7 +1,5 @@
-"""A minimal Kubernetes client that gets and patches a Service or EndpointSlice as the pod's ServiceAccount.
-
-Kubernetes documentation, "Accessing the Kubernetes API from a Pod": the address is in the environment, and the token
-and CA are mounted. The token is read for each call, because the kubelet rotates it.
+"""A minimal Kubernetes client that gets and patches a Service or EndpointSlice as the pod's ServiceAccount. It follows
+"Accessing the Kubernetes API from a Pod", and reads the token for each call, because the kubelet rotates it.
 """
 
 from __future__ import annotations

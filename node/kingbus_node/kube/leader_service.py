@@ -43,11 +43,7 @@ class Services(Protocol):
 
 
 class LeaderService:
-    """A background thread that updates the leader Service when this node is elected.
-
-    :param service: the Service's name
-    :param pod: this pod's name
-    """
+    """A background thread that points the Service named `service` at `pod` when this node is elected."""
 
     def __init__(self, services: Services, service: str, pod: str) -> None:
         self._services = services

@@ -32,7 +32,6 @@ class _NoAnswerError(Exception):
 
 
 def main(environ: Mapping[str, str] = os.environ, say: Callable[[str], object] = sys.stderr.write) -> int:
-    """Transfer leadership if this node is the leader. Always return 0."""
     try:
         if _admin(environ, "GET", "/v1/status").get("role") != "leader":
             return 0

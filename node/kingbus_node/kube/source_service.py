@@ -24,12 +24,9 @@ logger = logging.getLogger(__name__)
 SOURCE_ANNOTATION: Final = "kingbus.io/source"
 """On the EndpointSlice, ``HOST:PORT=IP``: the server that the address belongs to. Needed during a DNS outage."""
 
-_NO_SUCH_NAME: Final = (socket.EAI_NONAME, socket.EAI_NODATA)
-"""The getaddrinfo errors which mean that the name does not exist. Others, such as EAI_AGAIN, are inconclusive."""
-_LOOK: Final = 0.25
-"""Seconds between polls of the current source."""
-_AGAIN: Final = 20
-"""After this many polls, the EndpointSlice is reread to detect outside changes."""
+_NO_SUCH_NAME: Final = (socket.EAI_NONAME, socket.EAI_NODATA)  # others, such as EAI_AGAIN, are inconclusive
+_LOOK: Final = 0.25  # seconds between polls of the current source
+_AGAIN: Final = 20  # after this many polls, the EndpointSlice is reread to detect outside changes
 
 
 class SourceService:
@@ -115,10 +112,8 @@ def resolve(server: Address | None) -> tuple[str, ...] | None:
 
 
 def lead_to(slices: Services, name: str, server: Address | None, addresses: Sequence[str] | None, term: int) -> bool:
-    """Point the EndpointSlice at `server`, as leader of `term`. Raises ApiError.
-
-    With `addresses` None the slice keeps its address if that is this server's, and is emptied otherwise: it must not
-    lead to a former source. Returns False if nothing had to change, or a later leader has written the slice.
+    """Point the EndpointSlice at `server`. Return False if it is current or has a later `term`. Raises ApiError. With
+    `addresses` None it keeps only an address of this server: it must not lead to a former source.
     """
     live = slices.get(name)
     metadata = live.get("metadata")

@@ -53,16 +53,11 @@ from kingbus_node.util.errors import Declined
 
 logger = logging.getLogger(__name__)
 
-FOLDER: Final = "from-archive"
-"""The staging directory for the new log, inside the log's directory."""
-_ANSWER: Final = 30.0
-"""Seconds after which the caller gets a progress report instead of the result."""
-_WATCHED: Final = 120.0
-"""The most seconds to watch an archive for growth, however long ``archive.interval`` is."""
-_CLAIM: Final = 200
-"""The most bytes of a claim to read."""
-_SETTLED: Final = 3.0
-"""Seconds before a claim is read back. Some stores accept two simultaneous uploads and keep the later."""
+FOLDER: Final = "from-archive"  # the staging directory for the new log, inside the log's directory
+_ANSWER: Final = 30.0  # seconds after which the caller gets a progress report instead of the result
+_WATCHED: Final = 120.0  # the most seconds to watch an archive for growth, however long ``archive.interval`` is
+_CLAIM: Final = 200  # the most bytes of a claim to read
+_SETTLED: Final = 3.0  # before reading a claim back: of two simultaneous uploads, some stores keep the later
 _ALONE: Final = (
     "raft.listen is not set, so this node has already bootstrapped its own cluster: set raft.listen (127.0.0.1:7401 "
     "will do for a single node), and start it with an empty data directory"
@@ -79,15 +74,11 @@ class Bootstrap:
         self._lock = threading.Lock()
         self._work: tuple[Birth, Future[Founded]] | None = None
         self._alive: set[str] = set()
-        self.progress = ""
-        """The current step; empty while no cluster is being started from the archive."""
+        self.progress = ""  # the current step; empty while no cluster is being started from the archive
         shutil.rmtree(self._folder, ignore_errors=True)
 
     def begin(self, order: Birth, wait: float | None = None) -> Founded:
-        """Return the state of the bootstrap; call again while it says ``fetching``. Raises Declined.
-
-        `wait`: seconds after which to answer with the progress instead.
-        """
+        """Return the result, or after `wait` seconds the progress (``fetching``): then call again. Raises Declined."""
         if self._config.raft.listen is None:
             raise Declined(HTTPStatus.CONFLICT, _ALONE)
         with self._lock:

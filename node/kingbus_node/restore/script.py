@@ -1,22 +1,22 @@
-"""The SQL that takes a server exactly to a point-in-time recovery target, or fails. It writes no binlog events.
-
-The statements check for themselves that the server is suitable. The server's own wait functions mean "at least", so
-they can return before replication has even connected and been refused.
+"""The SQL that takes a server exactly to a restore target, or fails. It writes no binlog events, and makes its own
+checks: the server's wait functions mean "at least", and can return before replication has even been refused.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
-from kingbus_node.restore.server import Restore
 from kingbus_node.serve.dump.mysql_start import writers
 from kingbus_node.source.resume import never_logged
 from kingbus_node.source.settings import accepted_missing, given_up
 from kingbus_node.store.entry import Json
 from kingbus_node.store.state import FACT_SOURCE
+
+if TYPE_CHECKING:
+    from kingbus_node.restore.server import Restore
 
 _SAME_ID: Final = "CONCAT('This server has server_id ', @@server_id, ', the same as a source: set another')"
 _NEWER: Final = "This server has transactions past the end of the restore: use an older backup"
@@ -131,14 +131,11 @@ def statements(found: Restore, host: str, port: int, user: str, password: str) -
     ids |= {str(gtid.server) for gtid in end}
     gone = list(found.deleted_domains())
     unnamed = {last.domain for last, _ in gone}
-    deleted = "".join(
-        _DELETED.format(
-            last=last,
-            beyond=_beyond(before),
-            at=_at(one for one in before.position().values() if one.domain not in unnamed),
-        )
-        for last, before in gone
-    ) + "".join(_UNNAMED.format(domain=domain, beyond=_beyond(then)) for domain, then in found.domains())
+    deleted = ""
+    for last, before in gone:
+        named = (one for one in before.position().values() if one.domain not in unnamed)
+        deleted += _DELETED.format(last=last, beyond=_beyond(before), at=_at(named))
+    deleted += "".join(_UNNAMED.format(domain=domain, beyond=_beyond(then)) for domain, then in found.domains())
     deleted += "".join(_not_given_up(state.facts))
     at = _at(end.position().values())
     return _MARIADB.format(**both, ids=",".join(sorted(ids)), beyond=_beyond(end), at=at, deleted=deleted)
@@ -153,9 +150,8 @@ def _not_given_up(facts: Mapping[str, Json]) -> Iterator[str]:
         assert isinstance(switch, list)
         lacking, then = (MariadbState.parse(str(text)) for text in switch)
         for last in lacking.position().values():
-            yield _GIVEN_UP.format(
-                last=last, at=_at([last]), had=_had(one for one in then if one.domain == last.domain)
-            )
+            had = _had(one for one in then if one.domain == last.domain)
+            yield _GIVEN_UP.format(last=last, at=_at([last]), had=had)
 
 
 def _beyond(state: MariadbState) -> str:

@@ -1,13 +1,14 @@
-"""Point-in-time recovery: serves archived binlogs up to a target, without a cluster.
-
-The served log itself ends at the target, so a server cannot pass it, even if it restarts or resumes replication.
-Archive objects are fetched on demand, so the whole archive need not fit on disk.
+"""Point-in-time recovery: serves archived binlogs without a cluster, fetching them on demand to limit disk use. The
+served log itself ends at the target, so a server cannot pass it, even if it restarts or resumes replication.
 """
 
 from __future__ import annotations
 
 import contextlib
+import os
+import secrets
 import shutil
+import socket
 import threading
 from bisect import bisect_left
 from collections.abc import Iterator
@@ -23,11 +24,14 @@ from kingbus_node.archive.format import About, ParcelError, headers_in
 from kingbus_node.archive.verify import folded, history_of, noted, when
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
+from kingbus_node.config import ServeSettings
+from kingbus_node.restore.script import statements
 from kingbus_node.restore.target import End, Finder, RestoreError, Until
 from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.serve.dump.mysql_start import FACT_WRITERS, writers
 from kingbus_node.serve.settings import ServeOptions
 from kingbus_node.serve.supervisor import Supervisor
+from kingbus_node.serve.users import replication_user
 from kingbus_node.source.resume import gtid_list
 from kingbus_node.store.catalogue import CatalogueReader, FileInfo
 from kingbus_node.store.entry import Entry, Kind, Meta, encode, prepare
@@ -35,8 +39,7 @@ from kingbus_node.store.errors import CorruptLogError, LaterError, PurgedError
 from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import LogState
-
-__all__ = ["Restore", "RestoreError", "Until"]
+from kingbus_node.util.addresses import Address
 
 _BEHIND: Final = 10_000
 """The delay in milliseconds between an event and its arrival, above which `reaches` reports both times."""
@@ -56,10 +59,8 @@ class Restore:
         newest = parcels.newest()
         if newest is None:
             raise RestoreError("the archive is empty")
-        self.end: End | None = None
-        """The stop position; None means the end of the archive."""
-        self.trouble = ""
-        """The last error in fetching from the archive for a server."""
+        self.end: End | None = None  # the stop position; None means the end of the archive
+        self.trouble = ""  # the last error in fetching from the archive for a server
         self.cold: ColdObjectError | None = None
         """The cold object that keeps older binlogs from being served, if there is one."""
         self._lock = threading.Lock()
@@ -68,9 +69,8 @@ class Restore:
         except BaseException:
             self._shelf.close(wait=True)
             raise
-        self.state: LogState = self._log.state
-        """The state at the end of the served log."""
-        self._last = self._last_events()
+        self.state: LogState = self._log.state  # the state at the end of the served log
+        self.last = self._last_events()  # the index of the last entry with binlog events
 
     def serve(self, options: ServeOptions) -> Supervisor:
         """Start serving, with the address and users in `options`."""
@@ -81,19 +81,13 @@ class Restore:
         self._supervisor.start()
         return self._supervisor
 
-    @property
-    def last(self) -> int:
-        """The index of the last entry with binlog events."""
-        return self._last
-
     def reaches(self) -> str:
         """Return when the last entry arrived, preceded by its source time if it lagged. Raises StoreError."""
-        about = self._parcels.about(self._last)
-        came, written = 0 if about is None else noted(about, self._last), 1000 * self.state.timestamp
+        about = self._parcels.about(self.last)
+        came, written = 0 if about is None else noted(about, self.last), 1000 * self.state.timestamp
         return when(came) if came - written < _BEHIND else f"{when(written)} (received by the cluster at {when(came)})"
 
     def readers(self) -> list[ReplicaReport]:
-        """Return the connected and the disconnected replicas."""
         served = self._supervisor
         return [] if served is None else [*served.replicas(), *served.remembered()]
 
@@ -104,7 +98,7 @@ class Restore:
 
         def without(last: MariadbGtid, file: FileInfo) -> MariadbState | None:
             try:
-                listed = gtid_list(filter(None, map(reader.entry, range(file.start_index, self._last + 1))))
+                listed = gtid_list(filter(None, map(reader.entry, range(file.start_index, self.last + 1))))
                 if listed is None or listed.newest(last.domain):
                     return None
                 before = reader.executed_at_file_start(file.id)
@@ -240,6 +234,38 @@ class Restore:
         if self.cold is not None:
             raise RestoreError(f"cannot read the start of the last binlog file of the restore: {self.cold}")
         raise RestoreError("the start of the binlog file that contains the target is missing from the archive")
+
+
+def start_serving(found: Restore, serve: ServeSettings, address: Address, place: Path, *, once: bool) -> str:
+    """Start serving, with the node's users and certificate if they are readable here. Return the SQL for the server."""
+    users, password = serve.users_file, "…"
+    user = None if once else replication_user(users)
+    if user is None:
+        users, user, password = place / "users", "restore", secrets.token_hex(16)
+        users.mkdir()
+        (users / user).write_text(password)
+    tls = all(file is not None and os.access(file, os.R_OK) for file in (serve.tls.cert, serve.tls.key))
+    host = socket.gethostname() if address.host in ("0.0.0.0", "::") else address.host
+    text = statements(found, host, address.port, user, password)
+    found.serve(
+        ServeOptions(
+            log_dir=place,
+            keys_dir=place / "keys",
+            users_file=users,
+            host=address.host,
+            port=address.port,
+            workers=1,
+            server_id=serve.server_id,
+            version=serve.advertised_version,
+            tls_certificate=serve.tls.cert if tls else None,
+            tls_key=serve.tls.key if tls else None,
+            # the node's users may need a client certificate
+            tls_ca=serve.tls.ca if users == serve.users_file else None,
+            tls_require=serve.tls.require,
+            log_level="warning",
+        )
+    )
+    return text
 
 
 def _is_lost(error: LaterError) -> bool:

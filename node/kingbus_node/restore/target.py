@@ -34,10 +34,8 @@ from kingbus_node.util.crc import crc32
 _WRONG: Final = 60_000_000
 """Microseconds by which the source's clock may be ahead of the cluster's. Beyond that, neither is trusted."""
 _NEVER: Final = 1 << 62
-_UNREADABLE: Final = 8
-"""The most consecutive unreadable objects to skip. More than that suggests a missing encryption key."""
-_COLD_DETOURS: Final = 16
-"""The most times that the search resumes before a cold object. If all older ones are cold, it would try each."""
+_UNREADABLE: Final = 8  # consecutive objects to skip; more suggest a missing encryption key
+_COLD_DETOURS: Final = 16  # resumptions before a cold object; if all older ones are cold, each would be tried
 
 
 class RestoreError(StoreError):
@@ -179,14 +177,8 @@ class Finder:
         changes = _NEVER  # the first entry of the object in which the source changes
 
         def begins_before(about: About) -> bool:
-            return next(
-                (
-                    one.moment <= moment and one.last < changes
-                    for one in self._transactions(about.first)
-                    if not isinstance(one, str) and one.gtid
-                ),
-                False,
-            )
+            starts = (one for one in self._transactions(about.first) if not isinstance(one, str) and one.gtid)
+            return next((one.moment <= moment and one.last < changes for one in starts), False)
 
         found = self._last_where(
             lambda about: 0 < max((at for _, at in about.times), default=0) * 1000 <= surely, self._first, self._last
@@ -322,8 +314,7 @@ class Finder:
 
     def _moment_of(self, about: About, entry: Entry, said: int) -> tuple[int, str]:
         """Return a transaction's commit time, and why it is uncertain. `said` is MySQL's commit timestamp. MariaDB logs
-        the statement's start or the client's ``SET TIMESTAMP``, so the arrival time is used, or else the next recorded
-        one.
+        the statement's start or ``SET TIMESTAMP``, so its arrival time is used, or else the next recorded one.
         """
         came = next((at * 1000 for index, at in about.times if index >= entry.index), 0)
         if said:

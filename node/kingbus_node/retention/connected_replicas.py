@@ -1,8 +1,5 @@
-"""Finds the oldest entries that replicas on any node still need, for retention on the leader.
-
-Before a purge, the leader asks every connected member for the oldest entry that its replicas need. A disconnected
-member has lost quorum contact, and closes its binlog dumps itself. A member that is connected but does not respond is
-assumed to need everything.
+"""Asks every connected member, before a purge, for the oldest entry that its replicas need. One that does not respond
+is assumed to need everything. A disconnected member has lost quorum contact, and closes its binlog dumps itself.
 """
 
 from __future__ import annotations

@@ -50,7 +50,6 @@ and must be more frequent than the waiting period of the alert KingbusClockWrong
 
 
 def policy_of(settings: StorageSettings) -> RetentionPolicy:
-    """Return the retention policy from a node's configuration."""
     keep = settings.retention
     return RetentionPolicy(
         keep.max_age, keep.max_bytes, keep.keep_for_replicas, settings.min_free_bytes, keep.keep_for_replicas_for
@@ -61,20 +60,7 @@ class PurgeUnfinishedError(ConsensusError):
     """A purge is waiting for the archive, or was not committed in time and may still take effect."""
 
 
-def _nobody() -> Iterable[int]:
-    return ()
-
-
-def _enough_room() -> int:
-    return 0
-
-
-NO_ARCHIVE: Final = -1
-"""The value of the `archived` callback when no archive is configured."""
-
-
-def _no_archive() -> int | None:
-    return NO_ARCHIVE
+NO_ARCHIVE: Final = -1  # the value of the `archived` callback when no archive is configured
 
 
 class RetentionKeeper:
@@ -87,15 +73,15 @@ class RetentionKeeper:
         policy: RetentionPolicy,
         *,
         source_clock: Callable[[], float | None],
-        replica_floors: Callable[[], Iterable[int]] = _nobody,
-        purged: Callable[[], int] = _enough_room,
-        archived: Callable[[], int | None] = _no_archive,
+        replica_floors: Callable[[], Iterable[int]] = tuple,
+        purged: Callable[[], int] = lambda: 0,
+        archived: Callable[[], int | None] = lambda: NO_ARCHIVE,
         on_hole: Callable[[str], None] = logger.error,
         readers_away: Callable[[], Sequence[disconnected_replicas.Away]] = tuple,
-        ask_for_readers: Callable[[], object] = _nobody,
+        ask_for_readers: Callable[[], object] = tuple,
         room: Callable[[], int | None] = lambda: None,
         in_archive: Callable[[int], bool] = lambda _: True,
-        interval: float = INTERVAL,
+        interval: float = INTERVAL,  # seconds between checks
     ) -> None:
         """
         :param source_clock: queries the source's current time in Unix seconds; None if it does not respond
@@ -107,7 +93,6 @@ class RetentionKeeper:
         :param ask_for_readers: fetches the other nodes' lists of disconnected readers
         :param room: asks the nodes how many bytes of log fit on a majority of the disks; None if unknown
         :param in_archive: asks the object store whether it still has an entry. It may raise LaterError
-        :param interval: seconds between retention checks
         """
         self._log = log
         self._cluster = cluster
@@ -133,11 +118,9 @@ class RetentionKeeper:
         self._thread = threading.Thread(target=self._run, name="retention", daemon=True)
 
     def start(self) -> None:
-        """Start the retention thread."""
         self._thread.start()
 
     def stop(self) -> None:
-        """Stop the retention thread and wait for it."""
         self._stopping.set()
         if self._thread.ident is not None:
             self._thread.join()
@@ -240,10 +223,8 @@ class RetentionKeeper:
         return [replace(one, age=min(one.age, now - self._seen[one.first_index, one.bytes])) for one in segments]
 
     def purge(self, to: str | None, before: float | None, *, dry_run: bool = False) -> PurgeOutcome | None:
-        """Run PURGE BINARY LOGS: purge the files before `to`, or those whose last event is older than `before` (Unix
-        seconds). Files that a connected replica needs are kept.
-
-        Returns None if nothing matches. Raises UnknownLogError, StoreError, or a ConsensusError such as NotLeaderError.
+        """Purge the files before `to`, or those that ended before Unix time `before`, unless a connected replica needs
+        them. Return None if nothing matches. Raises UnknownLogError, StoreError or ConsensusError.
         """
         reign = self._all_known()
         with self._one_at_a_time:
@@ -252,10 +233,8 @@ class RetentionKeeper:
             return self._asked_for(reign, found, dry_run=dry_run)
 
     def free_disk(self, to: str | None, before: float | None, *, dry_run: bool = False) -> int:
-        """Delete this disk's copy of the files that `purge` selects, and return the bytes freed.
-
-        The files are still served, from the archive, so replicas hold nothing back. Followers see where the leader's
-        disk begins and delete the same. Raises ChangeRefusedError, and the errors of `purge`.
+        """Delete this disk's copy of the files that `purge` selects, and return the bytes freed. Followers then do the
+        same. Replicas hold nothing back, since the archive serves them. Raises ChangeRefusedError, or like `purge`.
         """
         self._all_known()
         with self._one_at_a_time:

@@ -1,7 +1,5 @@
-"""Pure functions that decide which disconnected readers hold back retention, and for how long.
-
-A replica registers with its source and reconnects under the same id. Most CDC tools do not register, and use a new id
-each time. They can be recognised only by their user, so only each user's latest connection counts.
+"""Pure functions that decide which disconnected readers hold back retention, and for how long. A replica registers and
+keeps its id. Most CDC tools do not, and use a new id each time, so only each user's latest connection counts.
 """
 
 from __future__ import annotations
@@ -14,8 +12,7 @@ from typing import Final
 from kingbus_node.retention.policy import RetentionPolicy, SegmentUse
 from kingbus_node.serve.connections import ReplicaReport
 
-MARGIN: Final = 64 << 20
-"""Bytes that a reader may have received but lost with its buffers."""
+MARGIN: Final = 64 << 20  # bytes that a reader may have received but lost with its buffers
 _SOON: Final = 86400.0
 _MOVING: Final = 120.0
 """Seconds for which a reader may just have moved to another node, without this node knowing yet."""
@@ -23,8 +20,6 @@ _MOVING: Final = 120.0
 
 @dataclass(frozen=True, slots=True)
 class Away:
-    """A disconnected reader."""
-
     id: str
     user: str
     index: int  # the last entry that was sent to it

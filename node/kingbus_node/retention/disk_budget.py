@@ -1,7 +1,5 @@
-"""Finds how much log fits in the cluster, which keeps working while a majority of the disks has free space.
-
-Each node reports the log size at which its disk would run low. That figure stays valid while the node lags, or has not
-deleted purged segments yet. One disk that something else has filled is no reason to purge binlogs.
+"""Finds how much log fits on a majority of the disks, so that one full disk causes no purge. Each node reports the log
+size at which it would run low, which stays valid while it lags or has not deleted purged segments yet.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Inspects the log for the `retention` policy, and builds the entries that purge it."""
+"""Inspects the log for the retention policy, and builds the entries that purge it."""
 
 from __future__ import annotations
 
@@ -21,8 +21,6 @@ _DAY: Final = 86400
 
 @dataclass(frozen=True, slots=True)
 class PurgePlan:
-    """A planned purge."""
-
     oldest: FileInfo  # the first binlog file to keep
     entry: Entry  # performs the purge when it is committed
     files: int  # the number of files to purge
@@ -44,11 +42,12 @@ class Purger:
 
     def __init__(self, log: Log) -> None:
         self._log = log
-        self._known: dict[int, tuple[int | None, int]] = {}
-        """For each finished, committed segment: its `SegmentUse.file_start` and the time of its last event."""
+        self._known: dict[
+            int, tuple[int | None, int]
+        ] = {}  # per committed, finished segment: file start, last event time
 
     def heal(self, damage: CorruptLogError) -> bool:
-        """Repair corruption (see `healing.Heal`). A corrupt catalogue of binlog files is rebuilt at once."""
+        """Repair corruption, as a `Heal` callback. A corrupt catalogue of binlog files is rebuilt at once."""
         if damage.segment is not None:
             return self._log.heal(damage)
         self._log.renew_files()
@@ -75,7 +74,6 @@ class Purger:
         return found[::-1]
 
     def _look(self, state: LogState, file: SegmentFile) -> tuple[int | None, int]:
-        """Compute a segment's value for `_known`."""
         last = file.last_index
         last_event = 0 if last is None else int(self._log.records_from(last, last)[0]["timestamp"])
         return self._file_start(state, file.first_index, last), last_event
@@ -101,7 +99,6 @@ class Purger:
     @healing
     def to_file(self, name: str, replicas: Iterable[int] = ()) -> PurgePlan | NothingGoes | None:
         """Plan a purge up to the named file, or up to an older one that a replica needs; None if it is the oldest.
-
         `replicas` has the oldest entry that each connected replica needs. Raises UnknownLogError.
         """
         state = self._log.state
@@ -115,9 +112,8 @@ class Purger:
     def before(self, timestamp: float, replicas: Iterable[int] = ()) -> PurgePlan | NothingGoes | None:
         """Plan a purge of the oldest files that ended before `timestamp` (Unix seconds); None if there are none.
 
-        Clients control event timestamps, which may be a week old if old binlogs were replayed. So an event counts as no
-        older than those before it. Files that are only in the archive are not inspected: they are purged together with
-        local files, or not at all.
+        Clients control event timestamps, so an event counts as no older than those before it. Files that are only in
+        the archive are not inspected: they are purged together with local files, or not at all.
         """
         state, written = self._log.state, 0
         catalogue, newest = self._catalogue(state)

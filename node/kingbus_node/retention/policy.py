@@ -1,7 +1,5 @@
 """The retention policy: a pure function that decides which segments to purge.
 
-Rules:
-
 1. Whole segments are purged, oldest first, together with the binlog files that begin in them. The log then starts at
    the first binlog file that begins in the oldest remaining segment. A file that spans segments is kept or purged as a
    whole, and so are those segments.
@@ -44,8 +42,6 @@ class SegmentUse:
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """The policy's decision on what to purge."""
-
     cut: int | None  # the first entry to keep, which begins a binlog file; None if nothing is purged
     reason: str = ""  # for the node's log
     segments: int = 0  # the number of segments to purge
@@ -60,11 +56,8 @@ NOTHING = Decision(None)
 def decide(
     segments: Sequence[SegmentUse], policy: RetentionPolicy, free_bytes: int, replicas: Iterable[int]
 ) -> Decision:
-    """Decide what to purge now.
-
-    :param segments: all segments, oldest first; the last one is being written
-    :param free_bytes: free disk space
-    :param replicas: for each connected replica, the oldest entry that it still needs
+    """Decide what to purge. `segments` are oldest first, and end with the one being written. `replicas` has the oldest
+    entry that each connected replica still needs.
     """
     aged, sized = _aged(segments, policy.max_age), _oversized(segments, policy.max_bytes)
     condemned = max(aged, sized)

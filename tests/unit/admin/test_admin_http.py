@@ -20,10 +20,10 @@ from typing import Any
 import pytest
 from unit.admin.fakes import STATUS, FakeNode, FakeOrders
 
-from kingbus_node.admin import connection_limit, http
+from kingbus_node.admin import command_handlers, connection_limit
 from kingbus_node.admin.connection_limit import CONNECTIONS
-from kingbus_node.admin.http import AdminError, AdminServer
 from kingbus_node.admin.metrics import Metrics
+from kingbus_node.admin.server import AdminError, AdminServer
 from kingbus_node.admin.views import Readiness
 from kingbus_node.cluster.forwarding import LeaderlessError
 from kingbus_node.config import AdminSettings, AdminTls
@@ -538,7 +538,7 @@ def test_an_order_waits_for_a_leader_and_is_given_once() -> None:
 
 
 def test_without_a_leader_an_order_is_declined_in_the_end(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(http, "_BEGIN_SECONDS", 0.5)
+    monkeypatch.setattr(command_handlers, "_START_TIMEOUT", 0.5)
     orders = FakeOrders(refusal=LeaderlessError("there is no leader now", None))
     with serving(FakeNode(), orders=orders) as server:
         answer = ask(server, "/v1/source/stop", method="POST")
@@ -550,22 +550,24 @@ def test_without_a_leader_an_order_is_declined_in_the_end(monkeypatch: pytest.Mo
 def test_an_order_that_has_waited_in_line_undoes_nothing(why: str, monkeypatch: pytest.MonkeyPatch) -> None:
     orders = StandingOrders()
     with serving(FakeNode(), orders=orders) as server, ThreadPoolExecutor(60) as clients, ExitStack() as stack:
-        standing = [clients.submit(ask, server, "/v1/source/stop", method="POST") for _ in range(http._ORDERS)]
+        standing = [
+            clients.submit(ask, server, "/v1/source/stop", method="POST") for _ in range(command_handlers._THREADS)
+        ]
         try:
-            wait_until(lambda: len(orders.standing) == http._ORDERS, 30, "no thread to be left")
+            wait_until(lambda: len(orders.standing) == command_handlers._THREADS, 30, "no thread to be left")
             if why == "it is too late":
-                monkeypatch.setattr(http, "_BEGIN_SECONDS", 0.0)
+                monkeypatch.setattr(command_handlers, "_START_TIMEOUT", 0.0)
             late = stack.enter_context(socket.create_connection((server.address.host, server.address.port)))
             late.sendall(b"POST /v1/source/start HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n")
-            wait_until(lambda: not server._order_threads._work_queue.empty(), 30, "it to wait in line")
+            wait_until(lambda: not server._commands._threads._work_queue.empty(), 30, "it to wait in line")
             if why == "who gave it has gone":
                 late.close()
                 assert ask(server, "/livez").status == 200  # the server has heard of that by now
         finally:
             orders.go_on.set()
         assert {order.result(60).status for order in standing} == {204}
-        wait_until(server._order_threads._work_queue.empty, 30, "its turn")
-        monkeypatch.setattr(http, "_BEGIN_SECONDS", 30.0)
+        wait_until(server._commands._threads._work_queue.empty, 30, "its turn")
+        monkeypatch.setattr(command_handlers, "_START_TIMEOUT", 30.0)
         assert ask(server, "/v1/source/switch", method="POST", body={"endpoints": ["db:1"]}).status == 200
     assert [order[0] for order in orders.told] == ["switch"]
 

@@ -15,8 +15,8 @@ from unit.admin.fakes import AWAY, REPLICA, STATUS, FakeNode, FakeOrders
 from unit.admin.test_admin_http import Answer, ask, self_signed, serving
 
 from kingbus_node.admin import peers
-from kingbus_node.admin.http import AdminServer
 from kingbus_node.admin.peers import cut_off
+from kingbus_node.admin.server import AdminServer
 from kingbus_node.admin.views import Binlog, Member, Replica, Role, Verdict
 from kingbus_node.config import AdminTls
 from kingbus_node.ingest.status import Source

@@ -14,9 +14,8 @@ from cryptography.x509.oid import NameOID
 from unit.admin.fakes import FakeNode
 from unit.admin.test_admin_http import NOBODY
 
-from kingbus_node.admin import http
-from kingbus_node.admin.http import AdminServer
 from kingbus_node.admin.metrics import Metrics
+from kingbus_node.admin.server import AdminServer
 from kingbus_node.config import AdminSettings, AdminTls
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.util.addresses import Address
@@ -55,7 +54,7 @@ def shown(server: AdminServer) -> int:
 
 
 def test_a_renewed_certificate_is_shown_without_a_restart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(http, "_LOOK_SECONDS", 0.02)
+    monkeypatch.setattr("kingbus_node.admin.server._TLS_POLL_INTERVAL", 0.02)
     first = write_certificate(tmp_path)
     node = FakeNode()
     metrics = Metrics("1")

@@ -11,9 +11,9 @@ from support.paths import ROOT
 from unit.admin.fakes import FakeNode, FakeOrders
 
 from kingbus_node.admin.descriptions import FIELDS, SCHEMAS
-from kingbus_node.admin.http import AdminServer
 from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.openapi import Route, document
+from kingbus_node.admin.server import AdminServer
 from kingbus_node.config import AdminSettings
 
 DOCS = ROOT / "docs"

@@ -1,0 +1,259 @@
+"""Implements `views.Node`, the admin API's interface, on the components of a running node."""
+
+from __future__ import annotations
+
+import logging
+import shutil
+import time
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from http import HTTPStatus
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from kingbus_node import __version__
+from kingbus_node.admin import binlog_search, download
+from kingbus_node.admin import status as admin_status
+from kingbus_node.admin.bodies import Birth
+from kingbus_node.admin.health import WITH_FINDINGS, from_rpc, judge, to_rpc
+from kingbus_node.admin.metrics import Metrics
+from kingbus_node.admin.views import (
+    Archived,
+    Binlog,
+    Counters,
+    Found,
+    Founded,
+    Gtid,
+    Mended,
+    QueryConnections,
+    Readiness,
+    Replica,
+    Status,
+    Storage,
+    Verdict,
+)
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.cluster import rpc
+from kingbus_node.cluster.cluster import Cluster
+from kingbus_node.config import Config
+from kingbus_node.failover.controller import Failover
+from kingbus_node.failover.state import is_primary
+from kingbus_node.ingest.manager import LeaderWork
+from kingbus_node.retention.controller import NO_ARCHIVE, RetentionKeeper
+from kingbus_node.retention.known_replicas import KnownReplicas
+from kingbus_node.serve.read_lease import Fence
+from kingbus_node.serve.supervisor import Supervisor
+from kingbus_node.serve.users import UsersFileCheck, replication_user
+from kingbus_node.source.settings import ignored
+from kingbus_node.store.errors import StoreError
+from kingbus_node.store.log import Log
+from kingbus_node.store.reader import LogReader
+from kingbus_node.store.scrub import Damages, Scrub
+from kingbus_node.store.transfer import CopyError
+from kingbus_node.util.certificates import first_end
+from kingbus_node.util.errors import Declined
+
+if TYPE_CHECKING:  # only a node with an archive imports these
+    from kingbus_node.archive.client import Archive
+    from kingbus_node.archive.controller import Archiving
+
+logger = logging.getLogger(__name__)
+
+_HEALTH_RPC = "verdict"
+_RPC_TIMEOUT = 3.0
+
+
+@dataclass(kw_only=True, eq=False)
+class NodeBackend:
+    """The admin API's backend. Thread-safe. `views.Node` describes the methods."""
+
+    config: Config
+    log: Log
+    reader: LogReader
+    binlog_index: binlog_search.Contents
+    cluster: Cluster
+    lease: Fence
+    ingest: LeaderWork
+    failover: Failover
+    retention: RetentionKeeper
+    supervisor: Supervisor
+    known_replicas: KnownReplicas
+    users_file: UsersFileCheck
+    scrub: Scrub
+    metrics: Metrics
+    archive: Archive | None
+    archive_controller: Archiving | None
+    archived_index: Callable[[], int | None]  # as for `RetentionKeeper`
+    bootstrapper: Callable[[Birth, float | None], Founded] | None  # None without an archive
+    is_stopping: Callable[[], bool]
+
+    def __post_init__(self) -> None:
+        rpc.answer(self.cluster, _HEALTH_RPC, lambda request: to_rpc(judge(self.status()), request))
+
+    def readiness(self) -> Readiness:
+        reasons = list(self._not_ready())
+        return Readiness(not reasons, reasons)
+
+    def _not_ready(self) -> Iterator[str]:
+        if self.is_stopping():
+            yield "the node is stopping"
+        if not self.supervisor.workers_ready():
+            yield "no serve process is up yet"
+        if self.cluster.failure is not None:
+            yield f"cannot write to the log: {self.cluster.failure}"
+        if (reason := self.lease.reason()) is not None:
+            yield reason
+        if self.log.state.file is None:
+            now = self.ingest.status()
+            yield f"no binlogs received from the source {now.endpoint} yet" + (f": {now.error}" if now.error else "")
+
+    def status(self) -> Status:
+        config, log, cluster = self.config, self.log, self.cluster
+        members, source = admin_status.members(cluster), self.ingest.status()
+        replicas, readiness = self.replicas(), self.readiness()
+        state, stats = log.state, log.stats()
+        certificates = {tls.cert for tls in (config.raft.tls, config.serve.tls, config.source.tls, config.admin.tls)}
+        return Status(
+            node=config.node.name,
+            role=admin_status.own_role(cluster, members),
+            term=cluster.term,
+            leader=cluster.leader,
+            quorum=cluster.in_touch,
+            commit_index=log.commit_index,
+            last_index=log.last_index,
+            members=members,
+            source=admin_status.source_state(source, state, cluster),
+            gtid=Gtid(admin_status.format_gtids(state.executed), admin_status.format_gtids(state.purged)),
+            replicas=replicas,
+            storage=Storage(
+                segments=stats.segments,
+                bytes=stats.bytes,
+                oldest=stats.oldest_timestamp or None,
+                free_bytes=stats.free_bytes,
+                capacity_bytes=shutil.disk_usage(log.directory).total,
+                damaged=cluster.mender.damaged,
+                scrubbed=self.scrub.last,
+            ),
+            ready=readiness.ready,
+            version=__version__,
+            reasons=readiness.reasons,
+            suspended=cluster.suspended,
+            waiting_for=cluster.waiting_for,
+            cluster_id=cluster.cluster_id,
+            disk=str(cluster.disk),
+            awaited_voters=cluster.awaited_voters,
+            members_change=cluster.members_change,
+            last_term=log.last_term,
+            overruled=ignored(config, state.facts),
+            copying=admin_status.copying(cluster),
+            certificate_ends=first_end(filter(None, certificates)),
+            protected=self.failover.protection() if cluster.is_leader else None,
+            archive=self._archive_status() if cluster.is_leader else None,
+            losing=list(self.retention.losing),
+            unreadable=self._archive_read_error(),
+            users_error=self.users_file.problem(),
+            failover=config.source.failover.mode,
+            query_connections=QueryConnections(self.supervisor.query_connections(), config.serve.max_query_connections),
+        )
+
+    def _archive_read_error(self) -> str:
+        if self.archive is not None:
+            return self.archive.state.unreadable
+        if self.archived_index() == NO_ARCHIVE:
+            return ""
+        return (
+            "archive.url is not set, so retention is paused. Set it, or purge the binlogs that are only in the archive"
+        )
+
+    def _archive_status(self) -> Archived | None:
+        if self.archive is None or self.archive_controller is None:
+            return None
+        controller, stored, now = self.archive_controller, self.archive.state, time.time()
+        until, lag = None, None
+        if stored.recoverable is not None:
+            until, lag = controller.recoverable, max(0.0, now - stored.recoverable - self.config.archive.interval)
+        error, gap = controller.trouble, controller.hole
+        told = Archived(self.config.archive.url, until, error, stored.parcels, stored.bytes, lag, gap)
+        return replace(told, earliest=stored.earliest, earliest_file=stored.earliest_file or None, cold=stored.cold)
+
+    def is_primary(self, server: str) -> bool:
+        return self.lease.reason() is None and is_primary(self.config, self.log.state.facts, server)
+
+    def replicas(self) -> list[Replica]:
+        return admin_status.replicas(self.supervisor.replicas(), self.reader, self.config.node.name)
+
+    def stale(self) -> str | None:
+        return self.lease.reason()
+
+    def leaders_verdict(self) -> Verdict | None:
+        try:
+            told = rpc.ask_leader(self.cluster, _HEALTH_RPC, WITH_FINDINGS, _RPC_TIMEOUT)
+        except rpc.UnansweredError as error:
+            logger.debug("cannot get the health status from the leader: %s", error)
+            return None
+        return from_rpc(told)
+
+    def remembered(self) -> list[Replica]:
+        return admin_status.replicas(self.known_replicas.disconnected(), self.reader, self.config.node.name)
+
+    def counters(self) -> Counters:
+        source, supervisor = self.ingest.status(), self.supervisor
+        return Counters(
+            leader_changes=self.cluster.leader_changes,
+            source_events=source.events,
+            source_bytes=source.bytes,
+            source_transactions=source.transactions,
+            source_reconnects=source.reconnects,
+            semisync_acks=source.acks,
+            clock_ahead=None if source.clock is None else time.time() - source.clock,
+            replica_errors=supervisor.refusals(),
+            sent_bytes=supervisor.sent_bytes(),
+            send_latency=supervisor.send_latency(),
+        )
+
+    def binlogs(self) -> Sequence[Binlog]:
+        return self.binlog_index.listed()
+
+    def find(self, moment: int | None, gtid: str | None) -> Found:
+        serve = self.config.serve
+        return replace(
+            binlog_search.find(self.reader, moment, gtid),
+            mariadb=self.log.state.flavor is Flavor.MARIADB,
+            port=serve.listen.port,
+            user=replication_user(serve.users_file),
+            tls=serve.tls.cert is not None,
+        )
+
+    def binlog(self, name: str, position: int) -> Iterator[bytes]:
+        return download.binlog(self.reader, name, position)
+
+    @property
+    def log_directory(self) -> Path:
+        return self.config.node.data_dir / "log"
+
+    def kill_replica(self, replica_id: str) -> bool:
+        found = [replica.connection for replica in self.replicas() if replica.id == replica_id]
+        return sum(self.supervisor.kill(connection) for connection in found) > 0
+
+    def forget_replica(self, replica_id: str) -> bool:
+        return self.supervisor.forget(replica_id)
+
+    def found(self, damages: Damages) -> None:
+        """Count and log corruption that a scrub or verification found, and repair it if another node has a copy."""
+        self.metrics.note_corruption(len(damages))
+        for damage in damages:
+            logger.error("%s is corrupt at byte %s: %s", damage["file"], damage["offset"], damage["problem"])
+            self.cluster.mender.look(int(Path(str(damage["file"])).stem), known=True)
+
+    def begin_from_archive(self, order: Birth, wait: float | None = None) -> Founded:
+        if self.bootstrapper is None:
+            raise Declined(HTTPStatus.CONFLICT, "archive.url is not set in this configuration")
+        return self.bootstrapper(order, wait)
+
+    def mend(self, segment: str) -> Mended:
+        try:
+            return Mended(segment, self.cluster.mend(int(Path(segment).stem)))
+        except CopyError as error:
+            raise Declined(HTTPStatus.CONFLICT, str(error)) from error
+        except StoreError as error:
+            raise Declined(HTTPStatus.NOT_FOUND, str(error)) from error

@@ -1,0 +1,192 @@
+"""The HTTP handlers for commands and searches. They may wait a minute for a quorum, so they have their own threads."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from http import HTTPStatus
+from typing import TypeVar
+
+from aiohttp import web
+
+from kingbus_node.admin import bodies
+from kingbus_node.admin.commands import Orders
+from kingbus_node.admin.peers import cut_off
+from kingbus_node.admin.problems import problem
+from kingbus_node.admin.query_handlers import QueryHandlers, json_response
+from kingbus_node.admin.views import Found, Founded, Mended, Node, Purged
+from kingbus_node.cluster.forwarding import LeaderlessError
+from kingbus_node.failover.state import Primary, Promoted
+from kingbus_node.ingest.status import SourceDetails
+from kingbus_node.util.adapters import adapter
+from kingbus_node.util.errors import Declined
+
+_THREADS = 8
+_START_TIMEOUT = 10.0
+"""How long a command may wait for a thread and for a leader. A formerly standalone node may need 5 s to be elected."""
+_RETRY_INTERVAL = 0.1
+_PROGRESS_SECONDS = 1.0
+_T = TypeVar("_T")
+
+
+class CommandHandlers:
+    """The handlers that parse a request and run its command. They run in the server's event loop."""
+
+    def __init__(self, node: Node, orders: Orders, queries: QueryHandlers) -> None:
+        self._node = node
+        self._orders = orders
+        self._queries = queries
+        self._threads = ThreadPoolExecutor(_THREADS, "admin-order")
+
+    def close(self) -> None:
+        self._threads.shutdown(wait=False, cancel_futures=True)
+
+    # Routes about this node
+
+    async def find(self, request: web.Request) -> web.Response:
+        moment, gtid = request.query.get("time"), request.query.get("gtid")
+        if (moment is None) == (gtid is None):
+            return problem(HTTPStatus.BAD_REQUEST, "expected one of time and gtid")
+        if moment is not None and not (moment.isdecimal() and len(moment) <= 18):
+            return problem(HTTPStatus.BAD_REQUEST, f"time={moment}: expected seconds since 1970, a whole number")
+        place = await self._carry_out(request, lambda: self._node.find(None if moment is None else int(moment), gtid))
+        return json_response(Found, place)
+
+    async def init(self, request: web.Request) -> web.Response:
+        order = await bodies.read_body(request, bodies.Birth)
+        if order.from_this_log and order.model_fields_set - {"from_this_log"}:
+            return problem(HTTPStatus.UNPROCESSABLE_ENTITY, "from_this_log cannot be combined with other fields")
+        if order.archive is not None and not order.from_archive:
+            return problem(HTTPStatus.UNPROCESSABLE_ENTITY, "archive requires from_archive")
+
+        def found() -> Founded:
+            if order.from_archive and request.query.get("progress") == "true":
+                return self._node.begin_from_archive(order, _PROGRESS_SECONDS)
+            if order.from_archive:
+                return self._node.begin_from_archive(order)
+            if order.from_this_log:
+                born = self._orders.begin_from_log()
+            else:
+                born = self._orders.begin_cluster(order.cluster_id, order.disk, order.voters)
+            return Founded(born.cluster_id, str(born.disk), warnings=born.warnings)
+
+        return json_response(Founded, await self._carry_out(request, found))
+
+    async def repair(self, request: web.Request) -> web.Response:
+        order = await bodies.read_body(request, bodies.MendOrder)
+        return json_response(Mended, await self._carry_out(request, lambda: self._node.mend(order.segment)))
+
+    # Routes that are forwarded to the leader
+
+    async def add_member(self, request: web.Request) -> web.Response:
+        new = await bodies.read_body(request, bodies.NewMember)
+        await self._carry_out(request, lambda: self._orders.add_member(new.name, new.address, new.role, new.priority))
+        return await self._queries.members(request)
+
+    async def remove_member(self, request: web.Request) -> web.Response:
+        return await self._order(request, lambda: self._orders.remove_member(request.match_info["name"]))
+
+    async def transfer(self, request: web.Request) -> web.Response:
+        to = (await bodies.read_body(request, bodies.Transfer)).to
+        return web.json_response({"leader": await self._carry_out(request, lambda: self._orders.transfer(to))})
+
+    async def source(self, _request: web.Request) -> web.Response:
+        """Return the source's details. Avoids the command threads, which may all be blocked for a long time."""
+        return json_response(SourceDetails, await asyncio.to_thread(self._orders.source))
+
+    async def set_source(self, request: web.Request) -> web.Response:
+        changes = (await bodies.read_body(request, bodies.SourceChanges)).changes()
+        details = await self._carry_out(request, lambda: self._orders.set_source(changes))
+        return json_response(SourceDetails, details)
+
+    async def stop_source(self, request: web.Request) -> web.Response:
+        return await self._order(request, self._orders.stop_source)
+
+    async def start_source(self, request: web.Request) -> web.Response:
+        return await self._order(request, self._orders.start_source)
+
+    async def switch_source(self, request: web.Request) -> web.Response:
+        order = await bodies.read_body(request, bodies.Switch)
+        details = await self._carry_out(
+            request,
+            lambda: self._orders.switch_source(
+                order.changes(), force=order.force, accept_purged=order.accept_purged, begin_anew=order.begin_anew
+            ),
+        )
+        return json_response(SourceDetails, details)
+
+    async def primary(self, _request: web.Request) -> web.Response:
+        return json_response(Primary, await asyncio.to_thread(self._orders.primary))
+
+    async def promote(self, request: web.Request) -> web.Response:
+        order = await bodies.read_body(request, bodies.Promotion)
+        promoted = await self._carry_out(
+            request, lambda: self._orders.promote(order.to, lossy=order.accept_loss, rehearse=order.dry_run)
+        )
+        return json_response(Promoted, promoted)
+
+    async def rejoin(self, request: web.Request) -> web.Response:
+        order = await bodies.read_body(request, bodies.Readmission)
+        return await self._order(request, lambda: self._orders.readmit(order.server))
+
+    async def purge(self, request: web.Request) -> web.Response:
+        order = await bodies.read_body(request, bodies.PurgeOrder)
+        if (order.to is None) == (order.before is None):
+            return problem(HTTPStatus.UNPROCESSABLE_ENTITY, "expected one of to and before")
+        if order.keep_archived:
+            return await self._free_disk(request, order)
+        files = await asyncio.to_thread(self._node.binlogs)
+        done = await self._carry_out(request, lambda: self._orders.purge(order.to, order.before, dry_run=order.dry_run))
+        purged = (await asyncio.to_thread(self._node.status)).gtid.purged
+        if done is None or not done.purged:
+            return json_response(Purged, Purged(0, None, purged, held=0 if done is None else done.held))
+        gone = list(itertools.takewhile(lambda file: file.name != done.oldest, files))
+        names, size = [file.name for file in gone], sum(file.size for file in gone)
+        told = Purged(done.purged, done.oldest, purged, held=done.held, names=names, bytes=size)
+        answer: dict[str, object] = adapter(Purged).dump_python(told, mode="json")
+        status = await self._queries.merged_status(request, alone=False, remembered=True)
+        answer |= {"cut_off": cut_off(status, gone), "silent": status["silent"], "archive": _archive_url(status)}
+        return web.json_response(answer)
+
+    async def _free_disk(self, request: web.Request, order: bodies.PurgeOrder) -> web.Response:
+        free = partial(self._orders.free_disk, order.to, order.before, dry_run=order.dry_run)
+        freed = await self._carry_out(request, free)
+        purged = (await asyncio.to_thread(self._node.status)).gtid.purged
+        url = _archive_url(await self._queries.merged_status(request, alone=False, remembered=False))
+        return json_response(Purged, Purged(0, None, purged, archive=url, freed_bytes=freed))
+
+    async def _order(self, request: web.Request, work: Callable[[], None]) -> web.Response:
+        await self._carry_out(request, work)
+        return web.Response(status=HTTPStatus.NO_CONTENT)
+
+    async def _carry_out(self, request: web.Request, work: Callable[[], _T]) -> _T:
+        """Run a slow command, retrying while there is no leader, as just after a start or during an election. It must
+        start soon and while its client is connected, or not at all: a late start could undo a newer command.
+        """
+        deadline = time.monotonic() + _START_TIMEOUT
+        leaderless: LeaderlessError | None = None
+
+        def begin() -> _T:
+            if request.transport is None or time.monotonic() > deadline:
+                raise leaderless or Declined(
+                    HTTPStatus.SERVICE_UNAVAILABLE, "too many commands are running: nothing was done", later=True
+                )
+            return work()
+
+        while True:
+            try:
+                return await asyncio.get_running_loop().run_in_executor(self._threads, begin)
+            except LeaderlessError as error:
+                if time.monotonic() + _RETRY_INTERVAL > deadline:
+                    raise
+                leaderless = error  # still the reason, if the retry starts too late
+            await asyncio.sleep(_RETRY_INTERVAL)
+
+
+def _archive_url(status: dict[str, object]) -> str | None:
+    archive = status["archive"]
+    return archive.get("url") if isinstance(archive, dict) else None

@@ -1,0 +1,183 @@
+"""The HTTP handlers that need no leader: probes, metrics, status, replicas and binlog downloads."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from http import HTTPStatus
+from typing import TypeVar
+
+from aiohttp import web
+
+from kingbus_node.admin import page
+from kingbus_node.admin.health import judge
+from kingbus_node.admin.history import History, merged
+from kingbus_node.admin.metrics import CONTENT_TYPE, Metrics
+from kingbus_node.admin.openapi import BINLOG
+from kingbus_node.admin.peers import HOP, Peers, put_together
+from kingbus_node.admin.problems import problem
+from kingbus_node.admin.views import Archived, Binlog, Moment, Node, Status
+from kingbus_node.store.errors import LaterError
+from kingbus_node.util.adapters import adapter
+
+logger = logging.getLogger(__name__)
+
+_PROBE_THREADS = 2
+_T = TypeVar("_T")
+
+
+class QueryHandlers:
+    """The handlers that use this node's state, or merge that of all nodes. They run in the server's event loop."""
+
+    def __init__(self, name: str, node: Node, metrics: Metrics, history: History, peers: Callable[[], Peers]) -> None:
+        self._name = name
+        self._node = node
+        self._metrics = metrics
+        self._history = history
+        self._peers = peers
+        self._scrape_lock = asyncio.Lock()
+        self._last_scrape = (0.0, b"")  # the start time and output of the last metrics collection
+        self._probe_threads = ThreadPoolExecutor(_PROBE_THREADS, "admin-probe")
+
+    def close(self) -> None:
+        self._probe_threads.shutdown(wait=False, cancel_futures=True)
+
+    # Routes without a token
+
+    async def page(self, _request: web.Request) -> web.Response:
+        return web.Response(body=page.DOCUMENT, content_type="text/html", charset="utf-8", headers=page.HEADERS)
+
+    async def livez(self, _request: web.Request) -> web.Response:
+        return web.json_response({"live": True})
+
+    async def readyz(self, _request: web.Request) -> web.Response:
+        readiness = await self._probe(self._node.readiness)
+        if readiness.ready:
+            return web.json_response({"ready": True})
+        reasons = list(readiness.reasons)
+        return problem(
+            HTTPStatus.SERVICE_UNAVAILABLE, "; ".join(reasons), title="Not ready", ready=False, reasons=reasons
+        )
+
+    async def _probe(self, look: Callable[[], _T]) -> _T:
+        """Run a health check in the probe threads, so that it does not queue behind requests that wait for peers."""
+        return await asyncio.get_running_loop().run_in_executor(self._probe_threads, look)
+
+    async def metrics(self, _request: web.Request) -> web.Response:
+        """Serve the metrics. Scrapes need no token, so waiting ones share one collection that starts after them."""
+        asked = time.monotonic()
+        async with self._scrape_lock:
+            begun, text = self._last_scrape
+            if begun < asked:
+                begun = time.monotonic()
+                text = await self._probe(self._metrics.exposition)
+                self._last_scrape = (begun, text)
+        return web.Response(body=text, headers={"Content-Type": CONTENT_TYPE})
+
+    # Routes that merge all nodes
+
+    async def status(self, request: web.Request) -> web.Response:
+        return web.json_response(await self._asked_status(request))
+
+    async def history(self, request: web.Request) -> web.Response:
+        own: object = adapter(list[Moment]).dump_python(self._history.moments(), mode="json")
+        if _is_local(request):
+            return web.json_response(own)
+        members = (await asyncio.to_thread(self._node.status)).members
+        told, _ = await self._peers().ask_all(request, members, "/v1/history?local=true")
+        return web.json_response(merged([own, *(body for status, body in told.values() if status == HTTPStatus.OK)]))
+
+    async def archive(self, request: web.Request) -> web.Response:
+        told = (await self._asked_status(request))["archive"]
+        return web.json_response(adapter(Archived).dump_python(Archived(), mode="json") if told is None else told)
+
+    async def members(self, request: web.Request) -> web.Response:
+        return web.json_response((await self._asked_status(request))["members"])
+
+    async def replicas(self, request: web.Request) -> web.Response:
+        return web.json_response((await self._asked_status(request))["replicas"])
+
+    async def _asked_status(self, request: web.Request) -> dict[str, object]:
+        remembered = request.query.get("all") == "true"
+        return await self.merged_status(request, alone=_is_local(request), remembered=remembered)
+
+    async def merged_status(self, request: web.Request, *, alone: bool, remembered: bool) -> dict[str, object]:
+        """Return the status as JSON. ``alone`` skips the other nodes; ``remembered`` adds disconnected replicas."""
+        status = await asyncio.to_thread(self._node.status)
+        status = replace(status, verdict=judge(status))
+        if remembered or not alone:  # the cluster's health depends on refused replicas
+            left = await asyncio.to_thread(self._node.remembered)
+            status = replace(status, replicas=[*status.replicas, *left])
+        local: dict[str, object] = adapter(Status).dump_python(status, mode="json")
+        if alone:
+            return local
+        told, silent = await self._peers().ask_all(request, status.members, "/v1/status?local=true&all=true")
+        leaders = await asyncio.to_thread(self._node.leaders_verdict) if status.leader in silent else None
+        result = put_together(local, status.leader, told, silent, leaders)
+        if not remembered and isinstance(result["replicas"], list):
+            result["replicas"] = [one for one in result["replicas"] if one.get("connected", True)]
+        return result
+
+    async def kill_replica(self, request: web.Request) -> web.Response:
+        replica, away = request.match_info["id"], request.query.get("away") == "true"
+        what = "disconnected" if away else "connected"
+        found = await asyncio.to_thread(self._node.forget_replica if away else self._node.kill_replica, replica)
+        silent: list[str] = []
+        if HOP not in request.headers:
+            members = (await asyncio.to_thread(self._node.status)).members
+            told, unheard = await self._peers().ask_all(request, members, request.raw_path, request.method)
+            found = found or any(status == HTTPStatus.NO_CONTENT for status, _ in told.values())
+            answers = (HTTPStatus.NO_CONTENT, HTTPStatus.NOT_FOUND)
+            silent = sorted([*unheard, *(name for name, (status, _) in told.items() if status not in answers)])
+        if found:
+            return web.Response(status=HTTPStatus.NO_CONTENT)
+        if silent:
+            text = f"no {what} replica {replica!r} was found, but {', '.join(silent)} did not respond"
+            return problem(HTTPStatus.BAD_GATEWAY, f"{text}: it may be there, try again", silent=silent)
+        return problem(HTTPStatus.NOT_FOUND, f"there is no {what} replica {replica!r}", silent=silent)
+
+    # Routes about this node
+
+    async def binlogs(self, _request: web.Request) -> web.Response:
+        return json_response(list[Binlog], list(await asyncio.to_thread(self._node.binlogs)))
+
+    async def binlog(self, request: web.Request) -> web.StreamResponse:
+        name, start = request.match_info["name"], request.query.get("from", "4")
+        if not start.isdecimal() or len(start) > 18:
+            return problem(HTTPStatus.BAD_REQUEST, f"from={start}: expected the position of an event, a number")
+        try:
+            pieces = await asyncio.to_thread(self._node.binlog, name, int(start))
+        except LaterError as error:
+            return problem(HTTPStatus.SERVICE_UNAVAILABLE, str(error))
+        answer = web.StreamResponse(headers={"Content-Type": BINLOG})
+        await answer.prepare(request)
+        try:
+            while (piece := await asyncio.to_thread(lambda: next(pieces, None))) is not None:
+                await answer.write(piece)
+        except LaterError as error:
+            logger.warning("the download of %s was aborted: %s", name, error)
+            if request.transport is not None:
+                request.transport.abort()  # a clean close would look like the end of the file
+            return answer
+        await answer.write_eof()
+        return answer
+
+    async def is_primary(self, request: web.Request) -> web.Response:
+        """Answer a load balancer's frequent health check from local state, without contacting the leader."""
+        server = request.match_info["server"]
+        if await self._probe(lambda: self._node.is_primary(server)):
+            return web.json_response({"primary": True})
+        text = f"{server} is not the server to write to, according to {self._name}"
+        return problem(HTTPStatus.SERVICE_UNAVAILABLE, text, title="Not the primary", primary=False)
+
+
+def json_response(kind: type[_T], value: _T) -> web.Response:
+    return web.Response(body=adapter(kind).dump_json(value), content_type="application/json")
+
+
+def _is_local(request: web.Request) -> bool:
+    return HOP in request.headers or request.query.get("local") == "true"

@@ -1,0 +1,83 @@
+"""The route table of the admin API. The server and the OpenAPI document are both built from it."""
+
+from __future__ import annotations
+
+from aiohttp import web
+
+from kingbus_node.admin import bodies
+from kingbus_node.admin.command_handlers import CommandHandlers
+from kingbus_node.admin.openapi import BINLOG, LINES, Route, document, flat_object
+from kingbus_node.admin.query_handlers import QueryHandlers
+from kingbus_node.admin.verify import VerifyHandler
+from kingbus_node.admin.views import Archived, Binlog, Found, Founded, Member, Mended, Moment, Purged, Replica, Status
+from kingbus_node.failover.state import Primary, Promoted
+from kingbus_node.ingest.status import SourceDetails
+
+_LOCAL = {"local": "true: return only this node's view, without querying the other nodes"}
+_ALL = {"all": "true: include disconnected replicas, with their last known state"} | _LOCAL
+_FORGET = {"away": "true: forget a disconnected replica that will not return, instead of disconnecting one"}
+
+
+def table(queries: QueryHandlers, commands: CommandHandlers, verifier: VerifyHandler, secured: bool) -> list[Route]:
+    """Return all routes. `secured` says whether ``/v1`` needs the bearer token on this node."""
+
+    async def openapi(_request: web.Request) -> web.Response:
+        return web.json_response(document(routes, secured=secured))
+
+    new_leader = flat_object(leader=("string", "The name of the new leader."))
+    live = flat_object(live=("boolean", "Always true."))
+    ready = flat_object(ready=("boolean", "Always true. A node that is not ready responds with 503."))
+    primary = flat_object(primary=("boolean", "Always true. For any other server the response is 503."))
+    start = {"from": "the position of an event: return the file's header, then the events from there on"}
+    progress = {"progress": "true: with from_archive, respond after a second with the current step"}
+    search = {"time": "find the first transaction at or after this Unix time", "gtid": "find this GTID"}
+    routes = [
+        Route("GET", "/", "Show the status page", queries.page, media="text/html"),
+        Route("GET", "/livez", "Check that the process is alive", queries.livez, live),
+        Route("GET", "/readyz", "Check that this node can serve replicas", queries.readyz, ready),
+        Route("GET", "/metrics", "Get metrics in Prometheus text format", queries.metrics, media="text/plain"),
+        Route("GET", "/openapi.json", "Get the OpenAPI document", openapi, {"type": "object"}),
+        Route("GET", "/v1/status", "Get health, members, source, GTID sets, replicas and storage", queries.status,
+              Status, query=_ALL, who="all"),
+        Route("GET", "/v1/history", "Get the last hour of throughput and lag", queries.history, list[Moment],
+              query=_LOCAL, who="all"),
+        Route("GET", "/v1/archive", "Get the archive's recoverable time range and errors", queries.archive, Archived,
+              query=_LOCAL, who="leader"),
+        Route("POST", "/v1/init", "Bootstrap a new cluster on this node", commands.init, Founded, bodies.Birth,
+              query=progress),
+        Route("GET", "/v1/members", "List the members", queries.members, list[Member], query=_LOCAL, who="all"),
+        Route("POST", "/v1/members", "Add a member", commands.add_member, list[Member], bodies.NewMember, who="leader"),
+        Route("DELETE", "/v1/members/{name}", "Remove a member", commands.remove_member, who="leader"),
+        Route("POST", "/v1/leader/transfer", "Transfer leadership", commands.transfer, new_leader, bodies.Transfer,
+              who="leader"),
+        Route("GET", "/v1/source", "Get the source's settings and replication status", commands.source, SourceDetails,
+              who="leader"),
+        Route("PUT", "/v1/source", "Change the source's settings", commands.set_source, SourceDetails,
+              bodies.SourceChanges, who="leader"),
+        Route("POST", "/v1/source/stop", "Stop replication from the source", commands.stop_source, who="leader"),
+        Route("POST", "/v1/source/start", "Resume replication from the source", commands.start_source, who="leader"),
+        Route("POST", "/v1/source/switch", "Replicate from another server, after checking its GTID sets",
+              commands.switch_source, SourceDetails, bodies.Switch, who="leader"),
+        Route("GET", "/v1/source/primary", "Get the server that takes writes, and the candidates for promotion",
+              commands.primary, Primary, who="leader"),
+        Route("GET", "/v1/source/primary/{server}", "Check that HOST:PORT is the server to write to: 200 or 503",
+              queries.is_primary, primary),
+        Route("POST", "/v1/source/promote", "Promote a candidate: switchover or failover", commands.promote, Promoted,
+              bodies.Promotion, who="leader"),
+        Route("POST", "/v1/source/readmit", "Make a former source a replica of the cluster", commands.rejoin,
+              body=bodies.Readmission, who="leader"),
+        Route("GET", "/v1/replicas", "List the replicas", queries.replicas, list[Replica], query=_ALL, who="all"),
+        Route("DELETE", "/v1/replicas/{id}", "Disconnect a replica", queries.kill_replica, query=_FORGET, who="all"),
+        Route("GET", "/v1/binlogs", "List the binlog files", queries.binlogs, list[Binlog]),
+        Route("GET", "/v1/binlogs/find", "Find a transaction's position by time or GTID", commands.find, Found,
+              query=search),
+        Route("POST", "/v1/binlogs/purge", "Purge old binlog files", commands.purge, Purged, bodies.PurgeOrder,
+              who="leader"),
+        Route("POST", "/v1/verify", "Check this node's log for corruption: JSON lines of progress, then the report",
+              verifier.verify, media=LINES),
+        Route("POST", "/v1/verify/mend", "Repair a corrupt segment with a copy from another node", commands.repair,
+              Mended, bodies.MendOrder),
+        Route("GET", "/v1/binlogs/{name}", "Download a binlog file as the source wrote it", queries.binlog, query=start,
+              media=BINLOG),
+    ]  # fmt: skip
+    return routes

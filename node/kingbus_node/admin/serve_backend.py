@@ -1,0 +1,81 @@
+"""Answers the requests of the serve processes that need the leader, on any node."""
+
+from __future__ import annotations
+
+import logging
+from http import HTTPStatus
+
+from kingbus_node.admin import status as admin_status
+from kingbus_node.admin.commands import Orders
+from kingbus_node.cluster import rpc
+from kingbus_node.cluster.cluster import Cluster
+from kingbus_node.config import Config
+from kingbus_node.ingest.manager import LeaderWork
+from kingbus_node.raft.errors import ConsensusError
+from kingbus_node.serve.sql.view import PurgeOutcome
+from kingbus_node.store.errors import UnknownLogError
+from kingbus_node.store.log import Log
+from kingbus_node.util.errors import Declined
+
+logger = logging.getLogger(__name__)
+
+_QUERY_RPC = "ask-source"
+_STATUS_RPC = "source-status"
+_MAX_QUERY_TIMEOUT = 60.0
+_STATUS_TIMEOUT = 3.0
+_MAX_NAME = 512  # of a binlog, including its directory
+
+
+class ServeBackend:
+    """The callbacks of `Supervisor`, and the leader's side of their RPCs. Thread-safe."""
+
+    def __init__(self, config: Config, log: Log, cluster: Cluster, ingest: LeaderWork, orders: Orders) -> None:
+        self._config = config
+        self._log = log
+        self._cluster = cluster
+        self._ingest = ingest
+        self._orders = orders
+        rpc.answer(cluster, _STATUS_RPC, lambda _: admin_status.told_to_followers(self._local_status()))
+        rpc.answer(cluster, _QUERY_RPC, self._handle_query)
+
+    def purge(self, to_file: str | None, before: float | None) -> PurgeOutcome | None:
+        """Run PURGE BINARY LOGS."""
+        if to_file is not None and len(to_file) > _MAX_NAME:
+            raise UnknownLogError(f"no binlog has a name of {len(to_file)} characters")
+        try:
+            return self._orders.purge_for_client(to_file, before)
+        except Declined as refusal:
+            kind = UnknownLogError if refusal.status == HTTPStatus.NOT_FOUND else ConsensusError
+            raise kind(str(refusal)) from refusal
+
+    def ask_source(self, what: str, seconds: float) -> int | None:
+        """Run `LeaderWork.ask_source` on the leader, the only node that is connected to the source."""
+        if self._cluster.is_leader:
+            return self._ingest.ask_source(what, seconds)
+        try:
+            told = rpc.ask_leader(self._cluster, _QUERY_RPC, [what, seconds], seconds)
+        except rpc.UnansweredError as error:
+            logger.debug("cannot query the source through the leader: %s", error)
+            return None
+        return told if isinstance(told, int) else None
+
+    def _handle_query(self, question: object) -> int | None:
+        match question:
+            case [str(what), int() | float() as seconds]:
+                return self._ingest.ask_source(what, min(seconds, _MAX_QUERY_TIMEOUT))
+            case _:
+                return None
+
+    def source_status(self) -> dict[str, str | int | None]:
+        """Return the values for SHOW REPLICA STATUS. A follower asks the leader for the state of the source."""
+        here = self._local_status()
+        if self._cluster.is_leader:
+            return here
+        try:
+            told = rpc.ask_leader(self._cluster, _STATUS_RPC, None, _STATUS_TIMEOUT)
+        except rpc.UnansweredError as error:
+            return admin_status.source_unknown(here, str(error))
+        return admin_status.told_by_leader(here, told)
+
+    def _local_status(self) -> dict[str, str | int | None]:
+        return admin_status.replica_status(self._config, self._log, self._ingest.status())

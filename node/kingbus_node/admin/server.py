@@ -1,0 +1,195 @@
+"""The admin HTTP server. It runs aiohttp in its own thread and event loop, so it never blocks the rest of the node.
+
+- ``/``, ``/livez``, ``/readyz``, ``/metrics`` and ``/openapi.json`` need no token and reveal nothing private.
+- Everything under ``/v1`` needs the bearer token, if one is configured: see ``auth``.
+- Any node accepts any request. It forwards commands to the leader (`cluster.forwarding`), and merges lists from all
+  nodes (``peers``).
+- ``routes`` lists the operations. Errors are RFC 9457 problem details: see ``problems``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import ssl
+import threading
+from typing import Final
+
+from aiohttp import web
+
+from kingbus_node.admin import routes
+from kingbus_node.admin.auth import PROTECTED, refusal
+from kingbus_node.admin.command_handlers import CommandHandlers
+from kingbus_node.admin.commands import Orders
+from kingbus_node.admin.connection_limit import Doors
+from kingbus_node.admin.history import STEP, History
+from kingbus_node.admin.metrics import Metrics
+from kingbus_node.admin.openapi import BINLOG, Route
+from kingbus_node.admin.peers import Peers
+from kingbus_node.admin.problems import Handler, keep_requests_out_of_the_log, problems
+from kingbus_node.admin.query_handlers import QueryHandlers
+from kingbus_node.admin.verify import VerifyHandler
+from kingbus_node.admin.views import Node
+from kingbus_node.config import AdminSettings
+from kingbus_node.raft.errors import ConsensusError
+from kingbus_node.store.errors import StoreError
+from kingbus_node.util import pem
+from kingbus_node.util.addresses import Address
+from kingbus_node.util.reloading import Followed
+from kingbus_node.util.tokens import TokenError, TokenFile
+
+logger = logging.getLogger(__name__)
+
+_TLS_POLL_INTERVAL = 5.0
+_HEADERS = 40
+"""The maximum number of request headers, of up to 8 KiB each. Browsers send about 20."""
+STALE: Final = "Kingbus-Stale"  # the response header that says why this node's data may be out of date
+
+
+class AdminError(Exception):
+    """The admin server cannot start. The message is for the administrator."""
+
+
+class AdminServer:
+    """The server of the admin API of ``node``, whose name is ``name``."""
+
+    def __init__(self, settings: AdminSettings, name: str, node: Node, orders: Orders, metrics: Metrics) -> None:
+        self._settings = settings
+        self._name = name
+        self._node = node
+        self._metrics = metrics
+        self._token = None if settings.token_file is None else TokenFile(settings.token_file)
+        self._advertised = (settings.advertise or "").partition("://")[2]
+        self._doors = Doors()
+        self._peers: Peers
+        self._history = History()
+        self._queries = QueryHandlers(name, node, metrics, self._history, lambda: self._peers)
+        self._commands = CommandHandlers(node, orders, self._queries)
+        self._verifier = VerifyHandler(node)
+        self._loop: asyncio.AbstractEventLoop | None = None  # set while the server runs
+        self._thread = threading.Thread(target=self._run, name="admin", daemon=True)
+        self._started = threading.Event()
+        self._failure: BaseException | None = None
+        self._address: Address | None = None
+        self._stop = asyncio.Event()
+
+    @property
+    def address(self) -> Address:
+        """The listening address, with the actual port if 0 was configured. Available after ``start()``."""
+        if self._address is None:
+            raise RuntimeError("the admin server has not been started")
+        return self._address
+
+    def start(self) -> None:
+        """Start listening, and return once the server is ready. Raises ``AdminError``."""
+        try:
+            if self._token is not None:
+                self._token.read()
+        except TokenError as error:
+            raise AdminError(str(error)) from error
+        self._thread.start()
+        self._started.wait()
+        if self._failure is not None:
+            self._thread.join()
+            raise AdminError(f"admin.listen {self._settings.listen}: {self._failure}") from self._failure
+        logger.info("admin API is listening", extra={"address": str(self.address)})
+        if self._settings.tls.cert is None and not self.address.is_loopback:
+            logger.warning("the admin API is not encrypted, so its token can be read on the network: set admin.tls")
+
+    def stop(self, timeout: float = 5.0) -> None:
+        """Finish the requests in progress, then stop the thread."""
+        if self._loop is not None:
+            self._loop.call_soon_threadsafe(self._stop.set)
+            self._thread.join(timeout)
+            self._loop = None
+
+    def _run(self) -> None:
+        try:
+            asyncio.run(self._serve())
+        except (OSError, ssl.SSLError) as error:
+            self._failure = error
+        finally:
+            self._started.set()
+
+    async def _serve(self) -> None:
+        keep_requests_out_of_the_log()
+        runner = web.AppRunner(self._application(), access_log=None, shutdown_timeout=2.0, max_headers=_HEADERS)
+        files = self._settings.tls
+        tls = None if files.cert is None else ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+        peer_tls = None if files.ca is None else pem.client_context(files.ca)  # None: the system's CAs
+        paths = [path for path in (files.cert, files.key, files.ca) if path is not None]
+        certificates = Followed(paths, lambda: self._load_tls(tls, peer_tls), OSError, "admin.tls", logger)
+        self._peers = Peers(self._name, peer_tls)
+        try:
+            await runner.setup()
+            listen = self._settings.listen
+            assert runner.server is not None  # after setup
+            self._address = Address(listen.host, self._doors.open(runner.server, tls, listen.host, listen.port))
+            self._loop = asyncio.get_running_loop()
+            self._started.set()
+            tasks = [asyncio.create_task(self._record_history())]
+            if tls is not None:
+                tasks.append(asyncio.create_task(_poll(certificates)))
+            await self._stop.wait()
+            for task in tasks:
+                task.cancel()
+        finally:
+            await self._doors.close()
+            await runner.cleanup()
+            await self._peers.close()
+            self._commands.close()
+            self._queries.close()
+
+    def _load_tls(self, tls: ssl.SSLContext | None, peer_tls: ssl.SSLContext | None) -> None:
+        """Load the TLS files into the live contexts. They apply to new connections."""
+        files = self._settings.tls
+        if tls is not None and files.cert is not None:
+            # Load into a scratch context first: a mismatched key would leave the live one unusable.
+            pem.load_certificate(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), files.cert, files.key)
+            pem.load_certificate(tls, files.cert, files.key)
+        if peer_tls is not None and files.ca is not None:
+            pem.load_ca(peer_tls, files.ca)
+
+    async def _record_history(self) -> None:
+        while True:
+            try:
+                status, counters = await asyncio.to_thread(lambda: (self._node.status(), self._node.counters()))
+                self._history.note(status, counters, self._metrics.commits())
+            except (OSError, StoreError, ConsensusError, RuntimeError) as error:  # RuntimeError: out of threads
+                # Status requests report this error themselves. The plots just have a gap.
+                logger.debug("cannot record a history sample: %s", error)
+            await asyncio.sleep(STEP)
+
+    async def _mark_stale(self, _request: web.Request, response: web.StreamResponse) -> None:
+        """Mark the responses of a node without quorum contact or without a cluster, so that clients try another."""
+        reason = self._node.stale()
+        if reason is not None:
+            response.headers[STALE] = " ".join(reason.split()).encode("ascii", "replace").decode()
+
+    @web.middleware
+    async def _authorised(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        if self._token is not None and request.path.startswith(PROTECTED):
+            refused = await asyncio.to_thread(refusal, request, self._token)  # reads the token's file
+        else:
+            refused = refusal(request, None, self._advertised)  # inline, so that /livez never waits for a thread
+        return await handler(request) if refused is None else refused
+
+    def _application(self) -> web.Application:
+        application = web.Application(
+            middlewares=[self._doors.answering, problems, self._authorised], client_max_size=64 * 1024
+        )
+        application.on_response_prepare.append(self._mark_stale)
+        for route in self.routes():
+            application.router.add_route(route.method, route.path, route.handler)
+            if route.method == "GET" and route.media != BINLOG:
+                application.router.add_route("HEAD", route.path, route.handler)
+        return application
+
+    def routes(self) -> list[Route]:
+        return routes.table(self._queries, self._commands, self._verifier, secured=self._token is not None)
+
+
+async def _poll(certificates: Followed[None]) -> None:
+    while True:
+        await asyncio.sleep(_TLS_POLL_INTERVAL)
+        certificates.get()  # reloads the files if they have changed

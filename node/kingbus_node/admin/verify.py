@@ -1,0 +1,54 @@
+"""Runs ``POST /v1/verify``: verifies the log in a subprocess, which is killed when the request ends."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import sys
+from http import HTTPStatus
+
+from aiohttp import web
+
+from kingbus_node.admin.openapi import LINES
+from kingbus_node.admin.problems import problem
+from kingbus_node.admin.views import Node
+
+
+class VerifyHandler:
+    """The handler that streams the subprocess's output. It allows one verification at a time."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._verifying = False
+
+    async def verify(self, request: web.Request) -> web.StreamResponse:
+        if self._verifying:
+            return problem(HTTPStatus.CONFLICT, "this node's log is already being verified: wait for that to finish")
+        self._verifying = True
+        command = [sys.executable, "-m", "kingbus_node.store.verify", str(self._node.log_directory)]
+        try:
+            process = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE, limit=1 << 20)
+            try:
+                return await self._report(request, process)
+            finally:
+                with contextlib.suppress(ProcessLookupError):
+                    process.kill()
+                await process.wait()
+        finally:
+            self._verifying = False
+
+    async def _report(self, request: web.Request, process: asyncio.subprocess.Process) -> web.StreamResponse:
+        answer = web.StreamResponse(headers={"Content-Type": LINES})
+        await answer.prepare(request)
+        output = process.stdout
+        line = b""
+        while output is not None and (following := await output.readline()):
+            line = following
+            await answer.write(line)
+        if await process.wait():
+            await answer.write(b'{"error": "verification failed before the end of the log; see the node\'s output"}\n')
+        else:
+            self._node.found(json.loads(line)["damages"])
+        await answer.write_eof()
+        return answer

@@ -1,0 +1,47 @@
+"""The history of replicas that have disconnected, which the nodes share so that any leader can keep their binlogs."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+from kingbus_node.cluster import rpc
+from kingbus_node.cluster.cluster import Cluster
+from kingbus_node.retention.disconnected_replicas import Away, away
+from kingbus_node.serve.connections import ReplicaReport
+from kingbus_node.serve.replica_history import RememberedFile
+from kingbus_node.serve.supervisor import Supervisor
+from kingbus_node.source.resume import known_identity
+from kingbus_node.store.log import Log
+
+_RPC = "replicas"
+_RPC_TIMEOUT = 3.0
+
+
+class KnownReplicas:
+    """This node's view of that history. The caller starts and stops `file`."""
+
+    def __init__(self, path: Path, log: Log, cluster: Cluster, supervisor: Supervisor) -> None:
+        self._log = log
+        self._cluster = cluster
+        self._supervisor = supervisor
+        self.file = RememberedFile(path, supervisor, self._fetch_from_peers)
+        rpc.answer(cluster, _RPC, lambda _: self.file.shared())
+
+    def disconnected(self) -> list[ReplicaReport]:
+        """Return the disconnected replicas, except one that has been promoted to source."""
+        source = (known_identity(self._log.state) or "").replace("server_id:", "server-").removeprefix("uuid:")
+        return [one for one in self._supervisor.remembered() if one.identity != source]
+
+    def resumable(self) -> list[Away]:
+        """Return the disconnected readers that could resume from this log."""
+        return away(self.disconnected(), self._supervisor.replicas(), self._log.state.first_index, time.time())
+
+    def _fetch_from_peers(self) -> Iterator[object]:
+        """Yield the replica records of the other reachable nodes."""
+        for member in self._cluster.members():
+            if member.reachable and member.address != self._cluster.address:
+                with contextlib.suppress(rpc.UnansweredError):
+                    yield rpc.ask(self._cluster, member, _RPC, None, _RPC_TIMEOUT)
