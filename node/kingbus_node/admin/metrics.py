@@ -49,7 +49,6 @@ class Metrics:
         return sum(self._latencies.commit.counts), self._latencies.commit.seconds
 
     def note_corruption(self, count: int = 1) -> None:
-        """Count corruptions found in the log. Thread-safe."""
         self._corruptions.inc(count)
 
     def attach(self, node: Node) -> None:

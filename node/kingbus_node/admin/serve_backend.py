@@ -39,7 +39,6 @@ class ServeBackend:
         rpc.answer(cluster, _QUERY_RPC, self._handle_query)
 
     def purge(self, to_file: str | None, before: float | None) -> PurgeOutcome | None:
-        """Run PURGE BINARY LOGS."""
         if to_file is not None and len(to_file) > _MAX_NAME:
             raise UnknownLogError(f"no binlog has a name of {len(to_file)} characters")
         try:

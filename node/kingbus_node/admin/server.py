@@ -41,8 +41,7 @@ from kingbus_node.util.tokens import TokenError, TokenFile
 logger = logging.getLogger(__name__)
 
 _TLS_POLL_INTERVAL = 5.0
-_HEADERS = 40
-"""The maximum number of request headers, of up to 8 KiB each. Browsers send about 20."""
+_HEADERS = 40  # per request, of up to 8 KiB each; browsers send about 20
 STALE: Final = "Kingbus-Stale"  # the response header that says why this node's data may be out of date
 
 

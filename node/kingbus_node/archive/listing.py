@@ -54,5 +54,4 @@ class Names:
         return found or None
 
     def forget(self) -> None:
-        """Drop the cached pages, because objects may have been deleted."""
         self._pages = ()

@@ -89,7 +89,6 @@ class Moments:
             return visible
 
     def look_always(self) -> None:
-        """Sample twenty times a second, forever. Run this on its own thread."""
         while True:
             time.sleep(_LOOK)
             self.look()

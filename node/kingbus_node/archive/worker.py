@@ -101,7 +101,6 @@ class Archivist:
         self._wrong_keys = ""
 
     def run(self) -> int:
-        """Serve the core process until it closes the control socket."""
         for number in (signal.SIGINT, signal.SIGTERM):  # the core gets them too, and then closes the control socket
             signal.signal(number, signal.SIG_IGN)
         threading.Thread(target=self._moments.look_always, name="moments", daemon=True).start()

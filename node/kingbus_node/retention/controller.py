@@ -293,7 +293,6 @@ class RetentionKeeper:
             raise PurgeUnfinishedError(f"{what} is not in the archive yet: see `kingbus archive status`")
 
     def _carry_out(self, reign: Reign, order: PurgePlan, why: str) -> None:
-        """Propose the purge and wait until it is committed."""
         logger.info("purging %d binlogs up to %s: %s", order.files, order.oldest.name, why)
         index = reign.propose([order.entry])
         deadline = time.monotonic() + _PATIENCE
