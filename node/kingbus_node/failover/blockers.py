@@ -13,8 +13,7 @@ Row = Mapping[str, str | None]
 Query = Callable[[str], Sequence[Row]]
 
 _NAMED: Final = 3
-_BACKUP_LOCKED: Final = 3857
-"""ER_RPL_CANT_STOP_REPLICA_WHILE_LOCKED_BACKUP"""
+_ER_RPL_CANT_STOP_REPLICA_WHILE_LOCKED_BACKUP: Final = 3857
 _WRITE: Final = re.compile(
     r"(?:\s|/\*.*?\*/)*+(INSERT|UPDATE|DELETE|REPLACE|LOAD|ALTER|CREATE|DROP|TRUNCATE|RENAME|OPTIMIZE|REPAIR)\b",
     re.IGNORECASE | re.DOTALL,
@@ -36,7 +35,6 @@ def long_writes(query: Query, seconds: int) -> str:
 
 
 def read_only_blockers(query: Query) -> str:
-    """Describe what has kept ``SET GLOBAL read_only`` waiting."""
     return long_writes(query, 1) or _lock_holders(query, "GLOBAL") or "a session that holds a table lock"
 
 
@@ -46,7 +44,7 @@ def backup_lock_holder(query: Query) -> str:
         # The server takes the lock before it looks for the channel, so this stops nothing and needs no more privileges.
         query("STOP REPLICA SQL_THREAD FOR CHANNEL 'kingbus_backup_lock_check'")
     except (QueryError, Refused) as error:
-        if error.code == _BACKUP_LOCKED:
+        if error.code == _ER_RPL_CANT_STOP_REPLICA_WHILE_LOCKED_BACKUP:
             return _lock_holders(query, "BACKUP LOCK") or "a session"
     return ""
 

@@ -5,7 +5,7 @@ The rules:
 1. The cluster metadata names the only server that is acknowledged (`source.settings`). It names a new one only after
    that server has applied the whole log. From then on, waiting commits on the old source never return.
 2. Only the leader makes a server writable, and only after the metadata names it and its commits wait for this cluster.
-   Statements from a paused former leader miss their deadline (`managed`). A new leader waits until all such deadlines
+   Statements from a paused former leader miss their deadline (`server`). A new leader waits until all such deadlines
    have passed before it changes any access mode.
 3. The goal is stored in the metadata key ``promotion``, and the remaining work is derived from the servers' state.
    Every step is idempotent, so any leader can resume or restart a promotion.
@@ -22,6 +22,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
+from functools import partial
 from http import HTTPStatus
 from typing import Final
 
@@ -29,7 +30,6 @@ from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.leader_term import Reign
 from kingbus_node.config import Config, ConfigError, SourceSettings
 from kingbus_node.failover.dry_run import planned_steps
-from kingbus_node.failover.managed import Door
 from kingbus_node.failover.monitor import Seen
 from kingbus_node.failover.promotion import Progress, Promoting, blocked
 from kingbus_node.failover.protection import (
@@ -43,6 +43,7 @@ from kingbus_node.failover.protection import (
 )
 from kingbus_node.failover.reconciler import Minding
 from kingbus_node.failover.rejoin import rejoin
+from kingbus_node.failover.server.status import Door
 from kingbus_node.failover.state import FACT_FINISHED, FACT_PROMOTIONS, Primary, Promoted, Promotion, is_primary
 from kingbus_node.failover.topology import WRITTEN, Servers
 from kingbus_node.ingest.manager import LeaderWork
@@ -50,9 +51,9 @@ from kingbus_node.ingest.switch import Switching, explained
 from kingbus_node.raft.errors import ConsensusError, DeadlineError, NotLeaderError, UndecidedError
 from kingbus_node.source.commit_monitor import STALLED
 from kingbus_node.source.errors import LateError, SourceError
-from kingbus_node.source.resume import ReadableLog
 from kingbus_node.source.settings import is_stopped
 from kingbus_node.store.entry import Json
+from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.state import FACT_OPENED, FACT_PROMOTION, FACT_PROTECTED
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import Declined
@@ -87,7 +88,6 @@ class Failover:
         self._thread = threading.Thread(target=self._run, name="failover", daemon=True)
 
     def start(self) -> None:
-        """Start the failover thread."""
         self._thread.start()
 
     def stop(self) -> None:
@@ -107,7 +107,6 @@ class Failover:
     # Commands. They run on the leader; elsewhere they raise NotLeaderError.
 
     def view(self) -> Primary:
-        """Return the state of the source, the candidates and any promotion in progress."""
         state, source = self._servers.state, self._servers.source()
         wanted = Promotion.of(state.facts)
         doing = None if wanted is None else self._progress(wanted.number).now or "starting"
@@ -124,7 +123,6 @@ class Failover:
         )
 
     def protection(self) -> Protection:
-        """Return whether the source is protected, and if not, why."""
         seen = self._servers.seen
         if not self._servers.looks:
             return Protection("off")
@@ -218,7 +216,6 @@ class Failover:
             return False
 
     def rehearse(self, to: str | None) -> Promoted:
-        """Return what `promote` would do."""
         if (finished := self._finished(to)) is not None:
             return finished
         target, former = self._chosen(to, tries=True), self._servers.source()
@@ -247,7 +244,6 @@ class Failover:
             self._servers.note(reign, {FACT_LACK: lack or None})
 
     def _chosen(self, to: str | None, *, tries: bool = False) -> Address:
-        """Return the server to promote, or raise Declined. `tries` is true for a dry run."""
         if not (self._servers.manages or (tries and self._servers.looks)):
             raise Declined(
                 HTTPStatus.CONFLICT, "cannot promote a server: source.failover.mode is off (see docs/failover.md)"
@@ -305,7 +301,8 @@ class Failover:
                 while not self._is_over(reign) and any(fact in self._servers.state.facts for fact in known):
                     self._tried(self._forget, reign)
                     self._rest(reign, _STEP)
-                self._await_end(reign)
+                with self._changed:
+                    self._changed.wait_for(partial(self._is_over, reign))
                 continue
             with contextlib.suppress(ConfigError):
                 if not self._servers.uuid():
@@ -319,10 +316,6 @@ class Failover:
         with self._changed:
             self._changed.wait_for(lambda: self._closing or (self._reign is not None and not self._reign.over))
             return None if self._closing else self._reign
-
-    def _await_end(self, reign: Reign) -> None:
-        with self._changed:
-            self._changed.wait_for(lambda: self._is_over(reign))
 
     def _is_over(self, reign: Reign) -> bool:
         return self._closing or reign.over
@@ -346,7 +339,6 @@ class Failover:
             self._rest(reign, _STEP)
 
     def _due(self) -> Iterator[Callable[[Reign], None]]:
-        """Yield the tasks of one reconciliation round."""
         if not self._servers.manages:
             yield from (self._forget, self._minding.note_servers, self._minding.note_protection)
             return

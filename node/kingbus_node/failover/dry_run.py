@@ -6,19 +6,19 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from kingbus_node.failover.managed import SERVERS, Look, ManagedServer, Script, Upstream
 from kingbus_node.failover.monitor import Seen
+from kingbus_node.failover.server.base import ManagedServer, Script
+from kingbus_node.failover.server.connect import SERVERS
+from kingbus_node.failover.server.status import Look, Upstream
 from kingbus_node.failover.state import Step
 from kingbus_node.failover.topology import Servers
 from kingbus_node.util.addresses import Address
 
 _APPLY_SECONDS: Final = 2
-"""How long the candidate gets to catch up. It must be less than `managed.ANSWER`."""
 
 
 def planned_steps(servers: Servers, target: Address, former: Address, lag: float | None) -> list[Step]:
     """Return the steps that would replace `former` with `target`. `lag`: seconds that the log is behind the source.
-
     A step has a duration only if it can be measured without changing anything.
     """
     begun = time.monotonic()

@@ -11,7 +11,9 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from kingbus_node.config import SourceSettings
-from kingbus_node.failover.managed import Look, ManagedServer
+from kingbus_node.failover.server.base import ManagedServer
+from kingbus_node.failover.server.connect import connect_admin
+from kingbus_node.failover.server.status import Look
 from kingbus_node.source.connection import Line, QueryError
 from kingbus_node.source.errors import SourceError
 from kingbus_node.util.addresses import Address
@@ -21,18 +23,13 @@ logger = logging.getLogger(__name__)
 
 _INTERVAL: Final = 1.0
 _SELDOM: Final = 20.0
-"""Seconds between checks of the replication account's privileges."""
 _FRESH: Final = 10.0
 """Seconds after which a poll is stale. This allows for a slow poll in progress."""
-
-
 _NOT_YET: Final = "has not been polled yet"
 
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """The last successful poll of a server."""
-
     look: Look | None = None
     error: str | None = _NOT_YET  # why polling has failed since then
     at: float = 0.0  # when the poll began, as `time.monotonic`
@@ -44,7 +41,6 @@ class Seen:
 
     @property
     def failed(self) -> bool:
-        """Whether the last attempt to poll the server failed."""
         return self.error is not None and self.error != _NOT_YET
 
     @property
@@ -84,9 +80,7 @@ class _Watch:
         while not self._closed:
             try:
                 if server is None:
-                    server = ManagedServer.connect(
-                        self._endpoint, self._settings, self._uuid, self._closing, self._line.opened
-                    )
+                    server = connect_admin(self._endpoint, self._settings, self._uuid, self._closing, self._line.opened)
                     checked, filters = 0.0, None
                 begun = time.monotonic()
                 if begun - checked > _SELDOM:
@@ -127,7 +121,7 @@ class _Watch:
         """Return the binlog filters, or None to retry later. The query may hang, so it gets its own connection."""
         if look.waits and look.executed == (self.seen.look or look).executed:
             return None
-        with contextlib.suppress(SourceError), ManagedServer.connect(self._endpoint, self._settings, self._uuid) as own:
+        with contextlib.suppress(SourceError), connect_admin(self._endpoint, self._settings, self._uuid) as own:
             return own.binlog_filters()
         return None
 
@@ -154,10 +148,8 @@ class Watching:
 
     @property
     def seen(self) -> Mapping[Address, Seen]:
-        """The last poll of each server, in configuration order."""
         return {endpoint: watch.seen for endpoint, watch in self._watches.items()}
 
     def close(self) -> None:
-        """Stop polling."""
         for watch in self._watches.values():
             watch.close()

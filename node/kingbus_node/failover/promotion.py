@@ -1,6 +1,4 @@
-"""The steps of a promotion: make the old source read-only, switch to the candidate and make it writable, then make the
-old source a replica. `controller.controller` has the rules.
-"""
+"""The steps of a switchover (the source is up) or a failover (it is not). `failover.controller` has the rules."""
 
 from __future__ import annotations
 
@@ -13,9 +11,10 @@ from http import HTTPStatus
 from typing import Final
 
 from kingbus_node.cluster.leader_term import Reign
-from kingbus_node.failover.managed import COMMITS, LOCKED, Door, ManagedServer
 from kingbus_node.failover.protection import listed, why_not_replica
 from kingbus_node.failover.rejoin import rejoin
+from kingbus_node.failover.server.base import COMMITS, LOCKED, ManagedServer
+from kingbus_node.failover.server.status import Door
 from kingbus_node.failover.state import (
     FACT_EVENTS,
     FACT_FINISHED,
@@ -48,8 +47,6 @@ _ACKNOWLEDGED: Final = 30.0
 
 @dataclass(slots=True)
 class Progress:
-    """The progress of a promotion."""
-
     former: Address | None = None  # the source when the promotion began; an earlier request may have changed it
     steps: list[Step] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
@@ -62,7 +59,6 @@ class Progress:
 
     @contextlib.contextmanager
     def step(self, text: str, server: str | None = None) -> Iterator[None]:
-        """Log a step and record its duration."""
         begun, self.now = time.monotonic(), text
         logger.info("promotion: %s", text)
         yield
@@ -113,8 +109,8 @@ class Promoting:
                 self._take(reign, target, server, progress)
 
     def _end(self, reign: Reign, wanted: Promotion, source: Address, server: ManagedServer, progress: Progress) -> bool:
-        """Stop writes on the source and wait until the log has them all. `server` is the candidate. Return False if the
-        source is unreachable, or has transactions that did not reach the log.
+        """Stop writes on the source for a switchover, and wait until the log has them all. `server` is the candidate.
+        Return False, for a failover, if the source is unreachable or has transactions that did not reach the log.
         """
         seen = self._servers.seen.get(source)
         if seen is not None and not seen.failed:  # do not wait again for an unreachable source
@@ -164,7 +160,7 @@ class Promoting:
     ) -> bool:
         """Make the source read-only and wait for its last transactions. Return whether they all reached the log."""
         if (now := former.look()).door is Door.OPEN:  # otherwise it is already fenced or read-only
-            if self._servers.reads(source):  # otherwise all its commits hang, which the promotion will resolve
+            if self._servers.reads(source):  # otherwise its commits hang until the promotion
                 _await_long_writes(source, former)
             self._servers.note(reign, {FACT_OPENED: {"server": str(source), "closing": True}, **events_of(now)})
         progress.closed = time.monotonic()
@@ -247,7 +243,7 @@ class Promoting:
             finished: dict[str, Json] = {}
             if wanted is not None:
                 finished[FACT_FINISHED] = [wanted.number, wanted.to, wanted.former, int(time.time())]
-            self._servers.note(reign, finished, over=wanted)  # last, so that a new leader would still enable the events
+            self._servers.note(reign, finished, over=wanted)  # last: a new leader must enable events
 
     def _await_acknowledged(self, reign: Reign, target: Address, server: ManagedServer) -> None:
         ends, asked = time.monotonic() + _ACKNOWLEDGED, False
@@ -284,7 +280,6 @@ class Promoting:
 
 
 def blocked(source: Address, sessions: str) -> str:
-    """Return the message for a switchover that these sessions block."""
     return f"{source} cannot be made read-only because of {sessions}. Let that finish or KILL it, and try again"
 
 

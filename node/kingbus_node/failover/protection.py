@@ -12,9 +12,9 @@ from typing import Final, Literal
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet
-from kingbus_node.failover.managed import BEGINS_CLOSED, Door, Look, Upstream
 from kingbus_node.failover.monitor import Seen
-from kingbus_node.source.resume import never_logged
+from kingbus_node.failover.server.status import BEGINS_CLOSED, Door, Look, Upstream
+from kingbus_node.source.metadata import never_logged
 from kingbus_node.store.state import FACT_CLUSTER_UUID, LogState
 from kingbus_node.util.addresses import Address
 
@@ -71,9 +71,7 @@ class Candidate:
 def troubles_of_candidate(
     endpoint: Address, seen: Seen, state: LogState, behind: ExecutedSet | None, server_id: int
 ) -> Iterator[str]:
-    """Yield the reasons why a server cannot be promoted now.
-    `behind` is the log's GTID set of a while ago. `server_id` is the one that the cluster shows to replicas.
-    """
+    """Yield why a server cannot be promoted. `behind`: the log's earlier GTIDs. `server_id`: as replicas see it."""
     look = seen.present
     if look is None:
         yield f"cannot be polled: {seen.error}" if seen.failed else seen.error or "is not responding"
@@ -148,7 +146,6 @@ def is_same_boot(one: int, other: int) -> bool:
 
 
 def listed(state: LogState, name: str) -> list[str]:
-    """Return a metadata value that is a list of names."""
     found = state.facts.get(name)
     return [str(one) for one in found] if isinstance(found, list) else []
 
@@ -184,7 +181,6 @@ def troubles_of_source(source: Address, seen: Seen, state: LogState) -> Iterator
 def troubles(
     source: Address, servers: Mapping[Address, Seen], candidates: Sequence[Candidate], state: LogState
 ) -> Iterator[str]:
-    """Yield all reasons why the source is not protected."""
     yield from troubles_of_source(source, servers.get(source, Seen()), state)
     if not candidates:
         yield "no candidate can be promoted: add one to source.failover.candidates"

@@ -17,15 +17,15 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.leader_term import Reign
-from kingbus_node.failover.managed import Door, Look
 from kingbus_node.failover.promotion import Progress, Promoting
 from kingbus_node.failover.protection import FACT_LACK, listed, why_open
+from kingbus_node.failover.server.status import Door, Look
 from kingbus_node.failover.state import FACT_NEXT, Promotion, events_of
 from kingbus_node.failover.topology import Servers
 from kingbus_node.ingest.manager import LeaderWork
 from kingbus_node.source.errors import Refused, SourceError
+from kingbus_node.source.metadata import known_identity
 from kingbus_node.source.reader import SourceState
-from kingbus_node.source.resume import known_identity
 from kingbus_node.source.settings import accepted_missing, is_stopped
 from kingbus_node.store.entry import Json
 from kingbus_node.store.state import FACT_OPENED, FACT_PROTECTED
@@ -52,7 +52,6 @@ class Minding:
         promoting: Promoting,
         begin: Callable[[Reign, Promotion], object],
     ) -> None:
-        """`begin` commits a promotion request."""
         self._servers = servers
         self._cluster = cluster
         self._work = work
@@ -131,7 +130,7 @@ class Minding:
         with self._servers.changing(endpoint) as server:
             look = server.look()
             self._servers.note_beginning(reign, endpoint, look)
-            time.sleep(_SENT)  # a replica may already have a transaction that this node is about to see committed
+            time.sleep(_SENT)  # a replica may have a transaction that is about to commit here
             reign.check()
             if self._fits(endpoint, look):
                 return
@@ -153,7 +152,6 @@ class Minding:
             server.let_read(self._servers.until())
 
     def _fits(self, endpoint: Address, look: Look) -> bool:
-        """Return whether a server other than the source has the correct access mode."""
         if endpoint in self._full:
             return False
         if look.identity == known_identity(self._servers.state):
@@ -196,7 +194,6 @@ class Minding:
         self._servers.note_upstream(reign)
 
     def note_protection(self, reign: Reign) -> None:
-        """Update `FACT_PROTECTED` from the last poll of the source."""
         source = self._servers.source()
         look = self._servers.look(source)
         known = self._servers.protected()
@@ -204,7 +201,7 @@ class Minding:
             return  # keep the state from when it was last reachable
         former, told = self._unacknowledged
         self._unacknowledged = str(source), look.unacknowledged
-        has_lapsed = former == str(source) and look.unacknowledged > told  # semi-sync lapsed between two polls
+        has_lapsed = former == str(source) and look.unacknowledged > told  # between two polls
         sure = str(source) in known and not has_lapsed
         opens = why_open(source, look, self._servers.state)
         safe = not look.lapses and not opens and (sure or (self._servers.reads(source) and not self._servers.own(look)))
@@ -276,9 +273,7 @@ class Minding:
         return None, silent
 
     def _reaches(self, question: object) -> object:
-        """Handle another node's reachability request, for managed servers only. Return whether the server responds with
-        the source's identity, or the error text if it refuses the login.
-        """
+        """Return whether a managed server responds with the source's identity, or the error if it refuses the login."""
         servers = {str(one): one for one in self._servers.settings().servers}
         endpoint = servers.get(str(question))
         if endpoint is None:

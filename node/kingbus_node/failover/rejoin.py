@@ -5,21 +5,20 @@ from __future__ import annotations
 from http import HTTPStatus
 
 from kingbus_node.cluster.leader_term import Reign
-from kingbus_node.failover.managed import LOCKED, Look, ManagedServer, Upstream
 from kingbus_node.failover.protection import why_not_replica
+from kingbus_node.failover.server.base import LOCKED, ManagedServer
+from kingbus_node.failover.server.status import Look, Upstream
 from kingbus_node.failover.topology import Servers
 from kingbus_node.serve.users import clear_password
 from kingbus_node.source.connection import QueryError
-from kingbus_node.source.resume import known_identity
+from kingbus_node.source.metadata import known_identity
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import Declined
 
 
 def rejoin(servers: Servers, reign: Reign, endpoint: Address, server: ManagedServer) -> None:
-    """Make the server a read-only replica of the cluster. Raises Declined, for instance for errant transactions.
-
-    An old source is fenced first, as it would be anyway. Any other server is changed only after all checks passed,
-    and keeps its clients.
+    """Make the server a read-only replica of the cluster. Raises `Declined`, for instance for errant transactions.
+    An old source is fenced first. Any other server keeps its clients, and is changed only after all checks passed.
     """
     reign.check()
     look = server.look()

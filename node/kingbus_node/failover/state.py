@@ -7,14 +7,13 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus_node.config import Config
-from kingbus_node.failover.managed import Look
 from kingbus_node.failover.protection import Candidate, Protection
+from kingbus_node.failover.server.status import Look
 from kingbus_node.source import settings
 from kingbus_node.store.entry import Json
 from kingbus_node.store.state import FACT_OPENED, FACT_PROMOTION
 
 FACT_PROMOTIONS: Final = "promotions"
-"""The number of promotions requested so far."""
 FACT_NEXT: Final = "next_sources"
 """Servers that were about to become the source since one was last made writable. If the metadata names one of them as
 the source, it must be made writable, whatever happened to its promotion.
@@ -41,7 +40,6 @@ class Promotion:
 
     @classmethod
     def of(cls, facts: Mapping[str, Json]) -> Promotion | None:
-        """Return the promotion in progress, if any."""
         match facts.get(FACT_PROMOTION):
             case {"number": int(number), "to": str(to), "former": str(former), **more}:
                 return cls(number, to, former, more.get("lossy") is True, more.get("automatic") is True)
@@ -50,7 +48,6 @@ class Promotion:
 
     @property
     def fact(self) -> dict[str, Json]:
-        """The value that is stored under `FACT_PROMOTION`."""
         told: dict[str, Json] = {"number": self.number, "to": self.to, "former": self.former}
         return told | {"lossy": self.lossy, "automatic": self.automatic}
 
@@ -103,7 +100,6 @@ class Primary:
 
 
 def events_of(source: Look) -> dict[str, Json]:
-    """Return the cluster metadata about a writable source's scheduled events."""
     resting: dict[str, Json] = {} if source.resting is None else {FACT_RESTING: [*source.resting] or None}
     return {FACT_EVENTS: source.events or None, **resting}
 

@@ -13,7 +13,6 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.leader_term import Reign
 from kingbus_node.config import Config, SourceSettings
-from kingbus_node.failover.managed import FILTERED, Look, ManagedServer, Upstream
 from kingbus_node.failover.monitor import Seen, Watching
 from kingbus_node.failover.protection import (
     FACT_BEGIN_CLOSED,
@@ -26,13 +25,17 @@ from kingbus_node.failover.protection import (
     listed,
     troubles_of_candidate,
 )
+from kingbus_node.failover.server.base import ManagedServer
+from kingbus_node.failover.server.connect import connect_admin
+from kingbus_node.failover.server.status import FILTERED, Look, Upstream
 from kingbus_node.failover.state import FACT_UPSTREAM, Promotion
 from kingbus_node.ingest.manager import LeaderWork
 from kingbus_node.raft.errors import DeadlineError
+from kingbus_node.source.metadata import known_identity, never_logged
 from kingbus_node.source.reader import SourceState
-from kingbus_node.source.resume import ReadableLog, known_identity, never_logged
 from kingbus_node.source.settings import first_endpoint, managed
 from kingbus_node.store.entry import Json
+from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.state import FACT_CLUSTER_UUID, FACT_PROMOTION, FACT_PROTECTED, LogState
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import Declined
@@ -42,7 +45,6 @@ _LOOKS: Final = 3.0
 _MARK: Final = 2.0
 _BEHIND: Final = 10.0
 WRITTEN: Final = 10.0
-"""Timeout in seconds for committing a change of the cluster metadata."""
 
 
 class Servers:
@@ -60,7 +62,6 @@ class Servers:
 
     @property
     def state(self) -> LogState:
-        """The current state of the log."""
         return self._log.state
 
     @property
@@ -70,7 +71,6 @@ class Servers:
 
     @property
     def looks(self) -> bool:
-        """Whether Kingbus polls the servers."""
         return self.manages or self.config.source.failover.admin_user_file is not None
 
     @property
@@ -92,11 +92,9 @@ class Servers:
             watching.close()
 
     def source(self) -> Address:
-        """Return the current source, according to the cluster metadata."""
         return first_endpoint(self.config, self.state.facts)
 
     def settings(self) -> SourceSettings:
-        """Return the current connection settings. Raises ConfigError."""
         return managed(self.config, self.state.facts)
 
     def uuid(self) -> str:
@@ -105,7 +103,7 @@ class Servers:
 
     def connect(self, endpoint: Address) -> ManagedServer:
         """Open an admin connection that is used only for queries."""
-        return ManagedServer.connect(endpoint, self.settings(), self.uuid())
+        return connect_admin(endpoint, self.settings(), self.uuid())
 
     @contextlib.contextmanager
     def changing(self, endpoint: Address) -> Iterator[ManagedServer]:
@@ -142,12 +140,11 @@ class Servers:
         return None if seen is None or self._is_old(endpoint, seen) else seen.present
 
     def own(self, look: Look) -> str:
-        """Return the server's transactions that are not in the log, as text."""
+        """Return the server's errant transactions: those that are not in the log, as text."""
         state = self.state
         return "" if state.executed is None else look.own(state.executed, never_logged(state))
 
     def reads(self, source: Address) -> bool:
-        """Return whether the cluster is acknowledging this server's commits."""
         now = self._work.status()
         return now.state is SourceState.CONNECTED and now.endpoint == source and now.semi_sync
 
@@ -175,7 +172,6 @@ class Servers:
             self._note_boot(reign, endpoint, look)
 
     def _note_boot(self, reign: Reign, endpoint: Address, look: Look) -> None:
-        """Keep `FACT_BOOTS` up to date."""
         stored = self.state.facts.get(FACT_BOOTS)
         boots = dict(stored) if isinstance(stored, dict) else {}
         known = boots.pop(str(endpoint), None)
@@ -188,7 +184,6 @@ class Servers:
         self.note(reign, {FACT_BOOTS: boots or None})
 
     def warnings(self) -> list[str]:
-        """Return what cannot be verified about the servers."""
         return [
             f"{endpoint} takes no setting from an option file. If it runs with --no-defaults, it will be writable "
             "after a crash: restart it without that option"
@@ -197,7 +192,6 @@ class Servers:
         ]
 
     def is_detached(self, look: Look) -> bool:
-        """Return whether a server does not replicate, or has errant transactions."""
         return look.upstream is None or bool(self.own(look))
 
     def needs_fencing(self, endpoint: Address, look: Look) -> bool:
@@ -205,7 +199,6 @@ class Servers:
         return self.is_detached(look) and self.was_source(endpoint, look)
 
     def replicates_here(self, look: Look) -> bool:
-        """Return whether a server replicates from this cluster without problems."""
         return look.upstream is not None and self._is_here(look.upstream) and not look.upstream.trouble
 
     def note_upstream(self, reign: Reign) -> None:
@@ -231,7 +224,6 @@ class Servers:
         return next((look.upstream for look in looks if look is not None and self._is_here(look.upstream)), None)
 
     def candidates(self) -> list[Candidate]:
-        """Return every server except the source, with the reasons why it cannot be promoted."""
         seen, source, state = self.seen, self.source(), self.state
         old = self.held_before(time.monotonic() - _BEHIND)
         found = []
@@ -258,15 +250,12 @@ class Servers:
             time.sleep(_GLANCE)
 
     def protected(self) -> list[str]:
-        """Return the servers in `FACT_PROTECTED`."""
         return listed(self.state, FACT_PROTECTED)
 
     def protected_with(self, server: Address) -> list[Json]:
-        """Return the value of `FACT_PROTECTED` with `server` added."""
         return [*dict.fromkeys([*self.protected(), str(server)])]
 
     def is_protected(self) -> bool:
-        """Return whether the source is in `FACT_PROTECTED`."""
         return str(self.source()) in self.protected()
 
     def loss(self, source: Address) -> str | None:
@@ -279,7 +268,6 @@ class Servers:
         return self.lost(source)
 
     def lost(self, source: Address) -> str:
-        """Describe what may be lost with an unreachable source that was not protected."""
         held = self.state.executed
         return (
             f"{source} is unreachable and was not protected when it was last seen: transactions that it committed "

@@ -35,29 +35,16 @@ from kingbus_node.cluster.metadata import Facts
 from kingbus_node.config import Config, ConfigError, SourceSettings
 from kingbus_node.ingest.source_probe import Witness
 from kingbus_node.ingest.variable_refresh import VariableRefresher
-from kingbus_node.raft.errors import (
-    ConsensusClosedError,
-    ConsensusError,
-    DeadlineError,
-    NotLeaderError,
-    UndecidedError,
-)
+from kingbus_node.raft.errors import ConsensusClosedError, ConsensusError, DeadlineError, NotLeaderError, UndecidedError
 from kingbus_node.raft.expected_cluster import went_on
 from kingbus_node.source.checks import Replica
 from kingbus_node.source.commit_monitor import CommitMonitor
+from kingbus_node.source.metadata import FACT_SEMI_SYNC, known_identity
 from kingbus_node.source.reader import SourceReader, SourceState, SourceStatus
-from kingbus_node.source.resume import FACT_SEMI_SYNC, ReadableLog, known_identity
-from kingbus_node.source.settings import (
-    Switch,
-    effective,
-    first_endpoint,
-    ignored,
-    is_seeded,
-    is_stopped,
-    seed,
-)
+from kingbus_node.source.settings import Switch, effective, first_endpoint, ignored, is_seeded, is_stopped, seed
 from kingbus_node.source.variables import row_logging_warnings
 from kingbus_node.store.entry import Entry, Json, Kind
+from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.store.state import FACT_CLUSTER_UUID, FACT_PROMOTION, FACT_PROTECTED, FACT_SETTINGS, FACT_UNTOLD
 from kingbus_node.util.backoff import Backoff
@@ -70,9 +57,7 @@ _LOOK: Final = 0.05
 REFUSING: Final = 3.0
 """Seconds of refusals after which a switch to a new source is abandoned."""
 SILENT: Final = 15.0
-"""Seconds to wait for the first events from a new source."""
 _LASTED: Final = 10.0
-"""Seconds of running after which the retry backoff is reset."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,7 +71,6 @@ class _Totals:
     acks: int = 0
 
     def after(self, reader: SourceReader) -> _Totals:
-        """Return these totals plus the counters of `reader`."""
         now = reader.status()
         return _Totals(
             self.events + now.events,
@@ -119,7 +103,6 @@ class LeaderWork:
         self._has_quorum = has_quorum
         self._monitor = CommitMonitor(self._monitored)
         self.facts = Facts(log)
-        """The interface through which all components change the cluster metadata."""
         self._config = config
         self._log = log
         self._cluster_id = cluster_id
@@ -142,7 +125,6 @@ class LeaderWork:
         self._thread = threading.Thread(target=self._run, name="leader-work", daemon=True)
 
     def start(self) -> None:
-        """Start the manager's thread and the commit monitor."""
         self._thread.start()
         self._monitor.start()
 
@@ -179,7 +161,6 @@ class LeaderWork:
 
     def pause(self, reign: Reign, timeout: float) -> bool:
         """Pause replication until `resume` or the end of the term. Return True once all that was read is committed.
-
         After `timeout` seconds, resume and return False. Raises `NotLeaderError`.
         """
         deadline = time.monotonic() + timeout
@@ -212,7 +193,6 @@ class LeaderWork:
             return True
 
     def resume(self) -> None:
-        """Resume replication."""
         with self._changed:
             self._paused = self._attempt = None
             self._restart = True
@@ -286,14 +266,11 @@ class LeaderWork:
             return None
 
     def source_clock(self, seconds: float) -> float | None:
-        """Return `Witness.clock`, or None if this node has no running reader."""
         reading = self._witness
         return None if reading is None else reading[1].clock(seconds)
 
     def committed(self, index: int) -> None:
-        """Report that entries up to `index` are committed.
-        Call it in the Raft thread, like `lead`, so that a reader sees only the commits of its own term.
-        """
+        """Report commits up to `index`. Call it in the Raft thread, so that a reader sees only those of its term."""
         if self._due:
             self._look_again(index)
         reader, reign = self._reader, self._reign
@@ -330,7 +307,6 @@ class LeaderWork:
 
     def _monitored(self) -> SourceSettings | None:
         """Return how to reach the source, if this node is to watch it for waiting commits.
-
         The leader watches a source that uses semi-sync. Without a quorum there is no leader, so every node does.
         """
         if self._reign is None and self._has_quorum():
@@ -365,7 +341,6 @@ class LeaderWork:
                 self._back_off(reign, backoff.next())
 
     def _next_reign(self) -> Reign | None:
-        """Wait for a leader term and return it. Return None on shutdown."""
         with self._changed:
             self._changed.wait_for(lambda: self._closing or self._reign is not None)
             return None if self._closing else self._reign
@@ -452,7 +427,7 @@ class LeaderWork:
         opened = self._log.state.open_index
         if opened is not None:
             logger.info("cancelling the unfinished transaction that begins with entry %d", opened)
-            self._propose_and_wait(reign, Entry(Kind.CANCEL))
+            self._await(reign, reign.propose([Entry(Kind.CANCEL)]))
 
     def _agree(self, reign: Reign) -> str:
         """Propose any missing initial metadata, and return the cluster's server_uuid."""
@@ -484,10 +459,6 @@ class LeaderWork:
         if not is_seeded(facts):
             missing[FACT_SETTINGS] = seed(self._config)
         return missing
-
-    def _propose_and_wait(self, reign: Reign, entry: Entry) -> None:
-        """Propose, and wait until it is committed."""
-        self._await(reign, reign.propose([entry]))
 
     def _await(self, reign: Reign, index: int) -> None:
         while not reign.wait_committed(index, time.monotonic() + 0.5):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from dataclasses import dataclass
 from functools import partial
 
@@ -17,9 +17,10 @@ from kingbus_node.config import SourceSettings
 from kingbus_node.source.checks import Replica, SourceFacts, dump_beside, introduce, with_oldest
 from kingbus_node.source.connection import QueryError, SourceConnection
 from kingbus_node.source.errors import Disconnected, Refused, SourceError
-from kingbus_node.source.gtid_reuse import given_again
-from kingbus_node.source.resume import ReadableLog, lacking, position_in, purged_at, purged_behind
+from kingbus_node.source.gtid_gaps import lacking, position_in, purged_at, purged_behind
+from kingbus_node.source.gtid_reuse import find_reused_gtid
 from kingbus_node.store.errors import StoreError
+from kingbus_node.store.readable import ReadableLog
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 
@@ -39,20 +40,14 @@ class LogEnd:
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """The result of checking a candidate source.
-
-    :param lacking: GTIDs that the log has and the server lacks, as text; '' for none
-    :param position: the server's position in the log, for MariaDB
-    :param purged: GTIDs that the server has purged and the log lacks, as text; '' if there are none or it is unknown
-    """
+    """The result of checking a candidate source."""
 
     endpoint: Address
     facts: SourceFacts
-    lacking: str
-    purged: str
-    position: str = ""
-    without_gtid: str = ""
-    """The position of the server's first transaction without a GTID after the end of the log; '' for none."""
+    lacking: str  # GTIDs that the log has and the server lacks
+    purged: str  # GTIDs that the server has purged and the log lacks; '' if there are none or it is unknown
+    position: str = ""  # the server's position in the log, for MariaDB
+    without_gtid: str = ""  # the position of its first transaction without a GTID after the end of the log
 
 
 def survey(
@@ -65,8 +60,7 @@ def survey(
     place: LogEnd | None = None,
 ) -> Survey:
     """Check the first endpoint that responds. `flavor`, `held`: the log's flavor and GTIDs; None if it is empty.
-    `deleted`: see `resume.lacking`. `untold`: see `resume.never_logged`. `place`: the end of the log.
-
+    `deleted`: see `lacking`. `untold`: see `never_logged`. `place`: the end of the log.
     Raises Disconnected if none responds, or Refused if the server cannot be a source for this log at all.
     """
     failures: list[str] = []
@@ -81,19 +75,16 @@ def survey(
         purged = _purged(held, facts, untold or GtidSet())
         lacks = lacking(held, facts, deleted=deleted)
         return Survey(endpoint, facts, lacks, purged, position_in(held, facts), without_gtid)
-    raise Disconnected(_joined(failures))
+    raise Disconnected(failures[0] if len(failures) == 1 else "no endpoint is reachable: " + "; ".join(failures))
 
 
 def _ask(
     endpoint: Address, settings: SourceSettings, replica: Replica, flavor: Flavor | None, place: LogEnd | None
 ) -> tuple[SourceFacts, str]:
-    connection = SourceConnection.open(endpoint, settings, Wakeup())
-    try:
+    with contextlib.closing(SourceConnection.open(endpoint, settings, Wakeup())) as connection:
         facts = with_oldest(connection, introduce(connection, settings, replica, _HEARTBEAT, flavor))
         same = place is not None and facts.flavor is Flavor.MYSQL and facts.identity == place.identity
         return facts, _without_gtid(connection, place) if place is not None and same else ""
-    finally:
-        connection.close()
 
 
 def _without_gtid(connection: SourceConnection, place: LogEnd) -> str:
@@ -112,13 +103,12 @@ def _without_gtid(connection: SourceConnection, place: LogEnd) -> str:
 
 
 def reused(log: ReadableLog, settings: SourceSettings, replica: Replica, found: Survey) -> str:
-    """Return a GTID that the server has reused, or '': see `likeness.given_again`."""
     if found.facts.flavor is not Flavor.MYSQL:
         return ""
     wakeups, flavor = (Wakeup(), Wakeup()), found.facts.flavor
     open_dump = partial(dump_beside, found.endpoint, settings, replica, _HEARTBEAT, flavor, wakeups)
     try:
-        return given_again(log, found.facts, replica.server_id, open_dump)
+        return find_reused_gtid(log, found.facts, replica.server_id, open_dump)
     except (SourceError, BinlogError, StoreError) as error:
         logger.info("cannot check whether %s has reused GTIDs: %s", found.endpoint, error)
         return ""
@@ -130,7 +120,3 @@ def _purged(held: ExecutedSet, facts: SourceFacts, untold: GtidSet) -> str:
     if isinstance(held, MariadbState) and isinstance(facts.purged, MariadbState):
         return purged_behind(held, purged_at(held, facts))
     return ""
-
-
-def _joined(failures: Sequence[str]) -> str:
-    return failures[0] if len(failures) == 1 else "no endpoint is reachable: " + "; ".join(failures)

@@ -29,11 +29,12 @@ from kingbus_node.config import SourceSettings
 from kingbus_node.source.checks import IDENTITY_VARIABLES, clock_offset_of, gtid_position
 from kingbus_node.source.connection import Line, QueryError, SourceConnection
 from kingbus_node.source.errors import Refused, SourceError
+from kingbus_node.source.metadata import known_identity
 from kingbus_node.source.names import split
 from kingbus_node.source.reader import SourceReader, SourceState, SourceStatus
-from kingbus_node.source.resume import ReadableLog, known_identity
 from kingbus_node.source.settings import accepted_missing
 from kingbus_node.store.entry import Json
+from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.state import FACT_SOURCE, FACT_UNTOLD, LogState
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
@@ -43,7 +44,6 @@ T = TypeVar("T")
 logger = logging.getLogger(__name__)
 
 _STEP: Final = 0.01
-"""Seconds between polls of the log's position."""
 
 
 Place = tuple[str, int]
@@ -83,9 +83,7 @@ class Witness:
                 self._lock.release()
 
     def level(self, seconds: float) -> int | None:
-        """Wait until the log has everything that the source's binlog has now, and return that committed index.
-        Returns None if this cannot be established within `seconds`.
-        """
+        """Wait up to `seconds` until the log has all that the source's binlog has now. Return that index, or None."""
         deadline = time.monotonic() + seconds
         reader = self._reader
         now, connection = reader.status(), reader.connections
@@ -198,7 +196,6 @@ class Witness:
 
 
 def _end(connection: SourceConnection) -> Place:
-    """Return the current end of the source's binlog."""
     try:
         rows = connection.query("SHOW BINARY LOG STATUS")
     except QueryError:  # MariaDB, and MySQL before 8.2
@@ -215,7 +212,7 @@ def _purged(connection: SourceConnection) -> GtidSet:
 
 def _forgotten(state: LogState, connection: SourceConnection) -> Json:
     """Return ``untold`` with newly missing domains added. None is removed: a replica that may omit a domain once may
-    also omit it after a source switch. `resume.still_untold` is the exception.
+    also omit it after a source switch. `still_untold` is the exception.
     """
     known, fact = state.facts.get(FACT_UNTOLD), state.facts.get(FACT_SOURCE)
     forgotten = dict(known) if isinstance(known, dict) else {}

@@ -7,8 +7,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
+from kingbus_node.source.metadata import FACT_SEMI_SYNC
 from kingbus_node.source.reader import SourceState, SourceStatus
-from kingbus_node.source.resume import FACT_SEMI_SYNC
 from kingbus_node.source.settings import is_stopped, wants_semi_sync
 from kingbus_node.source.variables import row_logging_warnings
 from kingbus_node.store.entry import Json
@@ -68,10 +68,7 @@ class SourceDetails:
 
 
 def source_view(now: SourceStatus, state: LogState, *, leads: bool) -> Source:
-    """Return the state of replication and the committed binlog position.
-
-    A node that is not the leader has no source connection, so values from its earlier terms are omitted.
-    """
+    """Return the state of replication and the committed position. A non-leader omits values from its past terms."""
     wanted = state.facts.get(FACT_SEMI_SYNC) is True and wants_semi_sync(state.facts)
     connected = now.state is SourceState.CONNECTED
     return Source(
@@ -100,7 +97,6 @@ def _source_state(now: SourceStatus, state: LogState, *, leads: bool) -> StateNa
 
 
 def settings_view(shown: Mapping[str, Json]) -> SourceSettings:
-    """Convert the stored settings, in the format of `source.settings`, to their API view."""
     tls, retry, endpoints, compression = shown["tls"], shown["retry"], shown["endpoints"], shown["compression"]
     return SourceSettings(
         endpoints=[str(endpoint) for endpoint in endpoints] if isinstance(endpoints, list) else [],

@@ -32,18 +32,18 @@ from kingbus_node.source import settings
 from kingbus_node.source.checks import OWN_REPLICA, Replica
 from kingbus_node.source.errors import Disconnected, LateError, SourceError
 from kingbus_node.source.errors import Refused as SourceRefused
-from kingbus_node.source.resume import ReadableLog, forgotten, known_identity, never_logged
+from kingbus_node.source.gtid_gaps import forgotten
+from kingbus_node.source.metadata import known_identity, never_logged
 from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import UnknownLogError
+from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.state import FACT_CLUSTER_UUID, FACT_OPENED, FACT_SETTINGS, LogState
 from kingbus_node.util.errors import Declined
 
 logger = logging.getLogger(__name__)
 
 PATIENCE: Final = 60.0
-"""Timeout in seconds for a command to commit."""
 CATCH_UP: Final = 30.0
-"""Seconds that a new source may take to catch up with the old one."""
 STUCK: Final = 3.0
 """Seconds without progress after which the wait for the new source ends."""
 MOMENT: Final = 2.0
@@ -95,7 +95,6 @@ class Switching:
         work: LeaderWork,
         replicas: Callable[[], Iterable[ReplicaReport]] = tuple,
     ) -> None:
-        """`replicas`: returns the replicas connected to this node."""
         self.turn = Turn()
         self._config = config
         self._log = log
@@ -140,9 +139,7 @@ class Switching:
 
     @contextlib.contextmanager
     def left(self, reign: Reign) -> Iterator[None]:
-        """Pause the reader, with everything that it has read committed. It resumes if the block raises an error; after
-        a successful `take`, it is already reading from the new source.
-        """
+        """Pause the reader once all that it has read is committed. It resumes after an error, or through `take`."""
         if not self._work.pause(reign, PATIENCE):
             raise DeadlineError("events from the current source are not committed yet: check that there is a quorum")
         try:
@@ -206,7 +203,8 @@ class Switching:
                     missing=found.purged,
                 )
             if not found.lacking or force:
-                _warn(found)
+                if found.lacking:
+                    logger.warning("forcing the switch to %s, although it lacks %s", found.endpoint, found.lacking)
                 return found
             now = time.monotonic()
             if now - moved >= STUCK or now - begun >= CATCH_UP:
@@ -270,11 +268,6 @@ def explained() -> Iterator[None]:
         raise undecided(str(error)) from error
     except ConsensusError as error:
         raise Declined(HTTPStatus.SERVICE_UNAVAILABLE, str(error)) from error
-
-
-def _warn(found: Survey) -> None:
-    if found.lacking:
-        logger.warning("forcing the switch to %s, although it lacks %s", found.endpoint, found.lacking)
 
 
 def _place(state: LogState) -> LogEnd | None:

@@ -70,7 +70,6 @@ class VariableRefresher:
         self._latest: SourceVariables | None = None
 
     def start(self, status: Callable[[], SourceStatus]) -> None:
-        """Start polling. `status` is the source reader's."""
         threading.Thread(target=self._run, args=(status,), name="source-variables", daemon=True).start()
 
     def refresh_now(self) -> None:

@@ -9,7 +9,7 @@ The main modules, from the wire up:
 `link`        the raw socket of a dump: non-blocking reads, and waits that another thread can interrupt
 `framing`     received bytes -> whole packets in their stored form, without semi-sync prefixes
 `batch`       packets -> log entries, cut at transaction boundaries, with positions checked
-`resume`      chooses the dump that continues the log, or refuses the source
+`resume`      chooses the dump that continues the log, or refuses the source (`gtid_gaps`, `gtid_reuse`)
 `reader`      the thread that runs all of this, reconnects, and reports its status
 
 `requests`, `framing` and `batch` do no I/O.

@@ -46,8 +46,9 @@ from kingbus_node.source.checks import SourceFacts
 from kingbus_node.source.entry_builder import Batch, FrameEvents, Pile, Piles, Tally
 from kingbus_node.source.errors import Diverged, StreamError
 from kingbus_node.source.framing import Frame, Framer
+from kingbus_node.source.gtid_reuse import came_again, sent_again
 from kingbus_node.source.names import comes_after, served_name
-from kingbus_node.source.resume import Plan, came_again, sent_again
+from kingbus_node.source.resume import Plan
 from kingbus_node.source.scalar import ScalarParser
 from kingbus_node.store.entry import MAX_NAME, WHOLE, Entry, Flag, Kind, Meta, SourceFile
 
@@ -66,18 +67,10 @@ _CRC32: Final = ChecksumAlgorithm.CRC32
 _DATA: Final = Kind.DATA
 
 _BEFORE_FILE: Final = (EventType.PREVIOUS_GTIDS, EventType.GTID_LIST)
+_HEARTBEATS: Final = (EventType.HEARTBEAT, EventType.HEARTBEAT_V2)
+_FILE_ENDS: Final = (EventType.ROTATE, EventType.STOP)
 _SPECIAL: Final = np.zeros(256, dtype=np.bool_)
-_SPECIAL[
-    [
-        EventType.ROTATE,
-        EventType.STOP,
-        EventType.FORMAT_DESCRIPTION,
-        EventType.HEARTBEAT,
-        EventType.HEARTBEAT_V2,
-        EventType.START_ENCRYPTION,
-        *_BEFORE_FILE,
-    ]
-] = True
+_SPECIAL[[*_FILE_ENDS, *_HEARTBEATS, *_BEFORE_FILE, EventType.FORMAT_DESCRIPTION, EventType.START_ENCRYPTION]] = True
 
 
 @dataclass(slots=True)
@@ -108,7 +101,6 @@ class Batcher:
         target: int = TARGET,
     ) -> None:
         """`repeated`: the bytes that the source sends again first (`resume.Overlap.chunks`), in a dump by position.
-
         `file_id`, `served`: the id and served name of the log's last file; 0 and None for an empty log.
         """
         self._framer = framer
@@ -165,12 +157,10 @@ class Batcher:
 
     @property
     def ready(self) -> bool:
-        """Whether there are finished entries."""
         return bool(self._piles.ready) and not self._awaits_base
 
     @property
     def waiting(self) -> bool:
-        """Whether there are whole transactions to collect."""
         return self._piles.waiting and not self._awaits_base
 
     def take_base(self) -> ExecutedSet | None:
@@ -244,7 +234,6 @@ class Batcher:
     # Parsing a frame
 
     def feed(self, frame: Frame) -> None:
-        """Process the packets of a frame."""
         if not len(frame.packets):
             return
         try:
@@ -324,7 +313,6 @@ class Batcher:
                 block.buffer[start : start + len(event)] = with_checksum(event[:-CHECKSUM_LENGTH])
 
     def _run(self, block: FrameEvents, low: int, high: int) -> None:
-        """Process events `low` to `high - 1`, none of which is special."""
         while low < high:
             if not self._file or self._announced is not None:
                 name = type_name(int(block.events.type[low]))
@@ -383,7 +371,6 @@ class Batcher:
     # Events that the log already holds
 
     def _repeat(self, block: FrameEvents, low: int, high: int, end_pos: int) -> None:
-        """Compare repeated events with the log, and drop them."""
         events = block.events
         if self._repeated is None and np.isin(events.type[low:high], GTID_EVENTS).any():
             raise self._diverged("the source sends new transactions at positions where the log has others")
@@ -540,7 +527,6 @@ class Batcher:
     # Special events
 
     def _special(self, block: FrameEvents, i: int, checked: bool) -> None:
-        """Process event `i`, which changes the position, is not stored, or needs parsing."""
         events = block.events
         kind, log_pos = int(events.type[i]), int(events.log_pos[i])
         artificial = bool(events.flags[i] & EventFlag.ARTIFICIAL)
@@ -553,12 +539,12 @@ class Batcher:
             self._drop(block, i)
         elif kind == EventType.FORMAT_DESCRIPTION:
             self._format(block, i, bytes(event))
-        elif kind in (EventType.HEARTBEAT, EventType.HEARTBEAT_V2):
+        elif kind in _HEARTBEATS:
             self._heartbeat(Heartbeat.parse(event, checked))
             self._drop(block, i)
         elif artificial or (kind == EventType.START_ENCRYPTION and not log_pos):
             self._drop(block, i)
-        elif kind in (EventType.ROTATE, EventType.STOP):
+        elif kind in _FILE_ENDS:
             self._cut_off(f"{self._file} ends within a transaction")
             self._run(block, i, i + 1)
             self._piles.close_whole(Flag.FILE_END)
@@ -625,7 +611,6 @@ class Batcher:
 
     def _begin_in_the_middle(self, block: FrameEvents, i: int, event: bytes, name: str, position: int) -> None:
         """Accept a file without its beginning: MariaDB 11.4 and later seek with the GTID index (MDEV-4991).
-
         The FORMAT_DESCRIPTION then arrives without its position, which is restored in the buffer.
         """
         if self._plan.connect_state is None or self._file:
@@ -641,7 +626,6 @@ class Batcher:
             self._skip_to = heartbeat.position
 
     def _learn_base(self, before: ExecutedSet) -> None:
-        """Record the GTIDs that precede the first file, from its PREVIOUS_GTIDS or GTID_LIST."""
         base = self._plan.base
         if isinstance(base, GtidSet) and isinstance(before, GtidSet):
             before = base | before
@@ -662,7 +646,6 @@ def _without_changes(event: bytes) -> bytes:
 
 
 def _executed_before(event: memoryview, checked: bool) -> ExecutedSet:
-    """Return the GTIDs in a PREVIOUS_GTIDS or GTID_LIST event."""
     if event[4] == EventType.GTID_LIST:
         return GtidList.parse(event, checked).state
     return PreviousGtids.parse(event, checked).gtids

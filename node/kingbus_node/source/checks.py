@@ -101,11 +101,6 @@ class SourceFacts:
         """The server's identity, whatever its address: "uuid:…", or "server_id:…" for MariaDB, which has no UUID."""
         return f"uuid:{self.server_uuid}" if self.flavor is Flavor.MYSQL else f"server_id:{self.server_id}"
 
-    @property
-    def number(self) -> tuple[int, ...]:
-        """The version as numbers: (9, 7, 4)."""
-        return version_number(self.version)
-
 
 def version_number(version: str) -> tuple[int, ...]:
     """Return the numbers that a version string starts with: (8, 4, 2) for ``8.4.2-log``."""
@@ -124,9 +119,7 @@ def introduce(
     connection: SourceConnection, settings: SourceSettings, replica: Replica, heartbeat: float, known: Flavor | None
 ) -> SourceFacts:
     """Check the source, register as its replica, and negotiate checksums, heartbeats and semi-sync.
-
-    `heartbeat`: the heartbeat period in seconds. `known`: the flavor of the log.
-    Raises Refused if the server cannot be the source, or Disconnected.
+    `heartbeat`: its period in seconds. `known`: the flavor of the log. Raises Refused or Disconnected.
     """
     with _understood(connection):
         return _introduce(connection, settings, replica, heartbeat, known)
@@ -134,7 +127,6 @@ def introduce(
 
 @contextlib.contextmanager
 def _understood(connection: SourceConnection) -> Iterator[None]:
-    """Raise Refused for a reply that cannot be parsed, or for a failed query."""
     try:
         yield
     except BinlogError as error:
@@ -144,10 +136,8 @@ def _understood(connection: SourceConnection) -> Iterator[None]:
 
 
 def with_oldest(connection: SourceConnection, facts: SourceFacts) -> SourceFacts:
-    """Return `facts` with the GTIDs that a MariaDB source has purged.
-
-    MariaDB blocks these queries while two commits wait for a semi-sync acknowledgement. A caller that must acknowledge
-    them should call this only when it needs the result.
+    """Return `facts` with the GTIDs that a MariaDB source has purged. MariaDB blocks these queries while two commits
+    wait for a semi-sync acknowledgement, so a caller that must acknowledge them should ask only if necessary.
     """
     if facts.flavor is Flavor.MYSQL:
         return facts
@@ -210,7 +200,6 @@ def _refuse_replica(connection: SourceConnection, flavor: Flavor, replica: Repli
 
 
 def _replicated(connection: SourceConnection, flavor: Flavor) -> Sequence[Row]:
-    """Return status rows for the server's running replication channels."""
     try:
         if flavor is Flavor.MARIADB:  # SHOW SLAVE STATUS would name its source, but needs another privilege
             return [row for row in connection.query("SHOW GLOBAL STATUS LIKE 'Slaves_running'") if row[1] != "0"]
@@ -346,14 +335,11 @@ def dump_beside(
 ) -> DumpSocket:
     """Open an additional dump, without semi-sync. `wakeups`: one for the login, one for the dump."""
     settings = settings.model_copy(update={"semi_sync": False})
-    connection = SourceConnection.open(endpoint, settings, wakeups[0])
-    try:
+    with contextlib.closing(SourceConnection.open(endpoint, settings, wakeups[0])) as connection:
         introduce(connection, settings, replica, heartbeat, flavor)
         if connect_state is not None:
             set_connect_state(connection, connect_state)
         return connection.start_dump(command, wakeups[1])
-    finally:
-        connection.close()
 
 
 def set_connect_state(connection: SourceConnection, position: str) -> None:
@@ -374,9 +360,7 @@ def _escaped(file: str) -> str:
 
 
 def _mariadb_oldest(connection: SourceConnection) -> tuple[MariadbState, MariadbGtid | None]:
-    """Return the GTID position before the oldest binlog file, and the first GTID in that file.
-    Both are empty if the account lacks the privilege, or if the file has just been purged.
-    """
+    """Return the GTID position before the oldest binlog file, and its first GTID; empty if denied or just purged."""
     try:
         rows = connection.query("SHOW BINARY LOGS")
     except Refused as error:
@@ -404,7 +388,6 @@ def _value(connection: SourceConnection, sql: str) -> str:
 
 
 def _variable(connection: SourceConnection, name: str) -> str | None:
-    """Return a global variable, or None if the server does not have it."""
     try:
         return _value(connection, f"SELECT @@GLOBAL.{name}")
     except QueryError as error:
@@ -414,7 +397,6 @@ def _variable(connection: SourceConnection, name: str) -> str | None:
 
 
 def _shown(connection: SourceConnection, name: str) -> str | None:
-    """Return a variable from SHOW VARIABLES, or None if the server does not have it."""
     rows = connection.query(f"SHOW VARIABLES LIKE '{name}'")
     return rows[0][1] if rows and len(rows[0]) > 1 else None
 

@@ -52,7 +52,6 @@ class CommitMonitor:
         """How long commits have waited without any of them finishing. 0: none waits. None: unknown."""
 
     def start(self) -> None:
-        """Start polling."""
         self._thread.start()
 
     def stop(self) -> None:

@@ -18,7 +18,6 @@ from kingbus_node.wire.errors import MalformedError
 UNCOMPRESSED: Final = "uncompressed"
 
 FLAGS: Final = {Algorithm.ZLIB: Capability.COMPRESS, Algorithm.ZSTD: Capability.ZSTD_COMPRESSION}
-"""The capability flag of each algorithm."""
 LEVEL: Final = bytes((ZSTD_LEVEL,))
 """The zstd level for the server to use, appended to the handshake response."""
 
@@ -27,7 +26,6 @@ _RECEIVE: Final = 256 << 10
 
 def choose(allowed: Sequence[str], capabilities: int) -> Algorithm | None:
     """Return the first of `allowed` (as in SOURCE_COMPRESSION_ALGORITHMS) that the source offers; None if uncompressed.
-
     Raises Refused if there is none. The handshake does not show whether the source requires compression.
     """
     offered = [algorithm for algorithm, flag in FLAGS.items() if capabilities & flag]
@@ -43,8 +41,6 @@ def choose(allowed: Sequence[str], capabilities: int) -> Algorithm | None:
 
 
 class CompressedStream:
-    """Both directions of one connection."""
-
     def __init__(self, algorithm: Algorithm) -> None:
         self.algorithm = algorithm
         self._compression = Compression(algorithm)
@@ -53,7 +49,6 @@ class CompressedStream:
 
     def receive_into(self, room: memoryview, receive: Callable[[memoryview], int]) -> int:
         """Fill `room` with the available decompressed bytes, and return their number.
-
         `receive` reads raw bytes into a buffer, and returns 0 if there are none. Raises StreamError for invalid data.
         """
         done = 0

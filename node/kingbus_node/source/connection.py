@@ -18,7 +18,7 @@ import select
 import socket
 import ssl
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -53,7 +53,6 @@ PACKET_COST: Final = 256
 """Bytes that each packet counts toward `ANSWER` on top of its length: its minimum memory overhead."""
 
 _WRONG_COMPRESSION: Final = 3922
-"""ER_WRONG_COMPRESSION_ALGORITHM_CLIENT."""
 _FOR_ANOTHER: Final = (62, 64)
 """X509_V_ERR_HOSTNAME_MISMATCH and X509_V_ERR_IP_ADDRESS_MISMATCH."""
 _COLLATION_AT: Final = 8
@@ -63,12 +62,9 @@ _TLS_REQUEST: Final = 32
 
 Row = tuple[str | None, ...]
 Opened = Callable[[socket.socket], None]
-"""A callback that receives the socket once TCP is connected."""
 
 UNKNOWN_VARIABLE: Final = 1193
-"""ER_UNKNOWN_SYSTEM_VARIABLE."""
 NO_PRIVILEGE: Final = 1227
-"""ER_SPECIFIC_ACCESS_DENIED_ERROR."""
 
 _NEEDS_SOMEBODY: Final = frozenset(
     {
@@ -100,7 +96,6 @@ class ClientLogin:
     flags: int
     """Capabilities that the client uses, and that the source must support."""
     collation: int
-    """The collation id from the client's handshake."""
 
 
 class QueryError(SourceError):
@@ -202,7 +197,6 @@ class _Client(Connection):
             self.client_flag &= ~CLIENT.SSL
 
     def connect(self, sock: socket.socket | None = None) -> None:
-        """Perform the handshake and log in on a connected socket."""
         self._expect_answer()
         forget_tls_errors()  # left by an earlier connection in this thread
         super().connect(sock)
@@ -213,12 +207,10 @@ class _Client(Connection):
             super().set_character_set(charset, collation)
 
     def answer_within(self, seconds: float) -> None:
-        """Set the timeout for each later reply."""
         self._read_timeout = seconds
 
     @property
     def tls_version(self) -> str | None:
-        """The TLS version, such as TLSv1.3, or None without TLS."""
         return self._sock.version() if isinstance(self._sock, ssl.SSLSocket) else None
 
     def _request_authentication(self) -> None:
@@ -261,7 +253,6 @@ class _Client(Connection):
         return packet
 
     def exchange(self, answer: bytes | None) -> MysqlPacket:
-        """See `login.Client`."""
         if answer is not None:
             self.write_packet(answer)
         return self._read_packet()  # type: ignore[no-any-return,no-untyped-call]
@@ -313,7 +304,6 @@ class _Client(Connection):
             ) from error
 
     def execute(self, command: bytes) -> None:
-        """Send a command and read its OK packet."""
         self._execute_command(command[0], command[1:])  # type: ignore[attr-defined]
         self._read_packet()  # type: ignore[no-untyped-call]
 
@@ -354,7 +344,6 @@ class Line:
                 connected.shutdown(socket.SHUT_RDWR)
 
     def end(self) -> None:
-        """Interrupt this connection and every later one."""
         self._ended = True
         self.cut()
 
@@ -446,7 +435,6 @@ class SourceConnection:
         return cls(client, endpoint)
 
     def answer_within(self, seconds: float) -> None:
-        """Set the timeout for each later reply. The default is `QUERY_TIMEOUT`."""
         self._client.answer_within(seconds)
 
     def query(self, sql: str) -> Sequence[Row]:
@@ -464,27 +452,25 @@ class SourceConnection:
 
     def run(self, statements: Sequence[str]) -> None:
         """Send statements together, stopping at the first error. Raises QueryError, Refused or Disconnected.
-
         Surrogate escapes stand for raw bytes, for a session whose character set is not UTF-8.
         """
-        try:
-            with self._client.cursor() as cursor:
-                cursor.execute("; ".join(statements).encode(errors="surrogateescape"))  # type: ignore[call-overload]
-                while cursor.nextset():
-                    pass
-        except pymysql.err.MySQLError as error:
-            translated = _translated(error, "a statement failed")
-            if isinstance(translated, Refused | QueryError) or not self._client.open:
-                raise translated from error
-            raise QueryError(_code(error), _text(error)) from error
+        with self._cursor() as cursor:
+            cursor.execute("; ".join(statements).encode(errors="surrogateescape"))  # type: ignore[call-overload]
+            while cursor.nextset():
+                pass
 
     def _answer(self, sql: str) -> tuple[list[str], Sequence[Row]]:
+        with self._cursor() as cursor:
+            cursor.execute(sql)
+            names = [column[0] for column in cursor.description or ()]
+            rows = cursor.fetchall()
+        return names, tuple(tuple(None if value is None else str(value) for value in row) for row in rows)
+
+    @contextlib.contextmanager
+    def _cursor(self) -> Iterator[pymysql.cursors.Cursor]:
         try:
             with self._client.cursor() as cursor:
-                cursor.execute(sql)
-                names = [column[0] for column in cursor.description or ()]
-                rows = cursor.fetchall()
-                return names, tuple(tuple(None if value is None else str(value) for value in row) for row in rows)
+                yield cursor
         except pymysql.err.MySQLError as error:
             translated = _translated(error, "a statement failed")
             if isinstance(translated, Refused | QueryError) or not self._client.open:

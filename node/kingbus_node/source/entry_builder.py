@@ -43,7 +43,6 @@ class Pile:
 
     @property
     def size(self) -> int:
-        """The size of the packets in bytes."""
         return self.end - self.start
 
     def absorb(self, other: Pile) -> None:
@@ -66,7 +65,6 @@ class Pile:
         self.packets = [packets - np.uint32(by) for packets in self.packets]
 
     def entry(self, payload: Buffer, flavor: Flavor) -> Entry:
-        """Build the entry, with `payload` as its bytes."""
         packets = self.packets[0] if len(self.packets) == 1 else np.concatenate(self.packets)
         packets = packets - np.uint32(self.start)
         return Entry(
@@ -96,7 +94,6 @@ def _joined(deltas: list[bytes], flavor: Flavor) -> bytes:
 
 class FrameEvents:
     """The events of one frame, with the offsets needed to split them into pending entries.
-
     `missing`: bytes of the last event that are still to come, or `COMPLETE`. `sound`: as in `Frame`.
     """
 
@@ -126,7 +123,6 @@ class FrameEvents:
         return np.append(starts, self.start_of(high))
 
     def is_cut(self, high: int) -> bool:
-        """Return whether event `high - 1` continues in the next frame."""
         return high == len(self.events) and self.missing != COMPLETE
 
     def acked(self, low_packet: int, high_packet: int) -> int | None:
@@ -159,7 +155,6 @@ class FrameEvents:
         )
 
     def slice(self, low: int, high: int) -> Events:
-        """Return the table of events `low` to `high - 1`."""
         events = self.events
         if low == 0 and high == len(events):
             return events
@@ -176,27 +171,23 @@ class FrameEvents:
             events.missing if high == len(events) else COMPLETE,
         )
 
-    def close_gap(self, event: int) -> int:
-        """Adjust the offsets after `event` was removed from the buffer. Returns the number of bytes removed."""
-        start, behind = self.start_of(event), self.start_of(event + 1)
-        by = behind - start
+    def close_gap(self, event: int) -> None:
+        """Adjust the offsets after `event` was removed from the buffer."""
+        by = self.start_of(event + 1) - self.start_of(event)
         self.events.start[event + 1 :] -= by
         self.packets[self.packet_of(event + 1) :] -= np.uint32(by)
         self.end -= by
-        return by
 
 
 @dataclass(slots=True)
 class Tally:
-    """Totals for the metrics. `timestamp`: of the newest event, in Unix seconds by the source's clock.
-    `asked`: how often the source has requested a semi-sync acknowledgement.
-    """
+    """Totals for the metrics."""
 
     events: int = 0
     bytes: int = 0
     transactions: int = 0
-    timestamp: int = 0
-    asked: int = 0
+    timestamp: int = 0  # of the newest event, in Unix seconds by the source's clock
+    asked: int = 0  # how often the source has requested a semi-sync acknowledgement
 
 
 @dataclass(slots=True)
@@ -212,9 +203,7 @@ class Batch:
 
 class Piles:
     """The entries being built. In stream order: `ready` (finished), `whole` (complete transactions), `open` (the
-    incomplete transaction). `file_id` and `source_name` identify the current binlog file.
-
-    :param target: the size in bytes at which an incomplete transaction is fragmented
+    incomplete transaction, fragmented at `target` bytes). `file_id`, `source_name`: the current binlog file.
     """
 
     def __init__(self, target: int, tally: Tally) -> None:
@@ -230,11 +219,9 @@ class Piles:
 
     @property
     def waiting(self) -> bool:
-        """Whether there are whole transactions to collect."""
         return self.whole is not None or bool(self.ready)
 
     def add_whole(self, pile: Pile) -> None:
-        """Append complete transactions."""
         self._count(pile)
         if self.whole is None:
             self.whole = pile
@@ -242,7 +229,6 @@ class Piles:
             self.whole.absorb(pile)
 
     def add_open(self, pile: Pile) -> None:
-        """Append events of the open transaction."""
         self._count(pile)
         if self.open is None:
             self.open = pile
@@ -255,7 +241,6 @@ class Piles:
         self._tally.timestamp = pile.timestamp or self._tally.timestamp
 
     def complete(self) -> None:
-        """Move the open transaction, which has ended, to the complete ones."""
         if self.open is None:
             return
         if self.whole is None:
@@ -265,14 +250,12 @@ class Piles:
         self.open = None
 
     def close_whole(self, flags: int = 0) -> None:
-        """Finish an entry with the complete transactions."""
         if self.whole is not None:
             self.whole.flags |= WHOLE | flags
             self._hand_out(self.whole)
             self.whole = None
 
     def close_open(self, *, last: bool) -> None:
-        """Finish a fragment with the pending part of the open transaction."""
         if self.open is not None:
             self.open.flags = (0 if self.fragmented else Flag.FIRST) | (Flag.LAST if last else 0)
             self._hand_out(self.open)
@@ -280,7 +263,6 @@ class Piles:
             self.fragmented = not last
 
     def fragment_if_big(self) -> None:
-        """Finish a fragment if the open transaction has reached the target size."""
         if self.open is not None and self.open.size >= self._target:
             self.close_whole()
             self.close_open(last=False)

@@ -12,17 +12,11 @@ class Disconnected(SourceError):
 
 
 class StreamError(SourceError):
-    """An invalid binlog stream: a wrong checksum, an unexpected event or unparsable bytes.
-
-    Reconnect and resume from the end of the log. If the source's own file is corrupt, every attempt fails in the same
-    way, so the error stays visible.
-    """
+    """An invalid binlog stream. Reconnect and resume; if the source's own file is corrupt, the error recurs."""
 
 
 class Refused(SourceError):
-    """A refusal by the source or by Kingbus, which lasts until an administrator acts.
-
-    `code`: the server's error number, if the server refused.
+    """A refusal by the source (with its error `code`) or by Kingbus, which lasts until an administrator acts.
     `missing`: the GTIDs at issue, if known: purged on the source, or in the log but not on the source.
     """
 
@@ -33,10 +27,7 @@ class Refused(SourceError):
 
 
 class Diverged(Refused):
-    """A source whose binlog does not continue the log, although file names or GTIDs match.
-
-    Nothing from it may be appended: every replica would receive the wrong events.
-    """
+    """A source whose binlog does not continue the log, despite matching names or GTIDs. Append nothing from it."""
 
 
 class PositionGone(SourceError):

@@ -45,9 +45,7 @@ BIG_PORTION: Final = 8 << 20
 _EVENTS: Final = 40_000
 """The target number of events per read, within the limits `PORTION` and `BIG_PORTION`."""
 SPARE: Final = 8
-"""The number of unused buffers to keep for reuse."""
 ROOM: Final = 256 << 10
-"""`Framer.room` offers at least this many bytes."""
 SUM_FROM: Final = 16 << 10
 """The average event size in bytes from which checksums are computed on arrival (`Framer.received`)."""
 COPY_BELOW: Final = 128 << 10
@@ -73,18 +71,15 @@ class Frame:
 
 
 class Buffers:
-    """A pool of buffers. A buffer returns to the pool when its last view is gone.
-
-    Fresh memory costs a page fault per 4 KiB, which is a large part of the reader's CPU time while it catches up.
+    """A pool of buffers, to which each returns when its last view is gone. Fresh memory costs a page fault per 4 KiB,
+    which is a large part of the reader's CPU time while it catches up.
     """
 
     def __init__(self, size: int = BLOCK) -> None:
-        """`size`: the usual buffer size in bytes."""
         self.size = size
         self._free: list[mmap.mmap] = []
 
     def get(self, least: int) -> memoryview:
-        """Return an uninitialized buffer of at least `least` bytes."""
         if least > self.size:
             return np.empty(least, dtype=np.uint8).data
         memory = self._free.pop() if self._free else self._map()
@@ -125,7 +120,6 @@ class Framer:
 
     @property
     def done(self) -> int:
-        """The offset at which the finished packets end."""
         return self._done
 
     @property
@@ -172,10 +166,7 @@ class Framer:
         self._fill += count
 
     def frame(self) -> Frame:
-        """Return the packets that are complete, if any.
-
-        If a packet that is not an event follows them, `check_end` raises its error.
-        """
+        """Return the complete packets, if any. If a non-event packet follows them, `check_end` raises its error."""
         begin = self._done
         packets, end = packet_offsets(self.buffer, self._raw, self._fill, self._continued)
         if not len(packets):
@@ -220,14 +211,11 @@ class Framer:
         return combine(expected, rest, self._fill - end) == begun
 
     def check_end(self) -> None:
-        """Raise the error that ended the stream, if any: `SourceEnd` for an ERR packet, `Disconnected` for EOF (sent at
-        shutdown), or `StreamError` for any other packet that is not an event.
-        """
+        """Raise the error that ended the stream, if any: an ERR packet, EOF (at shutdown), or another non-event."""
         if self._end is not None:
             raise self._end
 
     def _move(self, source: int, target: int) -> None:
-        """Move the unprocessed bytes from offset `source` down to `target`."""
         if source != target:
             self.buffer[target : target + self._fill - source] = self.buffer[source : self._fill]
             self._fill -= source - target
@@ -277,7 +265,6 @@ class Framer:
 
 
 def _meaning(payload: bytes) -> SourceError:
-    """Return the error for a packet that does not start an event."""
     if payload[:1] == bytes([_ERR]) and len(payload) >= 3:
         code = int.from_bytes(payload[1:3], "little")
         text = payload[3:]

@@ -9,7 +9,8 @@ from the source. One is enough: if any were lost, so was the newest. The origina
 - MariaDB keeps each event's original timestamp, in seconds. The GTID event may have that of any event in the
   transaction.
 
-A transaction that the source has purged, never logged, or does not send in time is assumed to match.
+A transaction that the source has purged, never logged, or does not send in time is assumed to match. `given_again`
+predicts reuse that has not happened yet, from the GTID sets alone.
 """
 
 from __future__ import annotations
@@ -18,13 +19,16 @@ import itertools
 import logging
 import threading
 import time
-from collections.abc import Callable, Iterator
+import uuid
+from collections.abc import Callable, Collection, Iterator
+from contextlib import closing
 from dataclasses import dataclass
 from typing import Final, cast
 
 from kingbus_node.binlog.constants import FIRST_POSITION, HEADER_LENGTH, ChecksumAlgorithm, EventType
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import EventHeader, Gtid, MariadbGtidEvent
+from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.binlog.scan import CONTINUATION, event_of, format_checksum
@@ -32,14 +36,14 @@ from kingbus_node.source import requests
 from kingbus_node.source.checks import SourceFacts
 from kingbus_node.source.errors import Diverged, SourceError, Stopped
 from kingbus_node.source.framing import Buffers, Framer
+from kingbus_node.source.gtid_gaps import domains_behind, known_to
 from kingbus_node.source.link import DumpSocket
-from kingbus_node.source.resume import Held, ReadableLog, known_to, written
+from kingbus_node.store.readable import ReadableLog, written
 from kingbus_node.wire.commands import DumpFlag
 
 logger = logging.getLogger(__name__)
 
 _PATIENCE: Final = 30.0
-"""Timeout in seconds for the source to find a transaction."""
 _ENTRIES: Final = 256
 """The number of entries to search backward, as for the preceding transaction, after which a MariaDB dump starts."""
 _BLOCK: Final = 1 << 20
@@ -61,28 +65,25 @@ class _Known:
 
 @dataclass(frozen=True, slots=True)
 class _Question:
-    """A request for a dump that starts with the transaction `gtid`."""
-
     gtid: str
     command: bytes
     connect_state: str | None = None
 
 
 def refuse_unlike(
-    log: ReadableLog, held: Held, facts: SourceFacts, server_id: int, open_dump: OpenDump, stopping: threading.Event
+    log: ReadableLog, head: bytes, facts: SourceFacts, server_id: int, open_dump: OpenDump, stopping: threading.Event
 ) -> None:
-    """Raise Diverged if the source has reused the log's newest GTID. Raises Stopped soon after `stopping` is set."""
-    checked = format_checksum(held.format) is ChecksumAlgorithm.CRC32
+    """Raise Diverged if the source has reused the log's newest GTID, or Stopped soon after `stopping` is set.
+    `head`: the FORMAT_DESCRIPTION event of the log's last file.
+    """
+    checked = format_checksum(head) is ChecksumAlgorithm.CRC32
     known, before = _newest(log, checked)
     question = None if known is None else _question(known.gtid, before, facts, log, server_id)
     if known is None or question is None:
         return
     try:
-        link = open_dump(question.command, question.connect_state)
-        try:
+        with closing(open_dump(question.command, question.connect_state)) as link:
             committed = _committed(link, question.gtid, stopping)
-        finally:
-            link.close()
     except Stopped:
         raise
     except (SourceError, BinlogError) as error:
@@ -98,9 +99,8 @@ def refuse_unlike(
     )
 
 
-def given_again(log: ReadableLog, facts: SourceFacts, server_id: int, open_dump: OpenDump) -> str:
+def find_reused_gtid(log: ReadableLog, facts: SourceFacts, server_id: int, open_dump: OpenDump) -> str:
     """Return a GTID that was reused by a MySQL server that lacks part of the log; '' if none is found.
-
     This must be checked before the missing transactions are replayed to the server, which would hide the reuse.
     """
     newest = _first_lacking(log, facts)
@@ -113,18 +113,14 @@ def given_again(log: ReadableLog, facts: SourceFacts, server_id: int, open_dump:
             question = _question(begun, None, facts, log, server_id) if isinstance(begun, Gtid) else None
             if question is None or not isinstance(begun, Gtid):
                 continue  # the newest common transaction is older
-            link = open_dump(question.command, None)
-            try:
+            with closing(open_dump(question.command, None)) as link:
                 committed = _committed(link, question.gtid, threading.Event())
-            finally:
-                link.close()
             known = _Known(begun, begun.original_commit_timestamp)
             return "" if committed is None or _alike(known, committed) else question.gtid
     return ""
 
 
 def _first_lacking(log: ReadableLog, facts: SourceFacts) -> int:
-    """Return the index of the first entry with a transaction that the source lacks."""
     low, high = log.first_index, log.state.index
     while low < high:
         middle = (low + high) // 2
@@ -137,7 +133,6 @@ def _first_lacking(log: ReadableLog, facts: SourceFacts) -> int:
 
 
 def _is_checked(log: ReadableLog, index: int) -> bool:
-    """Return whether the events of an entry have checksums."""
     file = log.state_at(index).file
     assert file is not None
     entry = log.read(file.start_index)
@@ -169,7 +164,6 @@ def _newest(log: ReadableLog, checked: bool) -> tuple[_Known | None, MariadbGtid
 
 
 def _backwards(log: ReadableLog) -> Iterator[memoryview]:
-    """Yield the last events of the log, newest first."""
     for _, entry in itertools.islice(written(log, log.state), _ENTRIES):
         view = memoryview(entry.payload)
         for packet in reversed(entry.packets.tolist()):
@@ -178,11 +172,7 @@ def _backwards(log: ReadableLog) -> Iterator[memoryview]:
 
 
 def _question(
-    newest: Gtid | MariadbGtidEvent,
-    before: MariadbGtid | None,
-    facts: SourceFacts,
-    log: ReadableLog,
-    server_id: int,
+    newest: Gtid | MariadbGtidEvent, before: MariadbGtid | None, facts: SourceFacts, log: ReadableLog, server_id: int
 ) -> _Question | None:
     """Build the dump request for `newest`. Returns None if it is not in the source's binlogs or cannot be compared."""
     theirs, ours = facts.executed, log.state.executed
@@ -259,3 +249,73 @@ def _name(begun: Gtid | MariadbGtidEvent) -> str:
     one = GtidSet()
     one.add(begun.uuid, begun.number, begun.tag)
     return str(one)
+
+
+def came_again(gtids: GtidSet) -> Diverged:
+    """Return the error for a MySQL source that now has GTIDs that it lacked at a forced switch.
+    If asked to skip them, it would do so silently, even if they are different transactions.
+    """
+    return Diverged(
+        f"the source now has {gtids}, which it lacked at the forced switch and which the log already holds. If it has "
+        "caught up with the same transactions, switch to it again without --force. If it has reused the GTIDs after a "
+        "restore, switch to another server, or reset the log with `kingbus source switch --reset-log`",
+        missing=str(gtids),
+    )
+
+
+def sent_again(gtid: MariadbGtid) -> Diverged:
+    """Return the error for a MariaDB source that sends a GTID that the log got from an earlier source."""
+    return Diverged(
+        f"the source sent {gtid}, which the log already holds. If you replayed lost transactions to it, run "
+        f"`kingbus source switch` to it again before clients write to it. Otherwise server {gtid.server} has reused "
+        "GTIDs after a reset or restore: switch to another server, or reset the log with --reset-log",
+        missing=str(gtid),
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class Again:
+    """GTIDs of the log that a server would reuse, as text, and the SQL statement that prevents this."""
+
+    gtids: str
+    remedy: str
+
+
+def given_again(ours: ExecutedSet, facts: SourceFacts, deleted: Collection[int] = ()) -> Again | None:
+    """Return the GTIDs of the log that a restored or reset server would reuse for its next writes, or None.
+
+    MySQL uses the first free number of its server_uuid. MariaDB uses its server_id and the next sequence number of the
+    domain, from its binlogs or gtid_slave_pos. A number below another server's is harmless, except that it permanently
+    stops replicas with gtid_strict_mode. Replicas are assumed to have the same mode as the source.
+    """
+    theirs = facts.executed
+    if isinstance(ours, GtidSet) and isinstance(theirs, GtidSet):
+        own = (ours - theirs - facts.committing).only(uuid.UUID(facts.server_uuid).bytes)
+        return Again(str(own), f"SET GLOBAL gtid_purged = '+{own}'") if own else None
+    assert isinstance(ours, MariadbState)
+    assert isinstance(theirs, MariadbState)
+    numbered = [gtid for gtid in ours if gtid.server == facts.server_id]
+    if numbered and not theirs:
+        # After a binlog reset it counts from 1, unless gtid_slave_pos was set since, which cannot be detected.
+        return Again(f"1 to {', '.join(map(str, numbered))}", f"SET GLOBAL gtid_binlog_state = '{ours}'")
+    highest: dict[int, MariadbGtid] = {}
+    for gtid in (*theirs, *facts.applied):
+        highest[gtid.domain] = max(gtid, highest.get(gtid.domain, gtid), key=lambda one: one.sequence)
+    unknown = {gtid.domain for gtid in domains_behind(ours, facts, deleted)}
+    again = []
+    for gtid in ours:
+        last = highest.get(gtid.domain)
+        begins = 1 if last is None else last.sequence + 1
+        if (
+            (gtid.server == facts.server_id or facts.strict)
+            and gtid.sequence >= begins
+            and (last or gtid.domain in unknown)
+        ):
+            again.append(f"{gtid._replace(sequence=begins)} to {gtid}")
+            newest = ours.newest(gtid.domain) or gtid
+            highest[gtid.domain] = max(newest, gtid, key=lambda one: one.sequence)
+    if not again:
+        return None
+    # List all domains: in strict mode the server rejects a partial position.
+    position = ",".join(str(highest[domain]) for domain in sorted(highest))
+    return Again(", ".join(again), f"SET GLOBAL gtid_slave_pos = '{position}'")

@@ -15,7 +15,6 @@ from kingbus_node.util.tls_errors import forget_tls_errors
 from kingbus_node.util.wakeup import Wakeup
 
 SEND_TIMEOUT: Final = 30.0
-"""Seconds after which a source that accepts no data counts as disconnected."""
 
 
 class DumpSocket:
@@ -33,10 +32,8 @@ class DumpSocket:
         self._arrivals = select.poll()
         self._arrivals.register(sock, select.POLLIN)
         self.backlog = b""
-        """Bytes that `send_nowait` could not send yet."""
 
     def fileno(self) -> int:
-        """Return the socket's descriptor."""
         return self._sock.fileno()
 
     def receive_into(self, room: memoryview) -> int:
@@ -78,7 +75,6 @@ class DumpSocket:
         self._flush()
 
     def drain(self) -> None:
-        """Wait until the backlog is sent."""
         deadline = time.monotonic() + SEND_TIMEOUT
         while events := self._flush():
             poll = select.poll()

@@ -29,9 +29,8 @@ Lender: TypeAlias = Callable[["LiveIngest"], AbstractContextManager[None]]
 class LiveIngest:
     """One period in which the Raft loop drives a dump. Implements `cluster.feed.Feed`.
 
-    :param acknowledge: acknowledges what is committed up to an index, without waiting for the socket
-    :param on_batch: called after each batch of transactions, for the reader's statistics
-    :param returned: set when the reader's thread must take the connection back
+    `acknowledge` acknowledges commits up to an index, without waiting for the socket. `on_batch` is called after each
+    batch, for the reader's statistics. `returned` is set when the reader's thread must take the connection back.
     """
 
     def __init__(
@@ -60,7 +59,6 @@ class LiveIngest:
         """The error that ended this period. The reader's thread raises it."""
 
     def fileno(self) -> int:
-        """Return the descriptor of the connection to the source."""
         return self._link.fileno()
 
     def committed(self, index: int) -> bool:

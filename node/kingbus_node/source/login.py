@@ -84,14 +84,12 @@ class _AsksForPassword:
     """A replacement for PyMySQL's plugins, which send the password to any server. One instance per login."""
 
     request: ClassVar[bytes]
-    """The packet that requests the server's public key."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
         self._asked = False
 
     def authenticate(self, packet: MysqlPacket) -> MysqlPacket:
-        """Answer a packet of the server, and read the next one."""
         client = self._client
         if packet.is_auth_switch_request():
             client.salt = packet.read_all()[:SCRAMBLE_LENGTH]  # type: ignore[no-untyped-call]
@@ -106,7 +104,6 @@ class _AsksForPassword:
         return client.exchange(self.password())
 
     def first_answer(self) -> bytes:
-        """Return the response to the server's scramble."""
         raise NotImplementedError
 
     def password(self) -> bytes:
@@ -142,8 +139,6 @@ class _AsksForPassword:
 
 
 class CachingSha2(_AsksForPassword):
-    """caching_sha2_password."""
-
     request = REQUEST_PUBLIC_KEY
 
     def first_answer(self) -> bytes:
@@ -151,8 +146,6 @@ class CachingSha2(_AsksForPassword):
 
 
 class Sha256(_AsksForPassword):
-    """sha256_password."""
-
     request = b"\x01"
 
     def first_answer(self) -> bytes:
@@ -166,7 +159,6 @@ class Parsec:
         self._client = client
 
     def authenticate(self, packet: MysqlPacket) -> MysqlPacket:
-        """Answer the server's request to switch to this plugin, and return its reply."""
         client = self._client
         challenge: bytes = packet.read_all()  # type: ignore[no-untyped-call]
         # An empty packet asks for the parameters: "P" for PBKDF2, the cost, and the salt.
@@ -199,7 +191,6 @@ def pinned_keys(file: Path) -> list[RSAPublicKey]:
 
 
 def _keys(text: bytes) -> list[RSAPublicKey]:
-    """Return the RSA public keys in PEM text."""
     found = []
     for pem in _PEM.findall(text):
         try:

@@ -38,16 +38,13 @@ class Proposer(Protocol):
     def check_room(self) -> None:
         """Raise NoRoomError if there is not enough free space for binlogs."""
 
-    def wait_committed(self, index: int, deadline: float, /) -> bool:
-        """Wait until an entry is committed."""
+    def wait_committed(self, index: int, deadline: float, /) -> bool: ...
 
     @property
-    def commit_index(self) -> int:
-        """The index of the last committed entry."""
+    def commit_index(self) -> int: ...
 
     @property
-    def last_index(self) -> int:
-        """The index of the last proposed entry."""
+    def last_index(self) -> int: ...
 
 
 @dataclass(slots=True)
@@ -67,9 +64,7 @@ class Outbox:
     """
 
     def __init__(self, consensus: Proposer, wake: Callable[[], None]) -> None:
-        """`wake`: called in the queue's thread after each proposal or failure, when the results of `idle`, `committed`
-        and `check` may have changed. It must not block.
-        """
+        """`wake`: called in the queue's thread after each proposal or failure. It must not block."""
         self._consensus = consensus
         self._wake = wake
         self._changed = threading.Condition()
@@ -117,7 +112,7 @@ class Outbox:
             return
         with self._changed:
             self._changed.wait_for(lambda: self._failure or not self._cost or self._cost + cost <= DEPTH)
-            self._raise()
+            self.check()
             self._waiting.append(batch)
             self._cost += cost
             self._changed.notify_all()
@@ -132,21 +127,17 @@ class Outbox:
         return True
 
     def check(self) -> None:
-        """Raise the error of the queue's thread, if there is one."""
         if self._failure is not None:
-            self._raise()
+            raise self._failure
 
     def drain(self) -> None:
         """Wait until every batch has been proposed. Raises the error of the queue's thread."""
         with self._changed:
             self._changed.wait_for(lambda: self._failure or not self._waiting)
-            self._raise()
+            self.check()
 
     def committed(self, index: int) -> tuple[str, int] | None:
-        """Return the last position that may be acknowledged now that entries up to `index` are committed.
-
-        Returns None if there is no new one.
-        """
+        """Return the last new position, if any, to acknowledge now that entries up to `index` are committed."""
         due = None
         while self._acks and self._acks[0].index <= index:
             due = self._acks.popleft()
@@ -154,10 +145,6 @@ class Outbox:
             return None
         self.committed_at = due.committed_at
         return due.place
-
-    def _raise(self) -> None:
-        if self._failure is not None:
-            raise self._failure
 
     def _propose(self, batch: Batch) -> None:
         self.proposed(batch, self._consensus.propose(batch.entries))

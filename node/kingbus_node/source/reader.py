@@ -31,11 +31,7 @@ from kingbus_node.binlog.executed import ExecutedSet, executed_set
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.config import SourceSettings
-from kingbus_node.raft.errors import (
-    ConsensusError,
-    NoRoomError,
-    NotLeaderError,
-)
+from kingbus_node.raft.errors import ConsensusError, NoRoomError, NotLeaderError
 from kingbus_node.source.batch import TARGET, Batcher
 from kingbus_node.source.checks import (
     Replica,
@@ -61,28 +57,22 @@ from kingbus_node.source.errors import (
     StreamError,
 )
 from kingbus_node.source.framing import Buffers, Framer
+from kingbus_node.source.gtid_gaps import purged_behind
 from kingbus_node.source.gtid_reuse import refuse_unlike
 from kingbus_node.source.link import DumpSocket
 from kingbus_node.source.live import Lender, LiveIngest
+from kingbus_node.source.metadata import FACT_SEMI_SYNC, known_identity, source_fact, still_untold
 from kingbus_node.source.names import following
 from kingbus_node.source.proposal_queue import Outbox, Proposer
 from kingbus_node.source.refusals import meaning_of
 from kingbus_node.source.requests import semi_sync_ack
-from kingbus_node.source.resume import (
-    FACT_SEMI_SYNC,
-    Plan,
-    ReadableLog,
-    known_identity,
-    make_plan,
-    purged_behind,
-    source_fact,
-    still_untold,
-)
+from kingbus_node.source.resume import Plan, make_plan
 from kingbus_node.source.scalar import SCALAR_BYTES
 from kingbus_node.source.settings import Switch
 from kingbus_node.source.variables import list_globals, read_variables
 from kingbus_node.store.entry import Entry, Json, Kind, Meta
 from kingbus_node.store.errors import CorruptLogError
+from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.source_variables import SourceVariables, stored_variables
 from kingbus_node.store.state import (
     FACT_ACCEPTED_PURGED,
@@ -107,13 +97,11 @@ logger = logging.getLogger(__name__)
 BULK: Final = 256 << 10
 """Receiving this many bytes at once shows that the source has a backlog."""
 LINGER: Final = 0.001
-"""Seconds to wait for more data of a backlog."""
 PATIENCE: Final = 0.05
 """The maximum seconds spent collecting one portion. A slower source is not treated as having a backlog."""
 HEARTBEAT: Final = 2.0
 """Seconds of silence after which the source is asked to send a heartbeat."""
 MISSED_HEARTBEATS: Final = 4
-"""After this many heartbeat periods of silence, the source counts as unreachable."""
 _WRONG_PASSWORD: Final = (
     ". Check the password in this node's source.password_file. If another node has the correct one, run "
     "`kingbus leader transfer`"
@@ -180,7 +168,6 @@ class SourceStatus:
     source_waits: bool = True
     """Whether the source requests acknowledgements. False once transactions have come without any for a while."""
     commit_wait_seconds: float | None = None
-    """See `CommitMonitor.waiting_seconds`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -201,10 +188,6 @@ class _Failure:
     missing: str | None
 
 
-def _nothing() -> None:
-    return
-
-
 class SourceReader:
     """A thread that replicates from the source in `settings` by proposing log entries to `consensus`."""
 
@@ -217,11 +200,11 @@ class SourceReader:
         *,
         heartbeat: float = HEARTBEAT,
         entry_bytes: int = TARGET,
-        on_end: Callable[[], None] = _nothing,
+        on_end: Callable[[], None] = lambda: None,
         switch: Switch | None = None,
         lend: Lender | None = None,
         on_ack: Callable[[float], None] = lambda _seconds: None,
-        on_connect: Callable[[], None] = _nothing,
+        on_connect: Callable[[], None] = lambda: None,
     ) -> None:
         """Create the reader. Nothing runs before `start`.
 
@@ -297,10 +280,7 @@ class SourceReader:
             self._thread = thread
 
     def stop(self, timeout: float = 30.0) -> bool:
-        """End the dump and the thread. Return False on a timeout, which means that the log accepts no proposals.
-
-        Complete transactions that were already received are proposed first.
-        """
+        """Propose the complete transactions received, and end the thread. Return False if the log blocks that."""
         with self._lock:
             thread = self._thread
             self._stopping.set()
@@ -322,17 +302,14 @@ class SourceReader:
 
     @property
     def connections(self) -> int:
-        """The number of dumps that have started."""
         return self._connections
 
     @property
     def place(self) -> tuple[str, int]:
-        """See `Batcher.place`."""
         return ("", 0) if self._batcher is None else self._batcher.place
 
     @property
     def passed(self) -> tuple[str, int]:
-        """See `Batcher.passed`."""
         return ("", 0) if self._batcher is None else self._batcher.passed
 
     def status(self) -> SourceStatus:
@@ -590,7 +567,7 @@ class SourceReader:
             replica = self._presented(facts.flavor)
             wakeups, flavor = (self._stop_signal, self._notice), self._log.state.flavor
             open_dump = partial(dump_beside, self._endpoint, self._settings, replica, self._heartbeat, flavor, wakeups)
-            refuse_unlike(self._log, plan.held, facts, replica.server_id, open_dump, self._stopping)
+            refuse_unlike(self._log, plan.held.format, facts, replica.server_id, open_dump, self._stopping)
 
     def _open_switch(self) -> Switch | None:
         """Return this reader's source switch, unless the log already records it."""
@@ -608,14 +585,7 @@ class SourceReader:
             # A replica that got the last ROTATE will ask for the next name. Skip it: the new file does not follow on.
             served = next(following(served, 1), served)
         batcher = Batcher(
-            framer,
-            facts,
-            plan,
-            repeated,
-            file_id=file_id,
-            served=served,
-            tally=self._tally,
-            target=self._entry_bytes,
+            framer, facts, plan, repeated, file_id=file_id, served=served, tally=self._tally, target=self._entry_bytes
         )
         changes = _changes(state, facts, plan, self._open_switch())
         if variables is not None and (FACT_SOURCE in changes or variables != stored_variables(state.facts)):
@@ -699,7 +669,6 @@ class SourceReader:
                 link.wait(patience - silence)
 
     def _silence(self) -> float:
-        """Return the seconds since the last sign of life from the source."""
         return time.monotonic() - (self._heard or 0.0)
 
     def _note_progress(self) -> None:
@@ -756,11 +725,9 @@ class SourceReader:
 
     @staticmethod
     def _take(link: DumpSocket, framer: Framer) -> int:
-        """Receive the available data, up to about one portion, and return its size.
-
-        During catch-up, the overhead of handling each small read would dominate. So bulk data is collected until none
-        has come for `LINGER` seconds, and for at most `PATIENCE` in total, because an endless trickle may follow a
-        burst.
+        """Receive the available data, up to about one portion, and return its size. During catch-up the overhead of
+        small reads would dominate, so bulk data is collected until none has come for `LINGER` seconds, and for at most
+        `PATIENCE` in total, because an endless trickle may follow a burst.
         """
         total = 0
         portion = framer.portion
@@ -785,7 +752,6 @@ class SourceReader:
         return total
 
     def _arrived(self, batcher: Batcher) -> None:
-        """Record and log that the dump has started."""
         if self._standing.state is SourceState.CONNECTED:
             return
         self._connections += 1
@@ -838,7 +804,6 @@ def _unconfirmed(plan: Plan, batcher: Batcher) -> bool:
 
 
 def _purged(state: LogState, facts: SourceFacts, plan: Plan) -> str:
-    """Return the GTIDs that a MariaDB source has purged and the log still needs."""
     ours = state.executed if state.file is not None else plan.base
     if not isinstance(facts.purged, MariadbState):
         return ""

@@ -21,7 +21,6 @@ _MISSING = re.compile(r"the missing transactions are '([^']*)'")
 
 def meaning_of(end: SourceEnd, *, by_position: bool, purged: str = "") -> SourceError:
     """Convert `end` to the error class for its remedy. `by_position`: the dump was requested by file and position.
-
     `purged`: the GTIDs to report as missing after a purge. MySQL's error lists them, but MariaDB's does not.
     """
     text = end.text

@@ -22,11 +22,9 @@ def binlog_dump(file: str, position: int, flags: int, server_id: int) -> bytes:
 
 
 def binlog_dump_gtid(file: str, position: int, flags: int, server_id: int, gtid_set: bytes) -> bytes:
-    """Encode COM_BINLOG_DUMP_GTID. `gtid_set`: the encoded GTIDs to skip.
-
-    With `file` '', the source starts at the newest file that is preceded only by GTIDs of the set. Otherwise it starts
-    at `position` (64 bits) of that file, and still skips the set's transactions (observed with MySQL 9.7.4;
-    sql/rpl_binlog_sender.cc, Binlog_sender::check_start_file).
+    """Encode COM_BINLOG_DUMP_GTID. `gtid_set`: the encoded GTIDs to skip. With `file` '', the source starts at the
+    newest file that is preceded only by GTIDs of the set. Otherwise it starts at `position` (64 bits) of that file, and
+    still skips the set (observed with MySQL 9.7.4; Binlog_sender::check_start_file).
     """
     name = file.encode()
     head = struct.pack("<BHII", Command.BINLOG_DUMP_GTID, flags, server_id, len(name))

@@ -63,19 +63,14 @@ _BETWEEN, _AFTER_GTID, _IN_BODY = range(3)
 class Transactions(NamedTuple):
     """Whole transactions from the start of a buffer, in the form in which the log stores them."""
 
-    consumed: int
-    """Bytes that they take in the buffer. 0: there is no whole transaction yet."""
+    consumed: int  # bytes that they take in the buffer; 0 if there is no whole transaction yet
     payload: bytes
-    packets: list[int]
-    """Offset of each event's packet in `payload`."""
+    packets: list[int]  # the offset of each event's packet in `payload`
     gtids: ExecutedSet
     transactions: int
-    end_pos: int
-    """Where the last one ends in the source's file."""
-    timestamp: int
-    """Timestamp of the last event."""
-    ack: int | None
-    """The last position that the source wants acknowledged."""
+    end_pos: int  # where the last one ends in the source's file
+    timestamp: int  # of the last event
+    ack: int | None  # the last position that the source wants acknowledged
 
 
 class ScalarParser:
@@ -95,7 +90,6 @@ class ScalarParser:
 
     def parse(self, data: bytes, position: int, *, checksums: bool) -> Transactions | None:
         """Parse the whole transactions in `data`, which begins between two transactions at `position` of the file.
-
         Returns None if `data` holds anything that only the vectorised parser handles.
         """
         try:

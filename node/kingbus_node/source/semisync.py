@@ -35,12 +35,9 @@ class PrefixStripper:
     __slots__ = ("_ack", "_begun", "_first", "_left")
 
     def __init__(self) -> None:
-        self._left = 0
-        """Bytes of the event's payload, including the status byte, that have not arrived yet."""
-        self._begun = 0
-        """Bytes of the unfinished packet, including its header, at the end of the written region."""
-        self._first = False
-        """Whether that packet is the event's first."""
+        self._left = 0  # bytes of the event's payload, including the status byte, that have not arrived yet
+        self._begun = 0  # bytes of the unfinished packet, including its header, at the end of the written region
+        self._first = False  # whether that packet is the event's first
         self._ack = False
 
     @property
@@ -111,13 +108,11 @@ class PrefixStripper:
         return write
 
     def _begin(self, buf: memoryview, write: int) -> int:
-        """Write the header of the event's next packet."""
         buf[write : write + PACKET_HEADER] = _SIZE.pack(min(self._left, MAX_PACKET))
         self._begun = PACKET_HEADER
         return write + PACKET_HEADER
 
     def _whole(self, buf: memoryview, write: int) -> int:
-        """Return the final size of the packet being written, including its header."""
         length: int = _SIZE.unpack_from(buf, write - self._begun)[0] & MAX_PACKET
         return PACKET_HEADER + length
 

@@ -27,19 +27,8 @@ from kingbus_node.store.state import FACT_SETTINGS
 from kingbus_node.util.addresses import Address
 
 GIVEN_UP: Final = "given_up"
-"""An optional key in `FACT_SETTINGS`: see `given_up`."""
 
-KEYS: Final[tuple[str, ...]] = (
-    "endpoints",
-    "flavor",
-    "user",
-    "server_id",
-    "semi_sync",
-    "compression",
-    "tls",
-    "start",
-    "retry",
-)
+KEYS: Final = ("endpoints", "flavor", "user", "server_id", "semi_sync", "compression", "tls", "start", "retry")
 """The keys of `config.SourceSettings` that the cluster metadata stores; of ``tls`` only the mode."""
 
 _MODES: Final = get_args(TlsMode)
@@ -64,7 +53,6 @@ class Switch:
     forced: bool = False
 
     def is_made(self, facts: Facts) -> bool:
-        """Return whether the cluster metadata contains this switch."""
         return facts.get(FACT_SETTINGS) == self.settings
 
 
@@ -74,7 +62,6 @@ def seed(config: Config) -> dict[str, Json]:
 
 
 def is_seeded(facts: Facts) -> bool:
-    """Return whether the cluster metadata has source settings."""
     return isinstance(facts.get(FACT_SETTINGS), dict)
 
 
@@ -108,12 +95,10 @@ def managed(config: Config, facts: Facts) -> SourceSettings:
 
 
 def wants_semi_sync(facts: Facts) -> bool:
-    """Return whether semi-sync is configured."""
     return _known(facts).get("semi_sync") is True
 
 
 def is_stopped(facts: Facts) -> bool:
-    """Return whether replication from the source is stopped."""
     return _known(facts).get("stopped") is True
 
 
@@ -124,9 +109,8 @@ def accepted_missing(facts: Facts) -> str:
 
 
 def changed(config: Config, facts: Facts, changes: Mapping[str, Json]) -> dict[str, Json]:
-    """Return the stored settings with `changes` applied. Raises ConfigError for an unknown key or an invalid value.
-
-    Changing the endpoints clears ``accept_missing``.
+    """Return the stored settings with `changes` applied; new endpoints clear ``accept_missing``. Raises ConfigError for
+    an unknown key or an invalid value.
     """
     unknown = sorted(set(changes) - set(KEYS))
     if unknown:
@@ -135,7 +119,7 @@ def changed(config: Config, facts: Facts, changes: Mapping[str, Json]) -> dict[s
     if tls is not None and (not isinstance(tls, dict) or set(tls) - {"mode"}):
         raise ConfigError("source settings", ["tls: expected only mode; its files are in each node's configuration"])
     known = _known(facts)
-    base = {key: known[key] for key in KEYS if key in known}
+    base: dict[str, Json] = {key: known[key] for key in KEYS if key in known}
     settings = with_source(config, {**base, **_merged(base, changes)})
     if tls is not None and _is_laxer(settings, config.source):
         told = f"tls.mode: {settings.tls.mode}: expected {config.source.tls.mode} or stricter, as in the configuration"
@@ -159,7 +143,6 @@ def given_up(facts: Facts) -> list[Json]:
 
 
 def stopped(config: Config, facts: Facts, value: bool) -> dict[str, Json]:
-    """Return the stored settings with replication stopped or resumed."""
     return _fact(_held(config, facts), facts) | {"stopped": value}
 
 
@@ -185,7 +168,6 @@ def _was_promoted(config: Config, endpoints: Json) -> bool:
 
 
 def shown(config: Config, facts: Facts) -> dict[str, Json]:
-    """Return the settings in effect, in their stored form, for display."""
     return _fact(effective(config, facts), facts)
 
 

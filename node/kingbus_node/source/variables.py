@@ -32,19 +32,12 @@ _PRIVATE_NAME: Final = re.compile(
 )
 _PRIVATE_VALUE: Final = re.compile(r"[/\\@]")
 _PUBLIC: Final = frozenset(
-    (
-        "aria_recover_options",
-        "authentication_policy",
-        "binlog_row_value_options",
-        "default_authentication_plugin",
-        "delay_key_write",
-        "have_rtree_keys",
-        "myisam_recover_options",
-        "system_time_zone",
-        "time_zone",
-        "validate_password.policy",
-        "validate_password_policy",
-    )
+    {
+        *("aria_recover_options", "myisam_recover_options", "delay_key_write", "have_rtree_keys"),
+        *("authentication_policy", "default_authentication_plugin"),
+        *("validate_password.policy", "validate_password_policy"),
+        *("binlog_row_value_options", "system_time_zone", "time_zone"),
+    }
 )
 """The settings that the patterns above would withhold by mistake."""
 

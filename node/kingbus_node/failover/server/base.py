@@ -1,0 +1,575 @@
+"""An admin connection to a managed server: polling, fencing and semi-sync, as far as both flavors share them."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import ClassVar, Final, Protocol
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.config import SourceSettings
+from kingbus_node.failover import blockers
+from kingbus_node.failover.server.status import FILTERED, Door, Look, Upstream
+from kingbus_node.source.checks import version_number
+from kingbus_node.source.connection import QueryError, SourceConnection, read_user
+from kingbus_node.source.errors import Disconnected, LateError, Refused
+from kingbus_node.util.addresses import Address
+from kingbus_node.util.wakeup import Wakeup
+
+ANSWER: Final = 3.0
+"""Timeout in seconds for a server's response. All queries in this module are cheap."""
+COMMITS: Final = 2
+"""Seconds that setting read_only waits for commits in progress."""
+LASTING: Final = 7 * 86_400_000
+"""Shortest safe semi-sync timeout, in milliseconds. After the timeout, a partitioned source commits unacknowledged."""
+LOCKED: Final = 1205
+_MOMENT: Final = 0.2
+_SYNTAX: Final = 1064
+_NO_EVENTS: Final = 1408
+"""MariaDB cannot set event_scheduler, because its event table is corrupt."""
+_WRONG_VALUE: Final = 1231
+_LATE: Final = "the change was not made in time, and another node may be the leader by now"
+
+_GRANT: Final = re.compile(r"GRANT (.*?) ON \*\.\* TO ")
+_FILTERS: Final = (
+    *("Do_DB", "Ignore_DB", "Do_Table", "Ignore_Table", "Wild_Do_Table", "Wild_Ignore_Table", "Rewrite_DB"),
+    *("Ignore_Server_Ids", "Do_Domain_Ids", "Ignore_Domain_Ids"),
+)
+_BINLOG_FILTERS: Final = ("Binlog_Do_DB", "Binlog_Ignore_DB")
+SEMI_SYNC: Final = "rpl_semi_sync_source_"
+_FLUSH: Final = "innodb_flush_log_at_trx_commit"
+_DEFINER_PRIVILEGES: Final = ("SET_USER_ID", "SET_ANY_DEFINER")
+"""The privilege to alter another account's event: before MySQL 8.2, and since."""
+_NOT_PEOPLE: Final = frozenset({"system user", "event_scheduler"})
+_DUMP: Final = "Binlog Dump"
+_ACKNOWLEDGEMENT: Final = "semi-sync ACK"
+"""Part of the processlist state of a session that waits for a semi-sync acknowledgement."""
+_ROUNDS: Final = 20
+PROBE_CHANNEL: Final = "kingbus_probe"
+_STATES: Final = (
+    "Threads_connected",
+    "Uptime",
+    *(f"Rpl_semi_sync_{word}_{name}" for word in ("source", "master") for name in ("status", "wait_sessions", "no_tx")),
+)
+
+
+def quote(value: str) -> str:
+    return "'" + value.replace("\\", "\\\\").replace("'", "''") + "'"
+
+
+@dataclass(frozen=True, slots=True)
+class _Event:
+    """A scheduled event. `name` and `definer` are quoted for SQL."""
+
+    name: str
+    definer: str
+    character_set: str
+    collation: str
+
+
+@dataclass(frozen=True, slots=True)
+class Session:
+    number: int
+    user: str
+    command: str
+    state: str
+
+
+class Statements(Protocol):
+    """A target for SQL statements: a `SourceConnection`, or a `Script` for a dry run."""
+
+    def table(self, sql: str) -> Sequence[Mapping[str, str | None]]: ...
+
+    def run(self, statements: Sequence[str]) -> None: ...
+
+
+@dataclass(frozen=True, slots=True)
+class Who:
+    """The identities under which this cluster appears on a server."""
+
+    number: int = 0  # the id of the admin connection
+    accounts: frozenset[str] = frozenset()  # the replication and admin users
+    uuid: str = ""  # the UUID and server_id with which the cluster registers as a replica
+    server_id: int = 0
+
+
+class Script:
+    """A recorder of the statements that would be sent to a server."""
+
+    def __init__(self) -> None:
+        self.lines: list[str] = []
+
+    def table(self, sql: str) -> Sequence[Mapping[str, str | None]]:
+        del sql
+        return ()
+
+    def run(self, statements: Sequence[str]) -> None:
+        self.lines += statements
+
+
+class ManagedServer(ABC):
+    """An admin connection to a managed server. Not thread-safe. Call `close` once.
+
+    Methods raise Disconnected, Refused or QueryError. Those that take `until`, a `time.monotonic` deadline or None for
+    no deadline, also raise LateError.
+    """
+
+    flavor: ClassVar[Flavor]
+    privileges: ClassVar[tuple[str, ...]]
+    """The global privileges that the admin account needs on every version."""
+    admits: ClassVar[str]
+    """The privilege that allows logging in while the server is fenced."""
+
+    def __init__(
+        self, statements: Statements, version: str = "", who: Who | None = None, *, old_plugin: bool = False
+    ) -> None:
+        self.version = version
+        self._old_plugin = old_plugin
+        self._statements = statements
+        self._who = who or Who()
+
+    def close(self) -> None:
+        if isinstance(self._statements, SourceConnection):
+            self._statements.close()
+
+    def __enter__(self) -> ManagedServer:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def do(self, until: float | None, *statements: str) -> None:
+        """Run the statements as one batch, or none of them if `until` has passed when the server receives it."""
+        text = list(statements)
+        if until is not None:
+            clock = float(self._ask("SELECT UNIX_TIMESTAMP(NOW(6))"))
+            # read after the server's clock, so that the deadline errs on the early side
+            left = until - time.monotonic()
+            if left <= 0:
+                raise LateError(_LATE)
+            condition = f"UNIX_TIMESTAMP(NOW(6)) < {clock + left:.6f}"
+            text.insert(0, f"SET SESSION sql_mode = IF({condition}, @@SESSION.sql_mode, 'too late')")
+        try:
+            self._statements.run(text)
+        except QueryError as error:
+            if error.code == _WRONG_VALUE and "too late" in error.text:
+                raise LateError(_LATE) from error
+            raise
+
+    def _set(self, until: float | None, values: Mapping[str, str]) -> None:
+        self.do(until, "SET " + ", ".join(f"GLOBAL {name} = {value}" for name, value in values.items()))
+
+    def _set_semi_sync(self, until: float | None, values: Mapping[str, str]) -> None:
+        old = self._has_old_plugin()
+        self._set(until, {old_variable(name) if old else name: value for name, value in values.items()})
+
+    def _has_old_plugin(self) -> bool:
+        return False
+
+    def _ask(self, sql: str) -> str:
+        rows = self._statements.table(sql)
+        if not rows:
+            raise Disconnected(f"expected a row in the answer to {sql!r}, found none")
+        return next(iter(rows[0].values())) or ""
+
+    # Polling
+
+    def look(self) -> Look:
+        variables = self._named("VARIABLES")
+        status = self._named("STATUS")
+        lapses = tuple(self._lapses(variables, status))
+        readers = self._other_readers()
+        touched, begins_closed = self._beginning(variables)
+        unfit = [*self._unfit(variables), *self._missing_privileges()]
+        lenient = (
+            variables.get("replica_skip_errors", "OFF") != "OFF",
+            variables.get("replica_exec_mode") == "IDEMPOTENT",
+        )
+        if any(lenient):
+            unfit.append("ignores replication errors: check slave_skip_errors and replica_exec_mode")
+        if variables.get(_FLUSH) in ("0", "2"):  # the binlog would keep the lost transactions, which hides the loss
+            unfit.append(f"may lose rows in a crash but keep their GTIDs: SET GLOBAL {_FLUSH} = 1, also in my.cnf")
+        upstream, waits = self._upstream(), int(status.get(f"{SEMI_SYNC}wait_sessions", "0"))
+        resting = None
+        with contextlib.suppress(QueryError):  # MariaDB's event table may be locked, corrupt or disabled
+            resting = tuple(sorted(one.name for one in self._events("STATUS <> 'ENABLED'", self._briefly)))
+        # Read the GTIDs last, so that they include every commit made before the semi-sync state was read.
+        committing, executed, applied = self._executed()
+        return Look(
+            flavor=self.flavor,
+            version=self.version,
+            server_id=variables.get("server_id", ""),
+            identity=self._identity(variables),
+            door=self._door(variables),
+            touched=touched,
+            begins_closed=begins_closed,
+            events=variables.get("event_scheduler", "ON") == "ON",
+            executed=executed,
+            committing=committing,
+            applied=applied,
+            unacknowledged=int(status.get(f"{SEMI_SYNC}no_tx", "0")),
+            waits=waits > 0,
+            crowded=waits > 0
+            and int(status.get("threads_connected", "0")) >= int(variables.get("max_connections", "0")),
+            demands=not lapses,
+            semi_sync=variables.get(f"{SEMI_SYNC}enabled") == "ON",
+            lapses=(*lapses, *readers),
+            readers=readers,
+            unfit=tuple(unfit),
+            upstream=upstream,
+            resting=resting,
+            read_only=is_read_only(variables),
+            backup="" if upstream is None else self._backup(),
+            old_plugin=self._has_old_plugin(),
+            unproven_boot=self._unproven_boot(status),
+        )
+
+    def _backup(self) -> str:
+        return ""
+
+    def _unproven_boot(self, status: Mapping[str, str]) -> int | None:  # noqa: ARG002
+        return None
+
+    def long_writes(self) -> str:
+        """Describe the write statements that have run for longer than `refuse_writes` waits, or return ''."""
+        return blockers.long_writes(self._statements.table, COMMITS)
+
+    def read_only_blockers(self) -> str:
+        return blockers.read_only_blockers(self._statements.table)
+
+    def binlog_filters(self) -> tuple[str, ...]:
+        """Describe the binlog filters, which change only on a restart. Hangs on MariaDB while commits are stuck."""
+        try:
+            rows = self._statements.table("SHOW MASTER STATUS")
+        except QueryError as error:
+            if error.code != _SYNTAX:
+                raise
+            rows = self._statements.table("SHOW BINARY LOG STATUS")  # since MySQL 8.4
+        told = [f"{name.lower()} = {row[name]}" for row in rows for name in _BINLOG_FILTERS if row[name]]
+        return (f"{FILTERED} ({', '.join(told)}): remove the filter and restart it",) if told else ()
+
+    def _named(self, what: str) -> dict[str, str]:
+        """Return global VARIABLES or STATUS values by lower-case name, with source/replica for master/slave."""
+        names = "', '".join((*self._variables(), _FLUSH) if what == "VARIABLES" else _STATES)
+        rows = self._statements.table(f"SHOW GLOBAL {what} WHERE Variable_name IN ('{names}')")
+        return {_newer(str(row["Variable_name"])): str(row["Value"]) for row in rows}
+
+    def _lapses(self, variables: Mapping[str, str], status: Mapping[str, str]) -> Iterable[str]:
+        told = {name.removeprefix(SEMI_SYNC): value for name, value in (*variables.items(), *status.items())}
+        if "enabled" not in told:
+            yield "has no semi-sync plugin"
+            return
+        if told["enabled"] != "ON":
+            yield "has semi-sync off"
+        elif told.get("status") != "ON":
+            yield "has fallen back from semi-sync to asynchronous replication"
+        if int(told["timeout"]) < LASTING:
+            yield f"has a semi-sync timeout of only {int(told['timeout']) / 1000:g} s"
+        if told["wait_point"] != "AFTER_SYNC":
+            yield f"shows transactions before they are acknowledged (semi-sync's wait point is {told['wait_point']})"
+        if told["wait_no_replica"] != "ON":
+            yield "skips semi-sync while no replica is connected (wait_no_replica or wait_no_slave is OFF)"
+
+    def _other_readers(self) -> tuple[str, ...]:
+        """Describe other readers of the binlog. They receive unacknowledged transactions, and may acknowledge them."""
+        readers = self._readers()
+        others = sorted({*readers} - self._who.accounts) or [
+            name for name, is_ours in self._registered() if not is_ours
+        ]
+        if not others and len(readers) > self._most_readers:
+            time.sleep(_MOMENT)  # one of them may be disconnecting
+            others = ["an unregistered reader"] if len(self._readers()) > self._most_readers else []
+        if not others:
+            return ()
+        return (f"has other readers of its binlog ({', '.join(others)}): point them at this cluster",)
+
+    def _readers(self) -> list[str]:
+        return [one.user for one in self._sessions() if one.command.startswith(_DUMP)]
+
+    def _missing_privileges(self) -> Iterable[str]:
+        given = _privileges(self._statements)
+        if "ALL PRIVILEGES" in given:
+            return
+        if missing := [one for one in self.privileges if one not in given]:
+            yield f"lacks privileges for the admin account: GRANT {', '.join(missing)} ON *.* is missing"
+        if self.flavor is Flavor.MYSQL and given.isdisjoint(_DEFINER_PRIVILEGES):
+            yield (
+                f"lacks privileges for the admin account: GRANT {definer_privilege(self.version)} ON *.* is "
+                "missing. Run it there with sql_log_bin = 0: in the binlog, it would stop replicas of other versions"
+            )
+
+    def check_reader(self, endpoint: Address, settings: SourceSettings) -> str | None:
+        """Return a message if the replication account could not log in while this server is fenced."""
+        if admin_settings(settings) is settings:
+            return None
+        with contextlib.closing(SourceConnection.open(endpoint, settings, Wakeup(), None, ANSWER)) as connection:
+            given = _privileges(connection)
+        super_admits = self.flavor is Flavor.MYSQL or version_number(self.version) < (11, 0, 1)
+        if given & {self.admits, "ALL PRIVILEGES"} or (super_admits and "SUPER" in given):
+            return None
+        return (
+            f"would refuse the replication account while fenced, as after a crash: GRANT {self.admits} ON *.* TO "
+            f"{read_user(settings)}"
+        )
+
+    def _sessions(self) -> list[Session]:
+        rows = self._statements.table("SHOW PROCESSLIST")
+        return [
+            Session(int(row["Id"] or 0), row["User"] or "", row["Command"] or "", row["State"] or "") for row in rows
+        ]
+
+    def _upstream(self) -> Upstream | None:
+        rows = [
+            {_older(name): value or "" for name, value in row.items()} for row in self._statements.table(self._channels)
+        ]
+        rows = [row for row in rows if row.get("Channel_Name") != PROBE_CHANNEL]
+        if not rows:
+            return None
+        first = rows[0]
+        running = first["Slave_IO_Running"], first["Slave_SQL_Running"]
+        return Upstream(
+            host=first["Master_Host"],
+            port=int(first["Master_Port"] or 0),
+            user=first["Master_User"],
+            uuid=first.get("Master_UUID", "").lower(),
+            server_id=int(first.get("Master_Server_Id") or 0),
+            tls=first.get("Master_SSL_Allowed") == "Yes",
+            runs="No" not in running,
+            trouble="; ".join(_troubles(rows)),
+        )
+
+    # Changes
+
+    def refuse_writes(self, until: float | None = None) -> None:
+        """Make the server read-only. Raises QueryError (`LOCKED`) if running commits take over `COMMITS` seconds."""
+        self._set(until, self._read_only)
+
+    def shut(self, until: float | None = None) -> None:
+        """Fence the server: admit only administrators, and kill all clients. None sees a waiting commit succeed."""
+        self._set(until, self._shut)
+        for _ in range(_ROUNDS):  # a client that was logging in shows up in a later round
+            others = [one for one in self._clients() if _ACKNOWLEDGEMENT not in one.state]
+            if not others:
+                break
+            self._kill(others, until)
+        # Kill the semi-sync waiter last: MariaDB then reports success to all commits queued behind it.
+        self._kill(self._clients(), until)
+
+    def stop_writes(self, until: float | None = None) -> None:
+        """Stop the event scheduler and set read_only. `shut` alone keeps neither events nor administrators out.
+        read_only is skipped while commits wait for an acknowledgement: it cannot be set, and they block later ones.
+        """
+        variables = self._named("VARIABLES")
+        if variables.get("event_scheduler") == "ON":
+            self._set(until, {"event_scheduler": "0"})
+        if not is_read_only(variables) and not int(self._named("STATUS").get(f"{SEMI_SYNC}wait_sessions", "0")):
+            self.refuse_writes(until)
+
+    def _clients(self) -> list[Session]:
+        """Return the client sessions: all except this cluster's and the server's own."""
+        return [
+            one
+            for one in self._sessions()
+            if one.number != self._who.number
+            and one.user not in self._who.accounts | _NOT_PEOPLE
+            and not one.command.startswith((_DUMP, "Daemon", "Killed"))
+        ]
+
+    def _kill(self, sessions: Sequence[Session], until: float | None) -> None:
+        for session in sessions:
+            with contextlib.suppress(QueryError, Refused):  # it has already ended, or has more privileges than ours
+                self.do(until, f"KILL {session.number}")
+
+    def let_read(self, until: float | None = None) -> None:
+        """Unfence the server, leaving read_only as it is."""
+        self._set(until, self._unshut)
+
+    def open(self, until: float | None = None, *, events: bool = False) -> None:
+        """Unfence the server and make it writable. With `events`, also start the event scheduler."""
+        door = {**self._writable, **self._unshut}
+        running = {"event_scheduler": "1"} if events and self._scheduler() != "DISABLED" else {}
+        try:
+            self._set(until, {**running, **door})
+        except QueryError as error:
+            if error.code != _NO_EVENTS:
+                raise
+            self._set(until, door)
+        if until is not None and self._door(self._named("VARIABLES")) is not Door.OPEN:
+            raise LateError("the server was not made writable in time, and another node may be the leader by now")
+
+    def _scheduler(self) -> str | None:
+        """Return event_scheduler: ON, OFF, or DISABLED, which cannot be changed at run time."""
+        return self._named("VARIABLES").get("event_scheduler")
+
+    def demand_acknowledgements(self, until: float | None = None) -> None:
+        """Enable semi-sync without a timeout. On a replica this blocks the applier, whose commits wait too."""
+        self._set_semi_sync(until, self._waiting)
+
+    @abstractmethod
+    def demand_nothing(self, until: float | None = None) -> None: ...
+
+    def make_room(self) -> None:
+        """Raise max_connections by one, so that the cluster can connect and acknowledge the waiting commits."""
+        self.do(None, "SET GLOBAL max_connections = @@GLOBAL.max_connections + 1")
+
+    def begin_closed(self) -> None:
+        """Make the server start fenced. This does nothing on MariaDB, which needs the settings in my.cnf."""
+        return
+
+    def reaches(self, endpoint: Address) -> bool:  # noqa: ARG002
+        """Return whether this server can reach another one. Always False on MariaDB, which has no way to test that."""
+        return False
+
+    @abstractmethod
+    def pause_replication(self, until: float | None = None) -> None: ...
+
+    @abstractmethod
+    def resume_replication(self, until: float | None = None) -> None: ...
+
+    @abstractmethod
+    def end_replication(self, until: float | None = None) -> None:
+        """Stop replication and delete its configuration, so that it does not resume after a restart."""
+
+    @abstractmethod
+    def replicate(self, upstream: Upstream, password: str, until: float | None = None) -> None:
+        """Start replicating from `upstream`, after the server's own last transaction."""
+
+    @abstractmethod
+    def await_applied(self, gtids: ExecutedSet, seconds: int) -> bool:
+        """Wait up to `seconds` (less than `ANSWER`) for the server to apply `gtids`, and return whether it did."""
+
+    def enable_events(self, resting: Collection[str]) -> tuple[list[str], list[str]]:
+        """Enable the events that were replicated from the old source. Returns the enabled names, and the errors.
+        `resting` names the events that were disabled there: a replica gives all events the same status.
+        """
+        enabled, errors = [], []
+        for event in self._events("STATUS IN ('SLAVESIDE_DISABLED', 'REPLICA_SIDE_DISABLED')"):
+            if event.name not in resting:
+                try:
+                    self._enable(event)
+                    enabled.append(event.name)
+                except (QueryError, Refused) as error:
+                    errors.append(f"{event.name}: {error}")
+        return enabled, errors
+
+    def _enable(self, event: _Event) -> None:
+        """ALTER EVENT stores the session's user, character set and collation in the event: use the event's own."""
+        statement = f"ALTER DEFINER = {event.definer} EVENT {event.name} ENABLE".encode().hex()
+        converted = self._ask(f"SELECT HEX(CONVERT(_utf8mb4 X'{statement}' USING {_quoted(event.character_set)}))")
+        session = (
+            f"character_set_client = {quote(event.character_set)}, collation_connection = {quote(event.collation)}"
+        )
+        try:
+            self.do(None, f"SET SESSION {session}")
+            self.do(None, bytes.fromhex(converted).decode(errors="surrogateescape"))
+        finally:
+            self.do(None, "SET NAMES utf8mb4")
+
+    def _events(self, condition: str, prefix: str = "") -> list[_Event]:
+        columns = "EVENT_SCHEMA, EVENT_NAME, DEFINER, CHARACTER_SET_CLIENT, COLLATION_CONNECTION"
+        events = []
+        for row in self._statements.table(f"{prefix}SELECT {columns} FROM information_schema.EVENTS WHERE {condition}"):
+            schema, name, definer, character_set, collation = (value or "" for value in row.values())
+            user, _, host = definer.rpartition("@")
+            quoted = f"{_quoted(schema)}.{_quoted(name)}", f"{_quoted(user)}@{_quoted(host)}"
+            events.append(_Event(*quoted, character_set, collation))
+        return events
+
+    # Differences between MySQL and MariaDB
+
+    _briefly: ClassVar[str] = ""
+    _channels: ClassVar[str]
+    _most_readers: ClassVar[int]
+    """The most binlog dump threads that this cluster can have on a server, including those of former leaders."""
+    _read_only: ClassVar[Mapping[str, str]]
+    _writable: ClassVar[Mapping[str, str]]
+    _shut: ClassVar[Mapping[str, str]]
+    _unshut: ClassVar[Mapping[str, str]]
+    _waiting: ClassVar[Mapping[str, str]]
+    """The semi-sync settings that make commits wait. The one that enables semi-sync comes last."""
+
+    @abstractmethod
+    def _variables(self) -> tuple[str, ...]: ...
+
+    @abstractmethod
+    def _identity(self, variables: Mapping[str, str]) -> str: ...
+
+    @abstractmethod
+    def _door(self, variables: Mapping[str, str]) -> Door: ...
+
+    @abstractmethod
+    def _executed(self) -> tuple[GtidSet, ExecutedSet, MariadbState]:
+        """Return `Look.committing`, `Look.executed` and `Look.applied`."""
+
+    @abstractmethod
+    def _registered(self) -> list[tuple[str, bool]]:
+        """Return the name of each registered replica, and whether it is this cluster."""
+
+    @abstractmethod
+    def _beginning(self, variables: Mapping[str, str]) -> tuple[bool, bool | None]:
+        """Return `Look.touched` and `Look.begins_closed`."""
+
+    @abstractmethod
+    def _unfit(self, variables: Mapping[str, str]) -> Iterable[str]: ...
+
+
+def _troubles(rows: Sequence[Mapping[str, str]]) -> Iterable[str]:
+    if len(rows) > 1:
+        yield f"replicates from {len(rows)} sources"
+    for row in rows:
+        for thread in ("IO", "SQL"):
+            if error := row.get(f"Last_{thread}_Error"):
+                yield error
+        if row["Slave_IO_Running"] == "No" or row["Slave_SQL_Running"] == "No":
+            yield "has stopped replicating"
+        if int(row.get("SQL_Delay") or 0):
+            yield f"is a delayed replica (SQL_Delay is {row['SQL_Delay']} s)"
+        if filters := [name for name in _FILTERS if row.get(f"Replicate_{name}")]:
+            yield f"has replication filters (replicate_{', '.join(filters).lower()})"
+
+
+def _privileges(statements: Statements) -> set[str]:
+    given: set[str] = set()
+    for row in statements.table("SHOW GRANTS"):
+        match = _GRANT.match(next(iter(row.values())) or "")
+        given |= {name.strip() for name in match[1].split(",")} if match else set()
+    return given
+
+
+def _newer(name: str) -> str:
+    return name.lower().replace("master", "source").replace("slave", "replica")
+
+
+def old_variable(name: str) -> str:
+    return name.replace("source", "master").replace("replica", "slave")
+
+
+def is_read_only(variables: Mapping[str, str]) -> bool:
+    """Return whether read_only is set. Since MariaDB 12.0 it can also be NO_LOCK or NO_LOCK_NO_ADMIN."""
+    return variables.get("read_only", "OFF") != "OFF"
+
+
+def definer_privilege(version: str) -> str:
+    return _DEFINER_PRIVILEGES[version_number(version) >= (8, 2)]
+
+
+def _older(name: str) -> str:
+    return name.replace("Source", "Master").replace("Replica_", "Slave_")
+
+
+def _quoted(name: str) -> str:
+    return "`" + name.replace("`", "``") + "`"
+
+
+def admin_settings(settings: SourceSettings) -> SourceSettings:
+    """Return the settings with the admin account's credentials, if a separate admin account is configured."""
+    failover = settings.failover
+    files = {"user_file": failover.admin_user_file, "password_file": failover.admin_password_file}
+    return settings if failover.admin_user_file is None else settings.model_copy(update=files)

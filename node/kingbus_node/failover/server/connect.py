@@ -1,0 +1,46 @@
+"""Opens an admin connection of the server's flavor."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.config import SourceSettings
+from kingbus_node.failover.server.base import ANSWER, COMMITS, ManagedServer, Who, admin_settings
+from kingbus_node.failover.server.mariadb import MariadbServer
+from kingbus_node.failover.server.mysql import MysqlServer
+from kingbus_node.source.checks import flavor_of, version_number
+from kingbus_node.source.connection import Opened, SourceConnection, read_user
+from kingbus_node.source.errors import Refused
+from kingbus_node.util.addresses import Address
+from kingbus_node.util.wakeup import Wakeup
+
+_OLDEST_MYSQL: Final = (8, 0, 26)
+SERVERS: Final[Mapping[Flavor, type[ManagedServer]]] = {Flavor.MYSQL: MysqlServer, Flavor.MARIADB: MariadbServer}
+
+
+def connect_admin(
+    endpoint: Address, settings: SourceSettings, uuid: str, wakeup: Wakeup | None = None, opened: Opened | None = None
+) -> ManagedServer:
+    """Log in with the admin account from `settings`. `uuid` is the cluster's UUID as a replica."""
+    administrator = admin_settings(settings)
+    connection = SourceConnection.open(endpoint, administrator, wakeup or Wakeup(), opened, ANSWER)
+    try:
+        connection.answer_within(ANSWER)
+        connection.allow_several()
+        flavor, version = flavor_of(connection.greeting)
+        if flavor is Flavor.MYSQL and version_number(version) < _OLDEST_MYSQL:
+            raise Refused(
+                f"{endpoint} is MySQL {version}, but failover needs MySQL 8.0.26 or newer: upgrade it, or set "
+                "source.failover.mode to off"
+            )
+        # Override the defaults: a transaction prevents setting read_only, and some SQL modes change the syntax.
+        connection.query(f"SET SESSION autocommit = 1, sql_mode = '', lock_wait_timeout = {COMMITS}")
+        number = int(connection.query("SELECT CONNECTION_ID()")[0][0] or 0)
+        accounts = frozenset((read_user(settings), read_user(administrator)))
+        who = Who(number, accounts, uuid, settings.server_id)
+        return SERVERS[flavor](connection, version, who)
+    except BaseException:
+        connection.close()
+        raise

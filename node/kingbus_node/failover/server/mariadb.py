@@ -1,0 +1,134 @@
+"""The statements that poll, fence and promote a MariaDB server."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from types import MappingProxyType
+from typing import Final
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
+from kingbus_node.failover.server.base import ManagedServer, Session, is_read_only, quote
+from kingbus_node.failover.server.status import CLOSED, Door, Upstream
+from kingbus_node.source.checks import version_number
+from kingbus_node.source.reader import STRIDE
+
+_GONE: Final = "1094, 1095"
+"""ER_NO_SUCH_THREAD, ER_KILL_DENIED_ERROR: the session has already ended, or has more privileges than ours."""
+_OLDEST_MARIADB: Final = (10, 5, 9)
+"""The first version with the SLAVE MONITOR privilege."""
+
+
+class MariadbServer(ManagedServer):
+    flavor = Flavor.MARIADB
+    admits = "CONNECTION ADMIN"
+    privileges = (
+        *("REPLICATION SLAVE", "BINLOG MONITOR", "RELOAD", "PROCESS", "EVENT", "SET USER", "SLAVE MONITOR"),
+        *("CONNECTION ADMIN", "READ_ONLY ADMIN", "REPLICATION SLAVE ADMIN", "REPLICATION MASTER ADMIN"),
+        "SUPER",
+    )
+    _briefly = "SET STATEMENT max_statement_time = 0.5 FOR "
+    _channels = "SHOW ALL SLAVES STATUS"
+    _most_readers = 3
+    _read_only = MappingProxyType({"read_only": "1"})
+    _writable = MappingProxyType({"read_only": "0"})
+    _shut = MappingProxyType({"init_connect": quote(CLOSED)})
+    _unshut = MappingProxyType({"init_connect": "''"})
+    _waiting = MappingProxyType(
+        {
+            "rpl_semi_sync_master_timeout": "18446744073709551615",
+            "rpl_semi_sync_master_wait_point": "'AFTER_SYNC'",
+            "rpl_semi_sync_master_wait_no_slave": "1",
+            "rpl_semi_sync_master_enabled": "1",
+        }
+    )
+
+    def _variables(self) -> tuple[str, ...]:
+        return (
+            *("read_only", "init_connect", "max_connections", "server_id", "log_bin", "log_slave_updates"),
+            *("slave_skip_errors", "slave_exec_mode", "event_scheduler"),
+            *self._waiting,
+        )
+
+    def _identity(self, variables: Mapping[str, str]) -> str:
+        return f"server_id:{variables.get('server_id')}"
+
+    def _door(self, variables: Mapping[str, str]) -> Door:
+        if variables.get("init_connect", "").startswith("SIGNAL"):
+            return Door.CLOSED
+        return Door.READABLE if is_read_only(variables) else Door.OPEN
+
+    def _executed(self) -> tuple[GtidSet, ExecutedSet, MariadbState]:
+        applied = MariadbState.parse(self._ask("SELECT @@GLOBAL.gtid_slave_pos"))
+        return GtidSet(), MariadbState.parse(self._ask("SELECT @@GLOBAL.gtid_binlog_state")), applied
+
+    def _registered(self) -> list[tuple[str, bool]]:
+        numbers = [int(row["Server_id"] or 0) for row in self._statements.table("SHOW SLAVE HOSTS")]
+        return [(f"server_id {number}", (number - self._who.server_id) % STRIDE == 0) for number in numbers]
+
+    def _unfit(self, variables: Mapping[str, str]) -> Iterable[str]:
+        if version_number(self.version) < _OLDEST_MARIADB:
+            yield f"runs MariaDB {self.version}: expected 10.5.9 or newer"
+        for name in ("log_bin", "log_replica_updates"):
+            if variables.get(name) != "ON":
+                yield f"has {name.replace('replica', 'slave')} off"
+
+    def _beginning(self, variables: Mapping[str, str]) -> tuple[bool, bool | None]:
+        touched = self._ask(
+            "SELECT COUNT(*) FROM information_schema.SYSTEM_VARIABLES "
+            "WHERE VARIABLE_NAME IN ('READ_ONLY', 'INIT_CONNECT') AND GLOBAL_VALUE_ORIGIN = 'SQL'"
+        )
+        if touched != "0":
+            return True, None
+        return False, self._door(variables) is Door.CLOSED and is_read_only(variables)
+
+    def _kill(self, sessions: Sequence[Session], until: float | None) -> None:
+        kills = " ".join(f"KILL {one.number};" for one in sessions)  # one batch: a thousand round trips would be slow
+        if kills:
+            self.do(until, f"BEGIN NOT ATOMIC DECLARE CONTINUE HANDLER FOR {_GONE} BEGIN END; {kills} END")
+
+    def refuse_writes(self, until: float | None = None) -> None:
+        super().refuse_writes(until)
+        if self._scheduler() == "ON":
+            self._set(until, {"event_scheduler": "0"})  # read_only does not stop events that are defined by root
+
+    def demand_nothing(self, until: float | None = None) -> None:
+        self._set(until, {"rpl_semi_sync_master_enabled": "0"})
+
+    def pause_replication(self, until: float | None = None) -> None:
+        self.do(until, "STOP ALL SLAVES")
+
+    def resume_replication(self, until: float | None = None) -> None:
+        self.do(until, "START ALL SLAVES")
+
+    def end_replication(self, until: float | None = None) -> None:
+        names = [quote(row["Connection_name"] or "") for row in self._statements.table(self._channels)] or ["''"]
+        self.do(until, "STOP ALL SLAVES", *(f"RESET SLAVE {name} ALL" for name in names))
+
+    def replicate(self, upstream: Upstream, password: str, until: float | None = None) -> None:
+        options = {
+            "MASTER_HOST": quote(upstream.host),
+            "MASTER_PORT": str(upstream.port),
+            "MASTER_USER": quote(upstream.user),
+            "MASTER_PASSWORD": quote(password),
+            "MASTER_USE_GTID": "slave_pos",
+            "MASTER_CONNECT_RETRY": "1",
+            "MASTER_SSL": "1" if upstream.tls else "0",
+            "MASTER_SSL_VERIFY_SERVER_CERT": "0",
+        }
+        change = ", ".join(f"{name} = {value}" for name, value in options.items())
+        # Its own writes are only in its binlog, and gtid_current_pos finds them only under its current server_id.
+        _, executed, applied = self._executed() if self._who.number else (None, MariadbState(), MariadbState())
+        assert isinstance(executed, MariadbState)
+        newest: dict[int, MariadbGtid] = {}
+        for gtid in (*executed, *applied):
+            newest[gtid.domain] = max(gtid, newest.get(gtid.domain, gtid), key=lambda one: one.sequence)
+        place = f"SET GLOBAL gtid_slave_pos = '{','.join(map(str, newest.values()))}'"
+        self.do(until, "STOP SLAVE", place, f"CHANGE MASTER TO {change}", "START SLAVE")
+
+    def await_applied(self, gtids: ExecutedSet, seconds: int) -> bool:
+        assert isinstance(gtids, MariadbState)
+        position = ",".join(map(str, gtids.position().values()))
+        return self._ask(f"SELECT MASTER_GTID_WAIT('{position}', {seconds})") == "0"

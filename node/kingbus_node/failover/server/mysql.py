@@ -1,0 +1,155 @@
+"""The statements that poll, fence and promote a MySQL server."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Mapping
+from types import MappingProxyType
+from typing import Final
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.failover import blockers
+from kingbus_node.failover.server.base import ANSWER, PROBE_CHANNEL, SEMI_SYNC, ManagedServer, old_variable, quote
+from kingbus_node.failover.server.status import Door, Upstream
+from kingbus_node.source.gtid_owned import parse_gtid_owned
+from kingbus_node.util.addresses import Address
+
+_AWAY: Final = (2002, 2003, 2005, 2013)
+"""CR_CONNECTION_ERROR and related errors: the server is unreachable."""
+_GLANCE: Final = 0.05
+
+
+class MysqlServer(ManagedServer):
+    flavor = Flavor.MYSQL
+    admits = "CONNECTION_ADMIN"
+    privileges = (
+        *("REPLICATION SLAVE", "REPLICATION CLIENT", "RELOAD", "PROCESS", "EVENT"),
+        *("CONNECTION_ADMIN", "SYSTEM_VARIABLES_ADMIN", "PERSIST_RO_VARIABLES_ADMIN", "REPLICATION_SLAVE_ADMIN"),
+        "SYSTEM_USER",
+    )
+    _channels = "SHOW REPLICA STATUS"
+    _most_readers = 1  # a new dump thread ends the previous one
+    _read_only = MappingProxyType({"super_read_only": "1"})
+    _writable = MappingProxyType({"read_only": "0"})  # also clears super_read_only
+    _shut = MappingProxyType({"offline_mode": "1"})
+    _unshut = MappingProxyType({"offline_mode": "0"})
+    _waiting = MappingProxyType(
+        {
+            "rpl_semi_sync_source_timeout": "4294967295",
+            "rpl_semi_sync_source_wait_point": "'AFTER_SYNC'",
+            "rpl_semi_sync_source_wait_no_replica": "1",
+            "rpl_semi_sync_source_wait_for_replica_count": "1",
+            "rpl_semi_sync_source_enabled": "1",
+        }
+    )
+
+    def _variables(self) -> tuple[str, ...]:
+        return (
+            *("read_only", "super_read_only", "offline_mode", "max_connections", "server_id", "server_uuid"),
+            *("log_bin", "gtid_mode", "log_replica_updates", "replica_skip_errors", "replica_exec_mode"),
+            *("event_scheduler", "persisted_globals_load", *self._waiting, *map(old_variable, self._waiting)),
+        )
+
+    def _has_old_plugin(self) -> bool:
+        shown = self._statements.table("SHOW GLOBAL VARIABLES LIKE 'rpl_semi_sync_master_enabled'")
+        return self._old_plugin or bool(shown)
+
+    def _backup(self) -> str:
+        holder = blockers.backup_lock_holder(self._statements.table)
+        return holder and f"cannot stop replication while {holder} holds LOCK INSTANCE FOR BACKUP: end the backup first"
+
+    def _unproven_boot(self, status: Mapping[str, str]) -> int | None:
+        from_files = self._ask(
+            "SELECT COUNT(*) FROM performance_schema.variables_info "
+            "WHERE VARIABLE_SOURCE NOT IN ('COMPILED', 'COMMAND_LINE', 'DYNAMIC')"
+        )
+        return None if from_files != "0" else int(self._ask("SELECT UNIX_TIMESTAMP()")) - int(status["uptime"])
+
+    def _identity(self, variables: Mapping[str, str]) -> str:
+        return f"uuid:{variables.get('server_uuid', '').lower()}"
+
+    def _door(self, variables: Mapping[str, str]) -> Door:
+        if variables.get("offline_mode") == "ON":
+            return Door.CLOSED
+        return Door.READABLE if variables.get("read_only") == "ON" else Door.OPEN
+
+    def _executed(self) -> tuple[GtidSet, ExecutedSet, MariadbState]:
+        committing = parse_gtid_owned(self._ask("SELECT @@GLOBAL.gtid_owned"))  # must be read first: see `checks`
+        return committing, GtidSet.parse(self._ask("SELECT @@GLOBAL.gtid_executed")), MariadbState()
+
+    def _registered(self) -> list[tuple[str, bool]]:
+        rows = self._statements.table("SHOW REPLICAS")
+        known = [((row["Replica_UUID"] or "").lower(), row["Server_Id"]) for row in rows]
+        return [(uuid or f"server_id {number}", uuid == self._who.uuid.lower()) for uuid, number in known]
+
+    def _beginning(self, variables: Mapping[str, str]) -> tuple[bool, bool | None]:
+        rows = self._statements.table("SELECT * FROM performance_schema.persisted_variables")
+        kept = {row["VARIABLE_NAME"]: row["VARIABLE_VALUE"] for row in rows}
+        closed = all(kept.get(name) == "ON" for name in ("super_read_only", "offline_mode"))
+        touched = self._ask(
+            "SELECT COUNT(*) FROM performance_schema.variables_info WHERE VARIABLE_SOURCE = 'DYNAMIC' "
+            "AND VARIABLE_NAME IN ('read_only', 'super_read_only', 'offline_mode')"
+        )
+        return touched != "0", closed and variables.get("persisted_globals_load") == "ON"
+
+    def _unfit(self, variables: Mapping[str, str]) -> Iterable[str]:
+        for name in ("log_bin", "gtid_mode", "log_replica_updates"):
+            if variables.get(name) != "ON":
+                yield f"has {name} off"
+        if f"{SEMI_SYNC}enabled" not in variables:
+            yield "lacks semi-sync: INSTALL PLUGIN rpl_semi_sync_source SONAME 'semisync_source.so'"
+
+    def begin_closed(self) -> None:
+        self.do(None, "SET PERSIST_ONLY super_read_only = ON, PERSIST_ONLY offline_mode = ON")
+
+    def reaches(self, endpoint: Address) -> bool:
+        """Probe through a temporary replication channel. Its user does not exist, so a refusal counts as reachable."""
+        channel = f"FOR CHANNEL '{PROBE_CHANNEL}'"
+        place = f"SOURCE_HOST = {quote(endpoint.host)}, SOURCE_PORT = {endpoint.port}, SOURCE_USER = '{PROBE_CHANNEL}'"
+        self.do(
+            None,
+            f"CHANGE REPLICATION SOURCE TO {place}, SOURCE_CONNECT_RETRY = 1, SOURCE_RETRY_COUNT = 1 {channel}",
+            f"START REPLICA IO_THREAD {channel}",
+        )
+        try:
+            ends = time.monotonic() + ANSWER
+            while time.monotonic() < ends:
+                (row,) = self._statements.table(f"SHOW REPLICA STATUS {channel}")
+                if error := int(row["Last_IO_Errno"] or 0):
+                    return error not in _AWAY
+                time.sleep(_GLANCE)
+            return False
+        finally:
+            self.do(None, f"STOP REPLICA {channel}", f"RESET REPLICA ALL {channel}")
+
+    def demand_nothing(self, until: float | None = None) -> None:
+        self._set_semi_sync(until, {"rpl_semi_sync_source_enabled": "0"})
+
+    def pause_replication(self, until: float | None = None) -> None:
+        self.do(until, "STOP REPLICA")
+
+    def resume_replication(self, until: float | None = None) -> None:
+        self.do(until, "START REPLICA")
+
+    def end_replication(self, until: float | None = None) -> None:
+        self.do(until, "STOP REPLICA", "RESET REPLICA ALL")
+
+    def replicate(self, upstream: Upstream, password: str, until: float | None = None) -> None:
+        options = {
+            "SOURCE_HOST": quote(upstream.host),
+            "SOURCE_PORT": str(upstream.port),
+            "SOURCE_USER": quote(upstream.user),
+            "SOURCE_PASSWORD": quote(password),
+            "SOURCE_AUTO_POSITION": "1",
+            "SOURCE_CONNECT_RETRY": "1",
+            "SOURCE_RETRY_COUNT": "0",  # unlimited
+            **({"SOURCE_SSL": "1"} if upstream.tls else {"GET_SOURCE_PUBLIC_KEY": "1"}),
+        }
+        change = ", ".join(f"{name} = {value}" for name, value in options.items())
+        self.do(until, "STOP REPLICA", f"CHANGE REPLICATION SOURCE TO {change}", "START REPLICA")
+
+    def await_applied(self, gtids: ExecutedSet, seconds: int) -> bool:
+        return self._ask(f"SELECT WAIT_FOR_EXECUTED_GTID_SET('{gtids}', {seconds})") == "0"

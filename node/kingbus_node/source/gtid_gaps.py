@@ -1,0 +1,206 @@
+"""Finds GTID gaps between the log and a source: transactions that are missing, purged or errant."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+
+from kingbus_node.binlog.constants import ChecksumAlgorithm, EventType
+from kingbus_node.binlog.event import GtidList
+from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
+from kingbus_node.binlog.scan import event_of, format_checksum
+from kingbus_node.source.checks import SourceFacts
+from kingbus_node.source.errors import Diverged, Refused
+from kingbus_node.source.metadata import known_identity
+from kingbus_node.store.entry import Entry, Kind
+from kingbus_node.store.readable import ReadableLog
+from kingbus_node.store.state import FACT_SOURCE, LogState
+
+
+def forgotten(log: ReadableLog) -> frozenset[int]:
+    """Return the domains that a MariaDB source has deleted (DELETE_DOMAIN_ID), judging by its last file. The log has
+    all their transactions, and the source no longer expects them from a replica. A domain that the source never knew,
+    as on a server built from a backup, is not deleted: see `inherited_state`.
+    """
+    state, fact = log.state, log.state.facts.get(FACT_SOURCE)
+    ours, inherited = state.executed, fact.get("inherited") if isinstance(fact, dict) else None
+    if known_identity(state) is None or not isinstance(ours, MariadbState) or not isinstance(inherited, str):
+        return frozenset()
+    assert state.file is not None
+    listed = gtid_list(map(log.read, range(state.file.start_index, state.index + 1)))
+    before = log.state_at(state.file.start_index - 1).executed
+    if listed is None or not isinstance(before, MariadbState):
+        return frozenset()
+    others = MariadbState.parse(inherited)
+    return frozenset(
+        domain
+        for domain, newest in ours.position().items()
+        if listed.newest(domain) is None and before.newest(domain) == newest != others.newest(domain)
+    )
+
+
+def gtid_list(entries: Iterable[Entry]) -> MariadbState | None:
+    """Return the GTID_LIST of the binlog file that starts with `entries`, or None if it was not sent."""
+    checked = False
+    for entry in entries:
+        if entry.kind != Kind.DATA:
+            continue
+        view = memoryview(entry.payload)
+        for packet in entry.packets.tolist():
+            event = event_of(view, packet)
+            if event[4] == EventType.FORMAT_DESCRIPTION:
+                checked = format_checksum(event) is ChecksumAlgorithm.CRC32
+            elif event[4] == EventType.GTID_LIST:
+                return GtidList.parse(event, checked).state
+            elif event[4] == EventType.MARIADB_GTID:
+                return None
+    return None
+
+
+def known_to(facts: SourceFacts, ours: MariadbState) -> str:
+    """Return the log's position in GTIDs that a MariaDB source knows, since it rejects unknown ones.
+
+    It also knows a GTID that it applied without logging it. A domain that it has never seen is omitted: all of it will
+    be new. If it lacks a domain's newest GTID, after a forced switch, the dump starts after the highest common GTID, or
+    else at the beginning of the domain.
+    """
+    theirs = facts.executed
+    assert isinstance(theirs, MariadbState)
+    parts = []
+    for newest in ours.position().values():
+        if theirs.has(newest):
+            theirs_newest = theirs.newest(newest.domain)
+            all_held = all(ours.has(gtid) for gtid in theirs if gtid.domain == newest.domain)
+            # transactions replayed to the source come later in its binlog
+            parts.append(str(theirs_newest if all_held else newest))
+            continue
+        if newest == facts.applied.newest(newest.domain):
+            parts.append(str(newest))
+            continue
+        common = [
+            gtid._replace(sequence=min(gtid.sequence, last))
+            for gtid in ours
+            if gtid.domain == newest.domain and (last := theirs.last_sequence(gtid.domain, gtid.server)) is not None
+        ]
+        if common:
+            parts.append(str(max(common, key=lambda gtid: gtid.sequence)))
+    return ",".join(parts)
+
+
+def refuse_skipped_errant(state: LogState, facts: SourceFacts) -> None:
+    """Refuse a MariaDB source with errant transactions that the dump would skip. A dump starts after the log's newest
+    GTID of each domain, so it misses the source's own transactions with lower sequence numbers.
+    """
+    ours, theirs = state.executed, facts.executed
+    assert isinstance(ours, MariadbState)
+    assert isinstance(theirs, MariadbState)
+    begun = state.purged if isinstance(state.purged, MariadbState) else MariadbState()
+    for newest in ours.position().values():
+        own, before = theirs.last_sequence(newest.domain, facts.server_id), begun.newest(newest.domain)
+        if (
+            own is None
+            or not theirs.has(newest)
+            or ours.has(gtid := newest._replace(server=facts.server_id, sequence=own))
+        ):
+            continue
+        if (0 if before is None else before.sequence) < own < newest.sequence:
+            raise Diverged(
+                f"the source has errant transactions up to {gtid}, written before it received {newest}, which "
+                "replicas would never get. Switch to another server, reset the log with --reset-log, or skip them "
+                "with --force",
+                missing=str(gtid),
+            )
+
+
+def lacking(ours: ExecutedSet, facts: SourceFacts, accepted: str = "", deleted: Collection[int] = ()) -> str:
+    """Return the GTIDs of `ours` that the source lacks, except those in `accepted`, as text; '' if there are none.
+    `deleted`: the MariaDB domains that the previous source deleted (`forgotten`).
+    """
+    theirs = facts.executed
+    if isinstance(ours, GtidSet) and isinstance(theirs, GtidSet):
+        return str(ours - theirs - facts.committing - GtidSet.parse(accepted))
+    assert isinstance(ours, MariadbState)
+    allowed = MariadbState.parse(accepted)
+    return ",".join(str(gtid) for gtid in domains_behind(ours, facts, deleted) if not allowed.has(gtid))
+
+
+def domains_behind(ours: MariadbState, facts: SourceFacts, deleted: Collection[int]) -> list[MariadbGtid]:
+    """Return the log's newest GTID of each domain in which a MariaDB server is behind. One built from a backup has an
+    idle domain only in gtid_slave_pos. A domain that is not there either is acceptable only if it was deleted.
+    """
+    theirs, position = facts.executed, ours.position()
+    assert isinstance(theirs, MariadbState)
+    lost = [gtid for gtid in position.values() if not theirs.has(gtid) and not _applied(gtid, facts)]
+    if len(lost) == len(position):
+        return lost  # an empty server knows no domain at all
+    return [
+        gtid
+        for gtid in lost
+        if gtid.domain not in deleted or theirs.newest(gtid.domain) or facts.applied.newest(gtid.domain)
+    ]
+
+
+def _applied(gtid: MariadbGtid, facts: SourceFacts) -> bool:
+    """Return whether a MariaDB server has applied a GTID as a replica, even if it did not log it."""
+    newest = facts.applied.newest(gtid.domain)
+    return newest is not None and newest.sequence >= gtid.sequence
+
+
+def position_in(ours: ExecutedSet, facts: SourceFacts) -> str:
+    """Return a MariaDB server's position in the log: its last GTID of each domain that the log also has."""
+    theirs, found = facts.executed, []
+    if not isinstance(ours, MariadbState) or not isinstance(theirs, MariadbState):
+        return ""
+    for domain in ours.position():
+        known = [gtid for gtid in (theirs.newest(domain), facts.applied.newest(domain)) if gtid and ours.has(gtid)]
+        found += [max(known, key=lambda gtid: gtid.sequence)] if known else []
+    return ",".join(map(str, found))
+
+
+def purged_at(ours: MariadbState, facts: SourceFacts) -> MariadbState:
+    """Return the position up to which a MariaDB source has no binlogs; it would silently skip those transactions.
+    For the log's domains this includes transactions that it applied without logging, and those removed by RESET MASTER,
+    after which the first file has an empty GTID_LIST although the sequence numbers continue.
+    """
+    purged = facts.purged.copy()
+    assert isinstance(purged, MariadbState)
+    assert isinstance(facts.executed, MariadbState)
+    first = facts.first
+    if first is not None and ours.newest(first.domain) and not purged.newest(first.domain) and first.sequence > 1:
+        purged.update(first.domain, first.server, first.sequence - 1)
+    for gtid in facts.applied.position().values():
+        known = purged.newest(gtid.domain)
+        behind = known is None or known.sequence < gtid.sequence
+        if behind and ours.newest(gtid.domain) and not facts.executed.has(gtid):
+            purged.update(*gtid)
+    return purged
+
+
+def purged_behind(ours: MariadbState, purged: MariadbState) -> str:
+    """Describe the GTIDs that a MariaDB source has purged and that `ours` lacks; '' if there are none.
+    MariaDB has no notation for a range, and only the ends are known: "domain 0: after 0-1-10, up to 0-1-25".
+    """
+    parts = []
+    for last in purged_ends(ours, purged):
+        newest = ours.newest(last.domain)
+        after = "" if newest is None else f"after {newest}, "
+        parts.append(f"domain {last.domain}: {after}up to {last}")
+    return "; ".join(parts)
+
+
+def purged_ends(ours: MariadbState, purged: MariadbState) -> Iterator[MariadbGtid]:
+    for domain, last in purged.position().items():
+        newest = ours.newest(domain)
+        if not ours.has(last) and (newest is None or newest.sequence < last.sequence):
+            yield last
+
+
+def refuse_purged(missing: GtidSet | str, ours: ExecutedSet) -> None:
+    if missing:
+        raise Refused(
+            f"the source has purged binary logs that Kingbus needs (missing: {missing}). The log holds "
+            f"{ours or 'nothing'}. Switch to a server that still has them, or skip them with "
+            "`kingbus source switch --accept-purged`",
+            missing=str(missing),
+        )
