@@ -1,5 +1,5 @@
 """Disables a guard in a node, or pauses it at a chosen point. Python imports this module at startup if its directory is
-in PYTHONPATH.
+in PYTHONPATH. A module or name to patch that no longer exists ends the process with an error.
 
 ``FAILOVER_UNGUARDED=lease``: statements that make a server writable have no deadline.
 ``FAILOVER_UNGUARDED=together``: MariaDB's clients are killed in the wrong order.
@@ -18,24 +18,91 @@ from importlib.abc import Loader, MetaPathFinder
 from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
 from types import ModuleType
+from typing import Any
 
-WHAT, PAUSE = os.environ.get("FAILOVER_UNGUARDED", ""), os.environ.get("FAILOVER_PAUSE", "")
+GUARD, PAUSE = os.environ.get("FAILOVER_UNGUARDED", ""), os.environ.get("FAILOVER_PAUSE", "")
 PAUSE_AT = os.environ.get("FAILOVER_PAUSE_AT", "read_only = 0")
-MODULES = "kingbus_node.failover.managed", "kingbus_node.source.connection", "kingbus_node.failover.reconciler"
+PACKAGE = "kingbus_node"
 
 
-class Changed(MetaPathFinder):
-    """An import hook that patches one module."""
+def replace(owner: Any, name: str, value: object) -> Any:
+    """Replace a name that a module or class defines itself, and return its old value."""
+    if name not in vars(owner):
+        raise SystemExit(f"{__file__}: cannot patch {owner.__name__}.{name}: it does not exist")
+    original = vars(owner)[name]
+    setattr(owner, name, value)
+    return original
+
+
+def ignore_ack_waiters(module: ModuleType) -> None:
+    """Make fencing treat the semi-sync waiter like any other session."""
+    replace(module, "_ACK_WAIT_STATE", "no such state")
+
+
+def kill_ack_waiters_first(module: ModuleType) -> None:
+    """Kill the sessions one by one, starting with the semi-sync waiters that block the others."""
+
+    def kill(self: object, sessions: list[Any], deadline: float) -> None:
+        for session in sorted(sessions, key=lambda session: "semi-sync ACK" not in session.state):
+            original(self, [session], deadline)
+            time.sleep(0.05)
+
+    original = replace(module.MariadbServer, "_kill", kill)
+
+
+def skip_recording_polls(module: ModuleType) -> None:
+    replace(module.TopologyReconciler, "record_polls", lambda *_: None)
+
+
+def intercept_statements(module: ModuleType) -> None:
+    """Patch the method that sends a batch of statements to a server."""
+
+    def run(self: object, statements: list[str]) -> None:
+        if any(PAUSE_AT in sql for sql in statements) and PAUSE and Path(PAUSE).exists():
+            Path(PAUSE).unlink()
+            os.kill(os.getpid(), signal.SIGSTOP)
+            time.sleep(0.5)  # the process stops a moment later
+        original(self, [sql for sql in statements if GUARD != "lease" or "too late" not in sql])
+
+    original = replace(module.SourceConnection, "run", run)
+
+
+PATCHES_BY_GUARD = {
+    "": {},
+    "lease": {},
+    "together": {
+        "kingbus_node.failover.server.base": ignore_ack_waiters,
+        "kingbus_node.failover.server.mariadb": kill_ack_waiters_first,
+    },
+    "looks": {"kingbus_node.failover.reconciler": skip_recording_polls},
+}
+if GUARD not in PATCHES_BY_GUARD:
+    raise SystemExit(f"{__file__}: unknown FAILOVER_UNGUARDED={GUARD}")  # Python would only print an ordinary exception
+PATCHES = {"kingbus_node.source.connection": intercept_statements, **PATCHES_BY_GUARD[GUARD]}
+
+
+class PatchingFinder(MetaPathFinder):
+    """An import hook for the modules in `PATCHES`."""
 
     def find_spec(self, name: str, path: object = None, _target: object = None) -> ModuleSpec | None:
-        """Return a patching spec for that module, and None for all others."""
-        spec = PathFinder.find_spec(name, path) if name in MODULES else None  # type: ignore[arg-type]
+        """Return a patching spec for those modules, and None for all others."""
+        if name.startswith(f"{PACKAGE}."):
+            check_modules_exist()
+        spec = PathFinder.find_spec(name, path) if name in PATCHES else None  # type: ignore[arg-type]
         if spec is not None and spec.loader is not None:
-            spec.loader = Changing(spec.loader)
+            spec.loader = PatchingLoader(spec.loader)
         return spec
 
 
-class Changing(Loader):
+def check_modules_exist() -> None:
+    """Fail if a module has moved: it would never be imported, and so never be patched."""
+    root = Path(sys.modules[PACKAGE].__path__[0]).parent
+    for name in PATCHES:
+        if not (root / f"{name.replace('.', '/')}.py").exists():
+            raise SystemExit(f"{__file__}: cannot patch {name}: it does not exist")
+
+
+class PatchingLoader(Loader):
     """A loader that patches the module after loading it."""
 
     def __init__(self, loader: Loader) -> None:
@@ -46,39 +113,7 @@ class Changing(Loader):
 
     def exec_module(self, module: ModuleType) -> None:
         self._loader.exec_module(module)
-        if WHAT == "together" and hasattr(module, "_ACKNOWLEDGEMENT"):
-            vars(module)["_ACKNOWLEDGEMENT"] = "nobody's state"
-            send_waiting_first(module.SERVERS["mariadb"])
-        if WHAT == "looks" and module.__name__ == MODULES[2]:
-            module.Minding.note_servers = lambda *_: None
-        if module.__name__ == MODULES[1]:
-            change(module.SourceConnection)
+        PATCHES[module.__name__](module)
 
 
-def send_waiting_first(server: type) -> None:
-    """Kill the sessions one by one, starting with the semi-sync waiters that block the others."""
-    before = vars(server)["_kill"]
-
-    def kill(self: object, sessions: list[object], until: float) -> None:
-        for one in sorted(sessions, key=lambda one: "semi-sync ACK" not in one.state):  # type: ignore[attr-defined]
-            before(self, [one], until)
-            time.sleep(0.05)
-
-    server._kill = kill  # type: ignore[attr-defined]
-
-
-def change(connection: type) -> None:
-    """Patch the function that sends a batch of statements to a server."""
-    before = vars(connection)["run"]
-
-    def run(self: object, statements: list[str]) -> None:
-        if any(PAUSE_AT in one for one in statements) and PAUSE and Path(PAUSE).exists():
-            Path(PAUSE).unlink()
-            os.kill(os.getpid(), signal.SIGSTOP)
-            time.sleep(0.5)  # the process stops a moment later
-        before(self, [one for one in statements if WHAT != "lease" or "too late" not in one])
-
-    connection.run = run  # type: ignore[attr-defined]
-
-
-sys.meta_path.insert(0, Changed())
+sys.meta_path.insert(0, PatchingFinder())
