@@ -88,12 +88,7 @@ def gtid_list_event(
     if not state:
         body += bytes(2)  # servers pad the body to six bytes, so that a dummy event can replace it
     return make_event(
-        EventType.GTID_LIST,
-        body,
-        server_id=server_id,
-        checksum=checksum,
-        log_pos=log_pos,
-        flags=EventFlag.ARTIFICIAL,
+        EventType.GTID_LIST, body, server_id=server_id, checksum=checksum, log_pos=log_pos, flags=EventFlag.ARTIFICIAL
     )
 
 

@@ -47,8 +47,6 @@ class ChecksumAlgorithm(IntEnum):
 
 
 class EventFlag(IntFlag):
-    """The header's flags."""
-
     BINLOG_IN_USE = 0x1
     """On a FORMAT_DESCRIPTION in a file: not closed cleanly (or still open). Cleared when it is sent."""
     THREAD_SPECIFIC = 0x4

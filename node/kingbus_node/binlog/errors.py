@@ -4,10 +4,7 @@ from __future__ import annotations
 
 
 class BinlogError(ValueError):
-    """Bytes or text that no MySQL or MariaDB server would write: corrupt, truncated, or in another format.
-
-    `offset` is the index of the offending byte or character in the input, if known.
-    """
+    """Corrupt, truncated or foreign input. `offset` is the index of the offending byte or character, if known."""
 
     def __init__(self, message: str, offset: int | None = None) -> None:
         super().__init__(message if offset is None else f"{message} (at offset {offset})")

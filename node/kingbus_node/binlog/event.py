@@ -47,21 +47,15 @@ _U32 = Struct("<I")
 _U64 = Struct("<Q")
 
 _LOGICAL_TIMESTAMP: Final = 2
-_MAX_STATEMENT: Final = 64 << 20
-"""A compressed statement is not expanded beyond this many bytes."""
+_MAX_STATEMENT: Final = 64 << 20  # a compressed statement is not expanded beyond this many bytes
 
 
 @dataclass(frozen=True, slots=True)
 class EventHeader:
-    """The common header."""
-
-    timestamp: int
-    """Seconds since 1970 UTC, at the start of the statement; 0 in artificial events."""
+    timestamp: int  # seconds since 1970 UTC, at the start of the statement; 0 in artificial events
     type: int
-    server_id: int
-    """The server on which the event originated."""
-    size: int
-    """Bytes of the whole event, this header and the checksum included."""
+    server_id: int  # the server on which the event originated
+    size: int  # bytes of the whole event, this header and the checksum included
     log_pos: int
     """Position in the source's file where the next event begins, modulo 2**32; 0 if the event is in no file."""
     flags: int
@@ -157,8 +151,7 @@ class FormatDescription:
     create_timestamp: int
     """The server's start time if this is its first file since then; 0 if the file was created by a rotation."""
     header_length: int
-    post_header_lengths: bytes
-    """The post-header length of each event type, starting with type 1."""
+    post_header_lengths: bytes  # the post-header length of each event type, starting with type 1
     checksum: ChecksumAlgorithm
     """The algorithm for the following events. This event has a checksum unless the algorithm is UNDEFINED."""
 
@@ -186,7 +179,6 @@ class FormatDescription:
 
     @property
     def flavor(self) -> Flavor:
-        """The flavour, detected from MariaDB's name in the version."""
         return Flavor.MARIADB if "mariadb" in self.server_version.lower() else Flavor.MYSQL
 
 
@@ -243,22 +235,16 @@ class Gtid:
     """GTID (33), ANONYMOUS_GTID (34), GTID_TAGGED (42): the start of a MySQL transaction."""
 
     header: EventHeader
-    uuid: bytes
-    """16 bytes; zeros if anonymous."""
-    number: int
-    """0 if anonymous."""
+    uuid: bytes  # 16 bytes; zeros if anonymous
+    number: int  # 0 if anonymous
     tag: str
     flags: int
     last_committed: int
     """Parallel replicas may apply this transaction once all up to this sequence number of the file are committed."""
-    sequence_number: int
-    """1, 2, ... in each file."""
-    immediate_commit_timestamp: int
-    """Microseconds since 1970 UTC of the commit on the source; 0 before MySQL 8.0."""
-    original_commit_timestamp: int
-    """The commit time on the server where the transaction originated."""
-    transaction_length: int
-    """Bytes of the transaction in the file, this event included; 0 if unknown."""
+    sequence_number: int  # 1, 2, ... in each file
+    immediate_commit_timestamp: int  # microseconds since 1970 UTC of the commit on the source; 0 before MySQL 8.0
+    original_commit_timestamp: int  # the commit time on the server where the transaction originated
+    transaction_length: int  # bytes of the transaction in the file, this event included; 0 if unknown
 
     @classmethod
     def parse(cls, event: Buffer, checksum: bool) -> Gtid:
@@ -322,8 +308,7 @@ class MariadbGtidEvent:
     header: EventHeader
     gtid: MariadbGtid
     flags: MariadbGtidFlag
-    commit_id: int | None
-    """Shared by the transactions of one group commit on the source."""
+    commit_id: int | None  # shared by the transactions of one group commit on the source
 
     @classmethod
     def parse(cls, event: Buffer, checksum: bool) -> MariadbGtidEvent:
@@ -373,13 +358,11 @@ class Query:
 
     header: EventHeader
     thread_id: int
-    seconds: int
-    """The execution time."""
+    seconds: int  # the execution time
     error: int
     status_variables: bytes
     schema: str
-    statement: bytes
-    """In the character set that the status variables name."""
+    statement: bytes  # in the character set that the status variables name
 
     @classmethod
     def parse(cls, event: Buffer, checksum: bool) -> Query:
@@ -464,8 +447,7 @@ class Heartbeat:
 
     header: EventHeader
     name: str
-    position: int
-    """64 bits in version 2 (type 41); modulo 2**32 in version 1."""
+    position: int  # 64 bits in version 2 (type 41); modulo 2**32 in version 1
 
     @classmethod
     def parse(cls, event: Buffer, checksum: bool) -> Heartbeat:
@@ -520,8 +502,7 @@ class TransactionPayload:
     """TRANSACTION_PAYLOAD (40): a transaction's events, compressed into one. The payload is not extracted."""
 
     header: EventHeader
-    compression: int
-    """0: zstd, 255: none."""
+    compression: int  # 0: zstd, 255: none
     size: int
     uncompressed_size: int
 

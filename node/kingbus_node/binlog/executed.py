@@ -40,5 +40,4 @@ def one_gtid(flavor: Flavor, text: str) -> tuple[str, Callable[[ExecutedSet], bo
 
 
 def executed_from_json(flavor: Flavor, value: str) -> ExecutedSet:
-    """Parse the result of `to_json`."""
     return MariadbState.from_json(value) if flavor is Flavor.MARIADB else GtidSet.from_json(value)

@@ -19,8 +19,7 @@ from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.binlog.scan import Bools, Events, Ints, gather
 from kingbus_node.binlog.tagged import TaggedIdentities
 
-ANONYMOUS: Final = -1
-"""The `source` value of a group without a GTID."""
+ANONYMOUS: Final = -1  # the `source` value of a group without a GTID
 
 _ASSIGNED, _ANONYMOUS, _TAGGED = 1, 2, 3
 _MYSQL_KINDS: Final = np.zeros(256, dtype=np.uint8)
@@ -36,10 +35,8 @@ _MARIADB_GTID = np.dtype([("sequence", "<u8"), ("domain", "<u4"), ("flags2", "u1
 class MysqlGroups:
     """MySQL's groups, in the order of the block."""
 
-    index: Ints
-    """The row of the GTID event in the block's events; -1 if it is in an earlier block."""
-    source: Ints
-    """Index into `sources`; `ANONYMOUS` if the group has no GTID."""
+    index: Ints  # the row of the GTID event in the block's events; -1 if it is in an earlier block
+    source: Ints  # index into `sources`; `ANONYMOUS` if the group has no GTID
     number: Ints
     sources: tuple[Source, ...]
 
@@ -55,7 +52,6 @@ class MysqlGroups:
         return out
 
     def take(self, rows: Ints) -> MysqlGroups:
-        """Return the groups at `rows`."""
         return MysqlGroups(self.index[rows], self.source[rows], self.number[rows], self.sources)
 
     def gtids(self) -> GtidSet:
@@ -85,19 +81,16 @@ class MysqlGroups:
 class MariadbGroups:
     """MariaDB's groups, in the order of the block."""
 
-    index: Ints
-    """The row of the GTID event in the block's events; -1 if it is in an earlier block."""
+    index: Ints  # the row of the GTID event in the block's events; -1 if it is in an earlier block
     domain: npt.NDArray[np.uint32]
     server: npt.NDArray[np.uint32]
     sequence: npt.NDArray[np.uint64]
-    standalone: Bools
-    """The group is one statement, without a COMMIT."""
+    standalone: Bools  # the group is one statement, without a COMMIT
 
     def __len__(self) -> int:
         return len(self.index)
 
     def take(self, rows: Ints) -> MariadbGroups:
-        """Return the groups at `rows`."""
         return MariadbGroups(
             self.index[rows], self.domain[rows], self.server[rows], self.sequence[rows], self.standalone[rows]
         )

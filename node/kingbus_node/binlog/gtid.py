@@ -74,10 +74,7 @@ def normalize_tag(text: str) -> str:
 
 
 class GtidSet:
-    """A mutable set of MySQL GTIDs, compared by content.
-
-    Methods take a source as a 16-byte UUID and a tag ("" for none).
-    """
+    """A mutable set of MySQL GTIDs, compared by content. A source is a 16-byte UUID and a tag ("" for none)."""
 
     __slots__ = ("_owned", "_sources")
 
@@ -164,10 +161,7 @@ class GtidSet:
     # Binary
 
     def encode(self, tagged: bool | None = None) -> bytes:
-        """Return the binary form. By default, it is the tagged form if and only if the set has tags.
-
-        Raises ValueError if `tagged` is False and the set has tags.
-        """
+        """Return the binary form, by default tagged only if it has tags. Raises ValueError if tags would be lost."""
         has_tags = self.has_tags
         if tagged is None:
             tagged = has_tags
@@ -245,7 +239,6 @@ class GtidSet:
     # Mutation
 
     def add(self, uuid: bytes, number: int, tag: str = "") -> None:
-        """Add one GTID."""
         self.add_range(uuid, number, number + 1, tag)
 
     def add_range(self, uuid: bytes, start: int, end: int, tag: str = "") -> None:
@@ -324,12 +317,7 @@ class GtidSet:
     def __le__(self, other: GtidSet) -> bool:
         return other >= self
 
-    def contains(self, other: GtidSet) -> bool:
-        """Return `self >= other`."""
-        return self >= other
-
     def overlaps(self, other: GtidSet) -> bool:
-        """Return whether the sets have a GTID in common."""
         return bool(self & other)
 
     def __eq__(self, other: object) -> bool:
@@ -352,7 +340,6 @@ class GtidSet:
         return any(tag for _, tag in self._sources)
 
     def has(self, uuid: bytes, number: int, tag: str = "") -> bool:
-        """Return whether a GTID is in the set."""
         intervals = self._sources.get((uuid, tag))
         return intervals is not None and number in intervals
 

@@ -104,16 +104,7 @@ class Intervals:
         low, high = bisect_left(bounds, start), bisect_right(bounds, end)
         bounds[low:high] = ([] if low & 1 else [start]) + ([] if high & 1 else [end])
 
-    def remove(self, start: int, end: int) -> None:
-        """Remove the numbers of [start, end)."""
-        if start >= end:
-            return
-        self._array = None
-        low, high = bisect_left(self._bounds, start), bisect_right(self._bounds, end)
-        self._bounds[low:high] = ([start] if low & 1 else []) + ([end] if high & 1 else [])
-
     def update(self, other: Intervals) -> None:
-        """Add the numbers of `other`."""
         if len(other) <= 8:
             for start, end in other:
                 self.add(start, end)
@@ -135,10 +126,6 @@ class Intervals:
     def __ge__(self, other: Intervals) -> bool:
         """Return whether all numbers of `other` are in this set."""
         return all(self.holds_range(start, end) for start, end in other)
-
-    def overlaps(self, other: Intervals) -> bool:
-        """Return whether the sets have a number in common."""
-        return bool(self & other)
 
     def __or__(self, other: Intervals) -> Intervals:
         return self._combine(other, np.logical_or)

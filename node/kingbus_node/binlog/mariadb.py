@@ -30,8 +30,6 @@ _COUNT_MASK = (1 << 28) - 1
 
 
 class MariadbGtid(NamedTuple):
-    """One GTID."""
-
     domain: int
     server: int
     sequence: int

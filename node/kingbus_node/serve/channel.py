@@ -17,7 +17,7 @@ from typing import Final, TypeVar
 
 from kingbus_node.serve.nowait_send import send_holding_gil
 from kingbus_node.util.tls_errors import forget_tls_errors
-from kingbus_node.wire.compression import Compression
+from kingbus_node.wire.compression import Buffer, Compression
 from kingbus_node.wire.packet import PacketAssembler, frame
 
 _IOV_MAX: Final = 1024
@@ -29,7 +29,6 @@ _KEEPALIVE_PROBES: Final = 6
 _LINGER_SECONDS: Final = 1.0
 _LINGER_BYTES: Final = 1 << 20
 
-Buffer = bytes | bytearray | memoryview
 _Data = TypeVar("_Data")
 
 
@@ -293,9 +292,7 @@ class Channel:
         return data
 
     def received(self) -> Iterator[bytes]:
-        """Yield the input that has arrived, without waiting. Raises `DisconnectedError` at EOF.
-        A dump uses this to read acknowledgements and to notice that the client has left.
-        """
+        """Yield the input that has arrived during a dump, without waiting. EOF raises `DisconnectedError`."""
         try:
             self._socket.settimeout(0)
             while True:
@@ -350,7 +347,6 @@ class Channel:
         self._compression = compression
 
     def restart_pieces(self) -> None:
-        """Reset the sequence number of the compressed protocol to 0."""
         if self._compression is not None:
             self._compression.number = 0
 

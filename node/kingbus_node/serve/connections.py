@@ -12,10 +12,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from kingbus_node.serve.progress_table import ProgressTable
-from kingbus_node.serve.sql.view import (
-    ConnectedReplica,
-    Process,
-)
+from kingbus_node.serve.sql.view import ConnectedReplica, Process
 from kingbus_node.util.control import Json, Message, number_of, text_of
 from kingbus_node.util.eviction import oldest_of_the_crowd
 from kingbus_node.wire import limits
@@ -163,7 +160,6 @@ class ConnectionTable:
         return "" if connection is None else connection.user
 
     def worker_gone(self, worker: int) -> None:
-        """Close all connections of a worker that has exited."""
         for connection in [one for one in self._connections.values() if one.worker == worker]:
             self._close(connection.id)
 
@@ -196,8 +192,6 @@ class ConnectionTable:
                 self.query_routes.pop(number, None)
             case "closed":
                 self._close(number)
-            case _:
-                pass
 
     def _close(self, number: int) -> None:
         connection = self._connections.pop(number)
@@ -208,7 +202,6 @@ class ConnectionTable:
             self._ended(connection, connection.dump, number_of(connection.progress, "sent"))
 
     def _ended(self, connection: _Connection, dump: Message, sent: int, error: str = "") -> None:
-        """Record the end of a dump."""
         self.sent_bytes_ended += sent
         report = _report(connection, dump, self._left)
         self.remember(replace(report, sent_bytes=sent, last_seen=time.time(), error=error[: limits.ERROR_TEXT]))
@@ -337,7 +330,6 @@ def _report(
 
 
 def replica_to_json(replica: ConnectedReplica) -> Json:
-    """Encode a replica for a response to a worker."""
     return [replica.connection_id, replica.server_id, replica.host, replica.port, replica.uuid]
 
 
@@ -346,12 +338,10 @@ def replica_from_json(value: Json) -> ConnectedReplica | None:
     match value:
         case [int(number), int(server_id), str(host), int(port), str(uuid)]:
             return ConnectedReplica(number, server_id, host, port, uuid)
-        case _:
-            return None
+    return None
 
 
 def process_to_json(process: Process) -> Json:
-    """Encode a process list row for a response to a worker."""
     return [
         process.connection_id,
         process.user,
@@ -369,5 +359,4 @@ def process_from_json(value: Json) -> Process | None:
     match value:
         case [int(number), str(user), str(host), str() | None as database, str(command), int(seconds), str(state), _]:
             return Process(number, user, host, database, command, seconds, state, None)
-        case _:
-            return None
+    return None

@@ -30,12 +30,10 @@ class LatencyHistogram:
         self.seconds += seconds
 
     def to_message(self) -> Message:
-        """Return the fields of a control message."""
         return {"counts": [*self.counts], "seconds": self.seconds}
 
     @classmethod
     def from_message(cls, message: Message) -> LatencyHistogram:
-        """Read what `to_message` returned."""
         match message:
             case {"counts": list(counts), "seconds": float(seconds)}:
                 return cls([count for count in counts if isinstance(count, int)], seconds)

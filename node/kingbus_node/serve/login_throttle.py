@@ -16,9 +16,8 @@ from typing import Final
 
 logger = logging.getLogger(__name__)
 
-FREE: Final = 5
-"""The number of consecutive failures that are answered without delay."""
-_STEP: Final = 0.25
+FREE: Final = 5  # consecutive failures that are answered without delay
+_STEP: Final = 0.25  # seconds; doubles with each further failure
 _SLOWEST: Final = 4.0
 _FORGET_SECONDS: Final = 300.0
 _LOG_SECONDS: Final = 10.0
@@ -35,20 +34,14 @@ class _Host:
 
 @dataclass(frozen=True, slots=True)
 class Penalty:
-    """The response to a failed login.
+    """The response to a failed login."""
 
-    delay: seconds to wait before answering.
-    log: whether to log this failure.
-    unlogged: earlier failures from this address that were not logged.
-    """
-
-    delay: float
-    log: bool
-    unlogged: int
+    delay: float  # seconds to wait before answering
+    log: bool  # whether to log this failure
+    unlogged: int  # earlier failures from this address that were not logged
 
     @property
     def more(self) -> str:
-        """The suffix for the log line."""
         return f" ({self.unlogged} more from this address were not logged)" if self.unlogged else ""
 
 
@@ -61,7 +54,6 @@ class Attempts:
         self._hosts: OrderedDict[str, _Host] = OrderedDict()
 
     def failed(self, host: str) -> Penalty:
-        """Count a failed login from `host`, and return the penalty."""
         with self._lock:
             now = self._clock()
             known = self._hosts.pop(host, None)
@@ -88,7 +80,6 @@ class Attempts:
             return _delay(known.count + 1)
 
     def succeeded(self, host: str) -> None:
-        """Reset the count for `host` after a successful login."""
         with self._lock:
             self._hosts.pop(host, None)
 
@@ -106,5 +97,4 @@ class Complaints:
 
 
 def _delay(count: int) -> float:
-    """Return the delay in seconds for the `count`-th consecutive failure."""
     return 0.0 if count <= FREE else min(_SLOWEST, _STEP * 2 ** min(count - FREE - 1, 10))

@@ -13,7 +13,7 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import Final
 
 from kingbus_node.wire import limits
-from kingbus_node.wire.errors import ErrorCode, MalformedError, sqlstate_of
+from kingbus_node.wire.errors import ErrorCode, fatal
 
 _TURN: Final = threading.Lock()
 
@@ -36,7 +36,6 @@ class Memory:
 
     @property
     def held(self) -> int:
-        """The bytes currently counted."""
         return self._held
 
     def change(self, before: int, now: int) -> None:
@@ -44,17 +43,13 @@ class Memory:
         with self._lock:
             held = self._held - before + now
             if now > before and held > self._most:
-                code = ErrorCode.CON_COUNT
                 text = f"Too many connections: the {self._most >> 20} MiB memory limit of a serve process is reached"
-                raise MalformedError(code, sqlstate_of(code), text)
+                raise fatal(ErrorCode.CON_COUNT, text)
             self._held = held
 
 
 class Share:
-    """The memory used by one connection. Only that connection's thread may use it.
-
-    kept: bytes that stay allocated between commands.
-    """
+    """The memory used by one connection, for its thread only. `kept` bytes stay allocated between commands."""
 
     def __init__(self, memory: Memory) -> None:
         self._memory = memory
@@ -69,6 +64,5 @@ class Share:
             self._counted = counted
 
     def close(self) -> None:
-        """Release all of the connection's usage."""
         self.kept = 0
         self.hold()

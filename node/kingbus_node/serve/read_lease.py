@@ -91,7 +91,6 @@ class Fence:
         self._thread.start()
 
     def stop(self) -> None:
-        """Stop renewing the lease."""
         self._stopping.set()
         if self._thread.is_alive():
             self._thread.join()

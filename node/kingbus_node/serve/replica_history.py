@@ -20,12 +20,9 @@ from kingbus_node.util.adapters import adapter
 
 logger = logging.getLogger(__name__)
 
-_LOOK: Final = 1.0
-"""Seconds between polls. A new replica is saved at the next poll."""
+_LOOK: Final = 1.0  # seconds; a new replica is saved at the next poll
 _WRITE: Final = 10
-"""Polls between saves of all replicas' positions."""
 _HEAR: Final = 30
-"""Polls between requests to the other nodes."""
 _LAST_SECONDS: Final = 5.0
 _Reports = list[ReplicaReport]
 
@@ -56,7 +53,6 @@ class RememberedFile:
         self._thread = threading.Thread(target=self._run, name="remembered-replicas", daemon=True)
 
     def start(self) -> None:
-        """Load the file and start the thread."""
         try:
             known = adapter(_Reports).validate_json(self._path.read_bytes())
         except (OSError, ValueError) as problem:

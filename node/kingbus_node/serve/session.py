@@ -22,15 +22,8 @@ from kingbus_node.serve.memory import Memory, Share
 from kingbus_node.serve.session_state import SessionFacts
 from kingbus_node.serve.sql.executor import Answer, SqlSession
 from kingbus_node.serve.sql.lexer import Dialect
-from kingbus_node.serve.sql.privileges import (
-    Privilege,
-    check,
-)
-from kingbus_node.serve.sql.view import (
-    Neighbours,
-    Process,
-    ServerView,
-)
+from kingbus_node.serve.sql.privileges import Privilege, check
+from kingbus_node.serve.sql.view import Neighbours, Process, ServerView
 from kingbus_node.serve.tls import ServerContext
 from kingbus_node.serve.users import User, Users
 from kingbus_node.store.errors import StoreError
@@ -450,10 +443,10 @@ class Session:
         match payload[0]:
             case Command.QUERY:
                 self._query(arguments)
-            case Command.PING | Command.DEBUG as command:
-                self._channel.send_packet(
-                    ok_packet(status=self._status) if command == Command.PING else eof_packet(status=self._status)
-                )
+            case Command.PING:
+                self._ok()
+            case Command.DEBUG:
+                self._channel.send_packet(eof_packet(status=self._status))
             case Command.QUIT:
                 raise _QuitError
             case Command.INIT_DB:

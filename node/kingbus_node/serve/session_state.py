@@ -6,10 +6,7 @@ import re
 from dataclasses import dataclass, field
 from decimal import Decimal
 
-from kingbus_node.serve.sql.privileges import (
-    ALL,
-    Privileges,
-)
+from kingbus_node.serve.sql.privileges import ALL, Privileges
 from kingbus_node.wire import limits
 from kingbus_node.wire.commands import Registration
 
@@ -42,11 +39,7 @@ class SessionFacts:
     write_timeout: int | None = None  # net_write_timeout, likewise
 
     def text(self, *names: str) -> str | None:
-        """Return the first of the user variables `names` that is not NULL, as text, or None.
-
-        Pass the new name before the old one: ``session_state.text("source_binlog_checksum",
-          "master_binlog_checksum")``.
-        """
+        """Return the first non-NULL of the user variables `names` (new name before old) as text, or None."""
         for name in names:
             value = self.user_variables.get(name)
             if value is not None:

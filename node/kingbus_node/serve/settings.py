@@ -69,7 +69,6 @@ class WorkerSettings:
 
     @classmethod
     def decode(cls, data: bytes) -> WorkerSettings:
-        """Decode the result of `encode`."""
         value = json.loads(data)
         options = value["options"]
         for name in ("log_dir", "keys_dir", "users_file", "tls_certificate", "tls_key", "tls_ca", "archived"):

@@ -31,34 +31,18 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus_node.raft.errors import ConsensusError
-from kingbus_node.serve.connections import (
-    ConnectionTable,
-    ReplicaReport,
-    process_to_json,
-    replica_to_json,
-)
+from kingbus_node.serve.connections import ConnectionTable, ReplicaReport, process_to_json, replica_to_json
 from kingbus_node.serve.keys import ensure_keys
 from kingbus_node.serve.latency import LatencyHistogram
 from kingbus_node.serve.passthrough.route import Route, UnavailableError
 from kingbus_node.serve.progress_table import ProgressTable
 from kingbus_node.serve.settings import ServeOptions, WorkerSettings
-from kingbus_node.serve.sql.view import (
-    ConnectedReplica,
-    KillOutcome,
-    PurgeOutcome,
-)
+from kingbus_node.serve.sql.view import ConnectedReplica, KillOutcome, PurgeOutcome
 from kingbus_node.serve.tls import tls_context
 from kingbus_node.serve.users import load_users
 from kingbus_node.store.errors import StoreError, UnknownLogError
 from kingbus_node.util.backoff import Backoff
-from kingbus_node.util.control import (
-    ControlClosedError,
-    ControlSocket,
-    Message,
-    number_of,
-    owner_in,
-    text_of,
-)
+from kingbus_node.util.control import ControlClosedError, ControlSocket, Message, number_of, owner_in, text_of
 from kingbus_node.wire.errors import too_many_connections
 from kingbus_node.wire.packet import frame
 from kingbus_node.wire.resultset import err_packet
@@ -69,6 +53,7 @@ _BACKLOG: Final = 1024
 _ACCEPTS_AT_ONCE: Final = 64
 _ACCEPT_PAUSE: Final = 1.0
 _LACKING: Final = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM))
+_BLOCKING: Final = ("purge", "source", "level", "untold", "mend", "fetch")  # requests that wait, often for another node
 _MAX_QUEUED: Final = 10_000
 _FIRST_RESTART: Final = 0.1
 _SLOWEST_RESTART: Final = 10.0
@@ -86,10 +71,7 @@ must not be that of another connection on another node, or after a restart.
 
 @dataclass(slots=True)
 class _Worker:
-    """A slot for a worker process. The slot and its `wake_fd` outlive restarts of the process.
-
-    silent: the number of checks since the worker's last message.
-    """
+    """A slot for a worker process. The slot and its `wake_fd` outlive restarts of the process."""
 
     slot: int
     wake_fd: int
@@ -98,7 +80,7 @@ class _Worker:
     process: subprocess.Popen[bytes] | None = None
     control: ControlSocket | None = None
     ready: bool = False
-    silent: int = 0
+    silent: int = 0  # checks since the worker's last message
     started: float = 0.0
     restart_at: float = 0.0
 
@@ -120,7 +102,7 @@ class Supervisor:
 
         source_status: returns the row of SHOW REPLICA STATUS; see `status.replica_status`.
         purge: runs PURGE BINARY LOGS TO a file or BEFORE a Unix time. It may block; its errors go to the client.
-        ask_source: calls a method of `lateness.Source` by name.
+        ask_source: sends a query of `replica_ahead.AskedSource`, which is "level" or "untold".
         mended: see `cluster.repair.Mender.mended`.
         fetch: downloads an entry's binlogs to `ServeOptions.archived` within a timeout, or raises LaterError.
         query_route: see `route.current_route`.
@@ -212,12 +194,10 @@ class Supervisor:
             return self._table.forget(identity)
 
     def connections(self) -> int:
-        """Return the number of client connections."""
         with self._lock:
             return len(self._table)
 
     def query_connections(self) -> int:
-        """Return the number of pass-through connections to the source."""
         with self._lock:
             return len(self._table.query_routes)
 
@@ -237,7 +217,6 @@ class Supervisor:
         return self._thread.is_alive()
 
     def workers_ready(self) -> int:
-        """Return the number of ready workers."""
         with self._lock:
             return sum(worker.ready for worker in self._workers)
 
@@ -518,14 +497,7 @@ class Supervisor:
                     self._send(worker, {"op": "stop"})
             case "ask":
                 what = text_of(message, "what")
-                if what in (
-                    "purge",
-                    "source",
-                    "level",
-                    "untold",
-                    "mend",
-                    "fetch",
-                ):  # these block, usually on another node
+                if what in _BLOCKING:
                     arguments = (worker, what, message)
                     try:
                         threading.Thread(target=self._answer_later, args=arguments, name=what, daemon=True).start()
@@ -578,17 +550,12 @@ class Supervisor:
     def _answer(self, what: str, message: Message) -> Message:
         match what:
             case "replicas":
-                registered = [report for report in self.replicas() if report.registered]
-                return {
-                    "rows": [
-                        replica_to_json(
-                            ConnectedReplica(
-                                one.connection_id, one.server_id, one.report_host, one.report_port, one.uuid
-                            )
-                        )
-                        for one in registered
-                    ]
-                }
+                registered = (
+                    ConnectedReplica(one.connection_id, one.server_id, one.report_host, one.report_port, one.uuid)
+                    for one in self.replicas()
+                    if one.registered
+                )
+                return {"rows": [replica_to_json(replica) for replica in registered]}
             case "processes":
                 with self._lock:
                     return {"rows": [process_to_json(process) for process in self._table.processes()]}
@@ -607,18 +574,15 @@ class Supervisor:
                     return {}
                 return {"index": self._ask_source(what, seconds)}
             case "mend":
-                seconds = message.get("within")
-                wait = seconds if isinstance(seconds, int | float) else 0.0
-                return {"mended": self._mended(number_of(message, "entry"), wait)}
+                return {"mended": self._mended(number_of(message, "entry"), _timeout_of(message))}
             case "fetch":
                 return self._fetch_for(message)
             case _:
                 return {}
 
     def _fetch_for(self, message: Message) -> Message:
-        seconds = message.get("within")
         try:
-            self._fetch(number_of(message, "entry"), seconds if isinstance(seconds, int | float) else 0.0)
+            self._fetch(number_of(message, "entry"), _timeout_of(message))
         except StoreError as problem:
             return {"later": str(problem)}
         return {}
@@ -680,6 +644,11 @@ class Supervisor:
         wait = worker.backoff.next()
         worker.restart_at = time.monotonic() + wait
         logger.error("serve process %d exited (%s); restarting it in %.1f s", process.pid, _ending(code), wait)
+
+
+def _timeout_of(message: Message) -> float:
+    seconds = message.get("within")
+    return seconds if isinstance(seconds, int | float) else 0.0
 
 
 def _buried(process: subprocess.Popen[bytes]) -> int | None:

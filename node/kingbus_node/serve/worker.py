@@ -32,15 +32,8 @@ from typing import TYPE_CHECKING, Final
 from kingbus_node.serve.channel import Channel
 from kingbus_node.serve.connections import process_from_json, replica_from_json
 from kingbus_node.serve.dump.refusals import not_fetched
-from kingbus_node.serve.dump.registry import (
-    Dump,
-    Registry,
-    StopReason,
-)
-from kingbus_node.serve.dump.stream import (
-    DumpSettings,
-    run_dump,
-)
+from kingbus_node.serve.dump.registry import Dump, Registry, StopReason
+from kingbus_node.serve.dump.stream import DumpSettings, run_dump
 from kingbus_node.serve.keys import RsaPair
 from kingbus_node.serve.progress_table import ProgressTable, private_cell
 from kingbus_node.serve.session import Session, Shared, Timeouts
@@ -48,12 +41,7 @@ from kingbus_node.serve.session_state import SessionFacts
 from kingbus_node.serve.settings import ServeOptions, WorkerSettings
 from kingbus_node.serve.sql.executor import SqlSession
 from kingbus_node.serve.sql.logview import LogView
-from kingbus_node.serve.sql.view import (
-    ConnectedReplica,
-    KillOutcome,
-    Process,
-    PurgeOutcome,
-)
+from kingbus_node.serve.sql.view import ConnectedReplica, KillOutcome, Process, PurgeOutcome
 from kingbus_node.serve.tls import tls_context
 from kingbus_node.serve.users import Users
 from kingbus_node.store.errors import CorruptLogError, LaterError, StoreError
@@ -83,8 +71,7 @@ _REPORT_SECONDS: Final = 1.0
 _ALIVE_SECONDS: Final = 1.0
 _ASK_SECONDS: Final = 10.0
 _PURGE_SECONDS: Final = 40.0
-_MEND_SECONDS: Final = 5.0
-"""How long a reader waits for a corrupt part of the log to be repaired from another node."""
+_MEND_SECONDS: Final = 5.0  # how long a reader waits for a corrupt part of the log to be repaired from another node
 _FETCH_SECONDS: Final = 25.0
 """How long a dump waits for archived binlogs. Its replica gets no heartbeat meanwhile, and times out after 60 s."""
 _DRAIN_SECONDS: Final = 8.0
@@ -104,7 +91,7 @@ def _dump_settings(options: ServeOptions) -> DumpSettings:
 
 
 class Worker:
-    """The state of a serve process. `run` is its main loop."""
+    """A serve process. It implements `replica_ahead.AskedSource` for its dumps."""
 
     def __init__(self, settings: WorkerSettings) -> None:
         options = settings.options
@@ -130,7 +117,6 @@ class Worker:
         self._look_ms = _LOOK_MS if options.isolation is None else max(10, min(_LOOK_MS, int(options.isolation * 200)))
         self._isolated = False
         self._tls = tls_context(options)
-        self._made_certificate = options.tls_certificate is None
         self._registry = Registry(on_add=self._dump_begins, on_remove=self._dump_ends)
         self._sessions: dict[int, Session] = {}
         self._sessions_lock = threading.Lock()
@@ -227,10 +213,7 @@ class Worker:
     # -- connections
 
     def _accept(self, number: int, host: str, port: int, sock: socket.socket | None) -> None:
-        """Start a thread for a connection. If resources run out, close only this connection.
-
-        `sock` is None if no file descriptor was available to receive it.
-        """
+        """Start a connection's thread, or close it if resources run out. `sock` is None if no descriptor was free."""
         try:
             if sock is None:
                 raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
@@ -339,11 +322,9 @@ class Worker:
             self._try_tell({**ended, "sent": channel.sent_bytes})
 
     def level(self, seconds: float) -> int | None:
-        """See `lateness.Source`."""
         return self._ask_source("level", seconds)
 
     def untold(self, seconds: float) -> int | None:
-        """See `lateness.Source`."""
         return self._ask_source("untold", seconds)
 
     def _ask_source(self, what: str, seconds: float) -> int | None:
@@ -354,7 +335,7 @@ class Worker:
         return index if isinstance(index, int) else None
 
     def _mended(self, damage: CorruptLogError) -> bool:
-        """Ask the core to repair a corrupt segment, and return whether it did. Implements `healing.Heal`."""
+        """Ask the core to repair a corrupt segment, and return whether it did. Implements `retry.Heal`."""
         try:
             answer = self.ask("mend", _MEND_SECONDS, entry=damage.segment or 0, within=_MEND_SECONDS)
         except MySQLError:  # no answer in time
@@ -553,7 +534,6 @@ class _Neighbours:
 
 
 def main() -> None:
-    """Run a serve process."""
     settings = WorkerSettings.decode(sys.stdin.buffer.read())
     logging_setup.configure(settings.options.log_level, settings.options.log_format)
     allow_all_descriptors()

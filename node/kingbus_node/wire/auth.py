@@ -34,8 +34,6 @@ from kingbus_node.wire.handshake import SCRAMBLE_LENGTH
 
 
 class Plugin(StrEnum):
-    """The supported authentication plugins."""
-
     CACHING_SHA2 = "caching_sha2_password"
     NATIVE = "mysql_native_password"
 
@@ -293,7 +291,6 @@ class Login:
         return self._answer(data)
 
     def proceed(self, data: bytes) -> Step:
-        """Handle the client's next packet."""
         if self._full:
             return self._full_answer(data)
         return self._answer(data)

@@ -196,7 +196,6 @@ def parse_query(arguments: bytes, *, attributes: bool) -> bytes:
 
 
 def parse_process_kill(arguments: bytes) -> int:
-    """Return the connection id of COM_PROCESS_KILL."""
     return FieldReader(arguments, "COM_PROCESS_KILL").integer(4)
 
 

@@ -44,7 +44,6 @@ class ErrorCode(IntEnum):
     NET_READ_ERROR = 1158
     NET_READ_INTERRUPTED = 1159
     UNKNOWN_SYSTEM_VARIABLE = 1193
-    LOCAL_VARIABLE = 1228
     GLOBAL_VARIABLE = 1229
     ERROR_WHEN_EXECUTING_COMMAND = 1220
     SPECIFIC_ACCESS_DENIED = 1227
@@ -145,41 +144,37 @@ class MalformedError(MySQLError):
 
 
 def sqlstate_of(code: int) -> str:
-    """Return the SQLSTATE for `code` from the server's error reference; HY000 by default."""
     return _SQLSTATES.get(code, GENERAL_SQLSTATE)
 
 
 def error(code: int, message: str) -> MySQLError:
-    """Return a `MySQLError` with the SQLSTATE for `code`."""
     return MySQLError(code, sqlstate_of(code), message)
+
+
+def fatal(code: int, message: str) -> MalformedError:
+    """Like `error`, but the connection is closed afterwards."""
+    return MalformedError(code, sqlstate_of(code), message)
 
 
 def malformed(what: str) -> MalformedError:
     """Return ER_MALFORMED_PACKET. Unlike the servers' message, `what` names the packet and the field."""
-    return MalformedError(
-        ErrorCode.MALFORMED_PACKET, sqlstate_of(ErrorCode.MALFORMED_PACKET), f"Malformed communication packet: {what}"
-    )
+    return fatal(ErrorCode.MALFORMED_PACKET, f"Malformed communication packet: {what}")
 
 
 def out_of_order() -> MalformedError:
-    """Return ER_NET_PACKETS_OUT_OF_ORDER, for an unexpected sequence number."""
-    code = ErrorCode.NET_PACKETS_OUT_OF_ORDER
-    return MalformedError(code, sqlstate_of(code), "Got packets out of order")
+    return fatal(ErrorCode.NET_PACKETS_OUT_OF_ORDER, "Got packets out of order")
 
 
 def too_large() -> MalformedError:
-    """Return ER_NET_PACKET_TOO_LARGE, for a packet above the limit of the connection's current phase."""
-    code = ErrorCode.NET_PACKET_TOO_LARGE
-    return MalformedError(code, sqlstate_of(code), "Got a packet bigger than 'max_allowed_packet' bytes")
+    """Return the error for a packet above the limit of the connection's current phase."""
+    return fatal(ErrorCode.NET_PACKET_TOO_LARGE, "Got a packet bigger than 'max_allowed_packet' bytes")
 
 
 def bad_handshake() -> MalformedError:
-    """Return ER_HANDSHAKE_ERROR, for a handshake response that cannot be parsed."""
-    return MalformedError(ErrorCode.HANDSHAKE, sqlstate_of(ErrorCode.HANDSHAKE), "Bad handshake")
+    return fatal(ErrorCode.HANDSHAKE, "Bad handshake")
 
 
 def access_denied(user: str, host: str, *, using_password: bool) -> MySQLError:
-    """Return ER_ACCESS_DENIED_ERROR with the standard message."""
     answer = "YES" if using_password else "NO"
     return error(ErrorCode.ACCESS_DENIED, f"Access denied for user '{user}'@'{host}' (using password: {answer})")
 
@@ -195,5 +190,4 @@ def too_many_connections() -> MySQLError:
 
 
 def unknown_command() -> MySQLError:
-    """Return ER_UNKNOWN_COM_ERROR, for an unsupported command byte."""
     return error(ErrorCode.UNKNOWN_COM, "Unknown command")

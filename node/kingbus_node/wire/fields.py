@@ -25,7 +25,6 @@ def lenenc_int(value: int) -> bytes:
 
 
 def lenenc_bytes(value: bytes) -> bytes:
-    """Encode `value` as a length-encoded string."""
     return lenenc_int(len(value)) + value
 
 
@@ -42,11 +41,9 @@ class FieldReader:
 
     @property
     def remaining(self) -> int:
-        """The number of unread bytes."""
         return len(self._data) - self._at
 
     def fixed(self, length: int) -> bytes:
-        """Read `length` bytes."""
         if length > self.remaining:
             raise malformed(f"{self._what} ends {length - self.remaining} bytes early")
         start = self._at
@@ -58,7 +55,6 @@ class FieldReader:
         return int.from_bytes(self.fixed(length), "little")
 
     def lenenc_int(self) -> int:
-        """Read a length-encoded integer."""
         first = self.integer(1)
         if first < 251:
             return first
@@ -68,7 +64,6 @@ class FieldReader:
         return self.integer(width)
 
     def lenenc_bytes(self) -> bytes:
-        """Read a length-encoded string."""
         return self.fixed(self.lenenc_int())
 
     def nul_terminated(self) -> bytes:
@@ -81,5 +76,4 @@ class FieldReader:
         return value
 
     def rest(self) -> bytes:
-        """Read all remaining bytes."""
         return self.fixed(self.remaining)

@@ -45,7 +45,6 @@ class ServerGreeting:
     status: ServerStatus = ServerStatus.AUTOCOMMIT
 
     def encode(self) -> bytes:
-        """Return the packet's payload."""
         if len(self.scramble) != SCRAMBLE_LENGTH or 0 in self.scramble:
             raise ValueError(f"a scramble has {SCRAMBLE_LENGTH} bytes, none of them NUL")
         flags = int(self.capabilities)
@@ -112,10 +111,7 @@ def _text(raw: bytes) -> str:
 
 
 def parse_handshake(payload: bytes, offered: Capability) -> TlsRequest | HandshakeResponse:
-    """Parse the client's first packet, or its second after TLS has started.
-
-    Raises `MalformedError` ("Bad handshake") if the packet is invalid or uses a protocol older than 4.1.
-    """
+    """Parse the first packet, or the second with TLS. Raises `MalformedError` if it is invalid or predates 4.1."""
     try:
         return _parse_handshake(payload, offered)
     except MalformedError:

@@ -13,43 +13,28 @@ from typing import Final
 
 # -- packet sizes; error 1153, and the connection is closed
 
-LOGIN_PACKET: Final = 64 << 10
-"""For packets before login and COM_CHANGE_USER, whose connection attributes may total 64 KiB."""
-COMMAND: Final = 64 << 10
-"""For commands that have no limit of their own below."""
-STATEMENT: Final = 1 << 20
-"""Large enough for the GTID sets of thousands of servers."""
-PASS_THROUGH_COMMAND: Final = 0xFFFFFE
-"""For a statement or its parameters that are passed through to the source: one packet."""
-DUMP_COMMAND: Final = 4 << 20
-"""For users who may read binlogs. Large enough for a GTID set with 250,000 gaps."""
-DUMP_INPUT: Final = 64 << 10
-"""For a compressed frame during a dump, when a replica sends only acknowledgements."""
+LOGIN_PACKET: Final = 64 << 10  # before login, and COM_CHANGE_USER; connection attributes may total 64 KiB
+COMMAND: Final = 64 << 10  # for commands that have no limit of their own below
+STATEMENT: Final = 1 << 20  # large enough for the GTID sets of thousands of servers
+PASS_THROUGH_COMMAND: Final = 0xFFFFFE  # a statement or its parameters for the source: one packet
+DUMP_COMMAND: Final = 4 << 20  # for users who may read binlogs; enough for a GTID set with 250,000 gaps
+DUMP_INPUT: Final = 64 << 10  # for a compressed frame during a dump, when a replica sends only acknowledgements
 
 # -- packet contents; unless noted, error 1835, and the connection is closed
 
-CONNECT_ATTRIBUTES: Final = 128
-"""Further attributes are dropped."""
+CONNECT_ATTRIBUTES: Final = 128  # further attributes are dropped
 QUERY_ATTRIBUTES: Final = 256
-FILE_NAME: Final = 512
-"""For a binlog's name (FN_REFLEN). COM_BINLOG_DUMP reports a longer name as an unknown file: error 1236."""
-KEPT_TEXT: Final = 255
-"""Characters kept of each text that a client reports about itself."""
-ERROR_TEXT: Final = 512
-"""Error messages may quote client input, so they are truncated, as on the servers."""
+FILE_NAME: Final = 512  # of a binlog (FN_REFLEN); COM_BINLOG_DUMP reports a longer name as unknown: error 1236
+KEPT_TEXT: Final = 255  # characters kept of each text that a client reports about itself
+ERROR_TEXT: Final = 512  # error messages may quote client input, so they are truncated, as on the servers
 
 # -- statements
 
-TOKENS: Final = 20_000
-"""More than any supported statement needs; a dump's GTID set is a single token. Error 1064."""
-DEPTH: Final = 32
-"""The nesting depth of expressions and conditions. Error 1064, as in MariaDB."""
-COLUMNS: Final = 4096
-"""Columns of a SELECT, the same as MySQL's limit for a table. Error 1117."""
-COLUMN_NAME: Final = 255
-"""Characters; longer names are truncated."""
-DATABASE_NAME: Final = 64
-"""Characters. Error 1102; for MySQL, 1059 in a statement or at login."""
+TOKENS: Final = 20_000  # more than any supported statement needs (a dump's GTID set is one token); error 1064
+DEPTH: Final = 32  # nesting of expressions and conditions; error 1064, as in MariaDB
+COLUMNS: Final = 4096  # of a SELECT, the same as MySQL's limit for a table; error 1117
+COLUMN_NAME: Final = 255  # characters; longer names are truncated
+DATABASE_NAME: Final = 64  # characters; error 1102, or for MySQL 1059 in a statement or at login
 READ: Final = 16 << 20
 """The total size of the variables and constants that a statement reads, counting every reference. Error 1153."""
 EDITED_RESULT: Final = 4 << 20
@@ -60,14 +45,10 @@ WILDCARD_STEPS: Final = 2_000_000
 
 # -- session state
 
-USER_VARIABLES: Final = 256
-"""Error 1041."""
-USER_VARIABLE_BYTES: Final = 4 << 20
-"""The total for a session, including names. Error 1041."""
-USER_VARIABLE_NAME: Final = 64
-"""Characters. Error 3061, for MySQL only."""
-SYSTEM_VARIABLE: Final = 4096
-"""Characters; longer than any valid value on a server. Error 1231."""
+USER_VARIABLES: Final = 256  # error 1041
+USER_VARIABLE_BYTES: Final = 4 << 20  # the total for a session, including names; error 1041
+USER_VARIABLE_NAME: Final = 64  # characters; error 3061, for MySQL only
+SYSTEM_VARIABLE: Final = 4096  # characters, more than any valid value on a server; error 1231
 
 # -- memory of a serve process
 

@@ -60,7 +60,6 @@ class PacketAssembler:
 
     @property
     def held(self) -> int:
-        """The number of payload bytes received so far."""
         return len(self._body)
 
     def feed(self, data: bytes) -> bytes | None:

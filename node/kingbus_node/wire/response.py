@@ -163,7 +163,6 @@ def payloads(response: bytes) -> Iterator[bytes]:
 
 
 def parse_error(payload: bytes) -> MySQLError:
-    """Decode an ERR packet."""
     has_state = payload[3:4] == b"#" and len(payload) >= 9
     state, text = (payload[4:9].decode("latin-1"), payload[9:]) if has_state else (GENERAL_SQLSTATE, payload[3:])
     return MySQLError(int.from_bytes(payload[1:3], "little"), state, text.decode("utf-8", "replace"))

@@ -40,8 +40,6 @@ class ColumnType(IntEnum):
 
 
 class ColumnFlag(IntFlag):
-    """Flags in column definitions."""
-
     NOT_NULL = 0x0001
     UNSIGNED = 0x0020
     BINARY = 0x0080
@@ -122,9 +120,7 @@ def eof_packet(*, status: int = ServerStatus.AUTOCOMMIT, warnings: int = 0) -> b
 
 
 def err_packet(error: MySQLError, *, sqlstate: bool = True) -> bytes:
-    """Build an ERR packet. As in MySQL, the message is truncated to 512 bytes. Pass `sqlstate=False` until the client
-    has announced protocol 4.1.
-    """
+    """Build an ERR packet, its message cut to 512 bytes as in MySQL. `sqlstate`: the client has announced 4.1."""
     message = error.message.encode("utf-8", "replace")
     if len(message) > limits.ERROR_TEXT:
         message = message[: limits.ERROR_TEXT].decode("utf-8", "ignore").encode()
@@ -133,17 +129,11 @@ def err_packet(error: MySQLError, *, sqlstate: bool = True) -> bytes:
 
 
 def row_packet(values: Sequence[Value]) -> bytes:
-    """Build a row of the text protocol."""
     return b"".join(_NULL if value is None else lenenc_bytes(value) for value in values)
 
 
 def result_set_packets(
-    result: ResultSet,
-    agreed: Capability,
-    *,
-    charset: int,
-    status: int = ServerStatus.AUTOCOMMIT,
-    warnings: int = 0,
+    result: ResultSet, agreed: Capability, *, charset: int, status: int = ServerStatus.AUTOCOMMIT, warnings: int = 0
 ) -> Iterator[bytes]:
     """Yield the payloads of a result set. `charset` is the connection's collation id, for text columns."""
     short = bool(agreed & Capability.DEPRECATE_EOF)
