@@ -37,7 +37,6 @@ class BlockView:
 
     @classmethod
     def of(cls, block: Block) -> BlockView:
-        """Return the view of a block."""
         data = np.frombuffer(block.data, np.uint8)
         packets = block.packets
         starts = packets[~block.continuation] if block.continuation.any() else packets
@@ -62,7 +61,6 @@ class BlockView:
         return int.from_bytes(self.block.data[start + _SIZE_AT : start + _SIZE_AT + 4], "little")
 
     def server_ids(self) -> Ints:
-        """Return the server_id of each event."""
         at = self.starts + _SERVER_AT
         return sum(
             (self.data[at + byte].astype(np.int64) << 8 * byte for byte in range(4)), np.zeros(len(self), np.int64)
@@ -123,7 +121,7 @@ class BlockView:
         return Events.gather(self.block.data, self.starts[rows].astype(np.uint32))
 
     def cut(self, keep: Bools, first: int, behind: int, *, carried: bool) -> tuple[Ints, Ints, Ints]:
-        """Select the events from `first` to ``behind - 1`` that `keep` marks.
+        """Select the events from `first` up to, but excluding, `behind` that `keep` marks.
 
         Return the offsets of their packets, and the starts and ends of their byte ranges. If `carried` is set and
         `first` is 0, include the bytes before the first event.

@@ -15,7 +15,7 @@ from typing import Final
 
 _AT_ONCE: Final = 4
 _LONGEST: Final = 0.1
-"""Seconds after which a turn expires: a dump that waits for the disk or the archive does not need the GIL."""
+"""Seconds after which a slot expires: a dump that waits for the disk or the archive does not need the GIL."""
 
 
 class Turns:
@@ -24,11 +24,11 @@ class Turns:
     def __init__(self, longest: float = _LONGEST) -> None:
         self._longest = longest
         self._line = threading.Lock()
-        self._latest: deque[tuple[threading.Event, float]] = deque()  # for each turn: its done event and its expiry
+        self._latest: deque[tuple[threading.Event, float]] = deque()  # for each slot: its done event and its expiry
 
     @contextlib.contextmanager
     def take(self) -> Iterator[None]:
-        """Wait for a turn, which lasts until the ``with`` block ends or the turn expires."""
+        """Wait for a slot, which is held until the ``with`` block ends or the slot expires."""
         done = threading.Event()
         with self._line:
             if len(self._latest) == _AT_ONCE:

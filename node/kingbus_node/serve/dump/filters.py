@@ -9,10 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from kingbus_node.serve.dump.blockview import (
-    BlockView,
-    Bools,
-)
+from kingbus_node.serve.dump.blockview import BlockView, Bools
 from kingbus_node.serve.dump.live_block import LiveBlock
 from kingbus_node.wire.errors import MySQLError
 
@@ -48,7 +45,6 @@ class Filter(Protocol):
     @property
     def done(self) -> bool:
         """Whether all further blocks are sent unchanged, so that the filter can be dropped."""
-        ...
 
     @property
     def clears_created(self) -> bool:
@@ -57,37 +53,29 @@ class Filter(Protocol):
         A nonzero creation time makes a replica assume that the source restarted, and drop its temporary tables. That
         must not happen if the replica already has later transactions.
         """
-        ...
 
     @property
     def shareable(self) -> bool:
         """Whether the dump may join the shared send loop: the filter is not skipping and has no event to insert."""
-        ...
 
     @property
     def omits_annotations(self) -> bool:
         """Whether ANNOTATE_ROWS events are left out."""
-        ...
 
     def admit(self, block: LiveBlock) -> bool:
         """Account for a block of the shared send loop and return True if it needs no `plan`.
 
         Called only while `shareable`. After False the filter is unchanged, and `plan` is shown the same events.
         """
-        ...
 
     def start_file(self) -> None:
         """Record that the next block begins a binlog file."""
-        ...
 
     def plan(self, view: BlockView) -> Choice | None:
         """Return the plan for a block, or None to send it unchanged."""
-        ...
 
     def at_end(self) -> bytes | None:
         """At the end of the log, return an event that updates the replica's position, if one is needed."""
-        ...
 
     def overdue(self) -> bytes | None:
         """Return the same event while still skipping, when nothing was sent for a heartbeat period."""
-        ...

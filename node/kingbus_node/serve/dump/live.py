@@ -39,16 +39,11 @@ class Member:
 
     dump: Dump
     stream_format: StreamFormat
-    admit: Callable[[LiveBlock], bool] | None
-    """The filter's `admit`; None without a filter."""
-    checksum: bool
-    """The events of the current source file end in a CRC32."""
-    next_index: int
-    """The first entry that has not been handed to the channel."""
-    position: int
-    """The position in the source file before that entry."""
-    last_sent: float
-    """When the channel was last given data, by `time.monotonic`."""
+    admit: Callable[[LiveBlock], bool] | None  # the filter's `admit`; None without a filter
+    checksum: bool  # the events of the current source file end in a CRC32
+    next_index: int  # the first entry that has not been handed to the channel
+    position: int  # in the source file, before that entry
+    last_sent: float  # when the channel was last given data, by time.monotonic
     last_block: LiveBlock | None = None
 
 

@@ -30,24 +30,11 @@ from kingbus_node.binlog.event import GtidList
 from kingbus_node.binlog.groups import MariadbGroups
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.serve.dump.artificial import Artificial
-from kingbus_node.serve.dump.blockview import (
-    BlockView,
-    Bools,
-    Ints,
-)
+from kingbus_node.serve.dump.blockview import BlockView, Bools, Ints
 from kingbus_node.serve.dump.filters import Choice
 from kingbus_node.serve.dump.live_block import LiveBlock
-from kingbus_node.serve.dump.old_replicas import (
-    MariadbCapability,
-    OldReplica,
-)
-from kingbus_node.serve.dump.refusals import (
-    IRREPLACEABLE_GTID,
-    come_again,
-    diverged,
-    hole,
-    not_in_binlog,
-)
+from kingbus_node.serve.dump.old_replicas import MariadbCapability, OldReplica
+from kingbus_node.serve.dump.refusals import IRREPLACEABLE_GTID, come_again, diverged, hole, not_in_binlog
 from kingbus_node.wire.errors import MySQLError
 
 _OUTSIDE: Final = (
@@ -63,10 +50,10 @@ _OUTSIDE: Final = (
 
 @dataclass(slots=True)
 class Position:
-    """A replica's start or stop position: one GTID per domain. `foreign`: the domains unknown to the server."""
+    """A replica's start or stop position: one GTID per domain."""
 
     gtids: dict[int, MariadbGtid] = field(default_factory=dict)
-    foreign: set[int] = field(default_factory=set)
+    foreign: set[int] = field(default_factory=set)  # the domains that the server does not know
 
     @property
     def reached(self) -> bool:
@@ -84,13 +71,10 @@ def missing(gtid: MariadbGtid, executed: MariadbState) -> MySQLError | None:
 
 @dataclass(frozen=True, slots=True, order=True)
 class _Due:
-    """A GTID_LIST to insert for a group of the block. Group -1 is the one continued from the previous block.
-
-    until: the stream ends with this event.
-    """
+    """A GTID_LIST to insert for a group of the block. Group -1 is the one continued from the previous block."""
 
     group: int
-    until: bool = False
+    until: bool = False  # the stream ends with this event
 
 
 @dataclass(slots=True)
@@ -310,6 +294,6 @@ class MariadbFilter:
         return self._artificial.gtid_list(self._passed, position, until_reached=until_reached)
 
     def _pass(self, gtids: MariadbGroups, first: int, behind: int) -> None:
-        """Record the groups from `first` to ``behind - 1`` as sent or skipped."""
+        """Record the groups from `first` up to, but excluding, `behind` as sent or skipped."""
         for gtid in gtids.take(np.arange(first, behind)).gtids():
             self._passed.update(*gtid)

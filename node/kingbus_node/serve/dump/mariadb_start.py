@@ -27,20 +27,9 @@ from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.serve.dump.artificial import Artificial
-from kingbus_node.serve.dump.mariadb_filter import (
-    MariadbFilter,
-    Position,
-    missing,
-)
-from kingbus_node.serve.dump.refusals import (
-    duplicate_domain,
-    malformed_gtid_position,
-    state_not_found,
-)
-from kingbus_node.serve.dump.start import (
-    MaybeLateError,
-    Start,
-)
+from kingbus_node.serve.dump.mariadb_filter import MariadbFilter, Position, missing
+from kingbus_node.serve.dump.refusals import duplicate_domain, malformed_gtid_position, state_not_found
+from kingbus_node.serve.dump.start import MaybeLateError, Start
 from kingbus_node.serve.session_state import SessionFacts
 from kingbus_node.store.errors import PurgedError
 from kingbus_node.store.reader import LogReader

@@ -11,12 +11,7 @@ from typing import Final
 
 from kingbus_node.binlog.constants import HEADER_LENGTH, MAX_PACKET, Flavor
 from kingbus_node.binlog.scan import EVENT_AT, PACKET_HEADER
-from kingbus_node.serve.dump.refusals import (
-    Coordinates,
-    bogus_event,
-    oversized_event,
-    truncated_event,
-)
+from kingbus_node.serve.dump.refusals import Coordinates, bogus_event, oversized_event, truncated_event
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.cursor import Cursor
 from kingbus_node.store.reader import LogReader

@@ -20,10 +20,7 @@ import numpy as np
 from kingbus_node.binlog.constants import EventType
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.serve.dump.artificial import Artificial
-from kingbus_node.serve.dump.blockview import (
-    BlockView,
-    Bools,
-)
+from kingbus_node.serve.dump.blockview import BlockView, Bools
 from kingbus_node.serve.dump.filters import Choice
 from kingbus_node.serve.dump.live_block import LiveBlock
 from kingbus_node.serve.dump.refusals import anonymous_transaction

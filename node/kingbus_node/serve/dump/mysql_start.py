@@ -45,12 +45,7 @@ from kingbus_node.serve.dump.refusals import (
     purged,
     replica_ahead,
 )
-from kingbus_node.serve.dump.start import (
-    MaybeLateError,
-    Start,
-    check_position,
-    find_file,
-)
+from kingbus_node.serve.dump.start import MaybeLateError, Start, check_position, find_file
 from kingbus_node.serve.session_state import SessionFacts
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.reader import LogReader
@@ -80,7 +75,6 @@ def start_by_gtid_set(reader: LogReader, request: DumpRequest, artificial: Artif
 
 
 def decode_set(data: bytes) -> GtidSet:
-    """Decode the GTID set that a replica sent."""
     try:
         return GtidSet.decode(data)
     except BinlogError:

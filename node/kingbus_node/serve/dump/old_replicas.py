@@ -27,10 +27,7 @@ import numpy as np
 
 from kingbus_node.binlog.checksum import with_checksum
 from kingbus_node.binlog.constants import CHECKSUM_LENGTH, HEADER_LENGTH, EventFlag, EventType, MariadbGtidFlag
-from kingbus_node.serve.dump.blockview import (
-    BlockView,
-    Bools,
-)
+from kingbus_node.serve.dump.blockview import BlockView, Bools
 
 
 class MariadbCapability(IntEnum):
@@ -43,7 +40,7 @@ class MariadbCapability(IntEnum):
 
 
 _QUERY_FIXED: Final = 13  # thread id u32, execution time u32, length of schema u8, error u16, length of variables u16
-_LEAST_QUERY: Final = HEADER_LENGTH + _QUERY_FIXED + 1  # with the zero byte behind the empty schema
+_LEAST_QUERY: Final = HEADER_LENGTH + _QUERY_FIXED + 1  # with the zero byte after the empty schema
 _LEAST_USER_VARIABLE: Final = HEADER_LENGTH + 4 + 1 + 1  # length of name, a name of one byte, "is NULL"
 _USER_VARIABLE: Final = b"!dummyvar"
 _TIME_ZONE: Final = 5  # code of a status variable: its length u8, its text

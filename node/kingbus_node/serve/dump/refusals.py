@@ -55,7 +55,6 @@ class Coordinates:
     last: int = 0  # the position at which reading stopped
 
     def described(self, message: str) -> str:
-        """Return `message` with the coordinates appended."""
         # MySQL prints the path in its index file, MariaDB the name alone (and its basename of '' is '.').
         mariadb = self.flavor is Flavor.MARIADB
         path = self.file if mariadb else f"./{self.file}"
@@ -70,7 +69,7 @@ class Coordinates:
         return fatal(self.described(message))
 
 
-# -- both flavours -----------------------------------------------------------------------------------------------------
+# -- both flavors ------------------------------------------------------------------------------------------------------
 
 
 def come_again(refusal: MySQLError) -> MySQLError:
@@ -158,8 +157,7 @@ def oversized_event(at: Coordinates) -> MySQLError:
 
 def truncated_event(at: Coordinates) -> MySQLError:
     """Return the error for a position inside an event, where the length read extends past the end of the file."""
-    what = f"binlog truncated in the middle of event; consider out of disk space on {_source(at.flavor)}"
-    return at.fatal(what)
+    return at.fatal(f"binlog truncated in the middle of event; consider out of disk space on {_source(at.flavor)}")
 
 
 def left_out(flavor: Flavor, file: str, position: int, before: int) -> MySQLError:
@@ -175,12 +173,10 @@ def left_out(flavor: Flavor, file: str, position: int, before: int) -> MySQLErro
 
 
 def position_before_first() -> MySQLError:
-    """Return the error for a position below 4."""
     return fatal("Client requested source to start replication from position < 4")
 
 
 def position_past_end() -> MySQLError:
-    """Return the error for a position past the end of the file."""
     return fatal("Client requested source to start replication from position > file size")
 
 

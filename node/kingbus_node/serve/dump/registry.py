@@ -60,7 +60,6 @@ class Dump:
 
     @property
     def id(self) -> int:
-        """The connection's id."""
         return self.facts.connection_id
 
     @property
@@ -129,7 +128,6 @@ class Registry:
             self._on_add(dump)
 
     def remove(self, dump: Dump) -> None:
-        """Unregister a dump that has ended."""
         with self._lock:
             known = self._dumps.pop(dump.id, None) is not None
         dump.wakeup.close()

@@ -39,7 +39,7 @@ class Lateness:
     """The waiting policy for one dump that has not started yet."""
 
     def __init__(self, patience: float, source: AskedSource | None) -> None:
-        """`patience` is the timeout in seconds. `source` is None if there is no source to ask."""
+        """`patience` is in seconds. `source` is None if there is no source to ask."""
         now = time.monotonic()
         self._deadline = now + patience
         self._source = source

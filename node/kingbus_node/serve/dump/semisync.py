@@ -20,12 +20,7 @@ import numpy as np
 
 from kingbus_node.binlog.constants import MAX_PACKET, EventType
 from kingbus_node.serve.channel import Channel
-from kingbus_node.serve.dump.outgoing import (
-    Bytes,
-    Offsets,
-    Outgoing,
-    Selection,
-)
+from kingbus_node.serve.dump.outgoing import Bytes, Offsets, Outgoing, Selection
 from kingbus_node.wire.errors import malformed
 
 PREFIX: Final = b"\xef\x00"

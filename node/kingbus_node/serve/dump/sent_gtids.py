@@ -1,6 +1,6 @@
 """The GTID sets that replicas have been sent, for status reports.
 
-Folding the log and printing a large set are slow, so dumps at the end of the log share one result.
+Replaying the log and printing a large set are slow, so dumps at the end of the log share one result.
 """
 
 from __future__ import annotations

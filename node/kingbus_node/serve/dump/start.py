@@ -14,12 +14,7 @@ from kingbus_node.binlog.constants import CHECKSUM_LENGTH, FIRST_POSITION, HEADE
 from kingbus_node.binlog.event import Rotate
 from kingbus_node.serve.dump.blockview import BlockView
 from kingbus_node.serve.dump.filters import Filter
-from kingbus_node.serve.dump.refusals import (
-    impossible_position,
-    position_before_first,
-    position_past_end,
-    unknown_file,
-)
+from kingbus_node.serve.dump.refusals import impossible_position, position_before_first, position_past_end, unknown_file
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.errors import NoEventError
 from kingbus_node.store.reader import LogReader
@@ -42,7 +37,7 @@ class MaybeLateError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """The start of a dump."""
+    """The file and position at which a dump starts, and its filter."""
 
     file: FileInfo
     position: int  # of the first event to read

@@ -44,24 +44,14 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.serve.channel import Channel
 from kingbus_node.serve.dump.artificial import Artificial
 from kingbus_node.serve.dump.blockview import BlockView
-from kingbus_node.serve.dump.filters import (
-    Choice,
-    Filter,
-)
+from kingbus_node.serve.dump.filters import Choice, Filter
 from kingbus_node.serve.dump.live import Member
 from kingbus_node.serve.dump.live_block import StreamFormat
 from kingbus_node.serve.dump.mariadb_filter import MariadbFilter
 from kingbus_node.serve.dump.mariadb_start import start_by_gtid_position
 from kingbus_node.serve.dump.misplaced import misplaced_position
-from kingbus_node.serve.dump.mysql_start import (
-    check_fits,
-    decode_set,
-    start_by_gtid_set,
-)
-from kingbus_node.serve.dump.outgoing import (
-    Outgoing,
-    Selection,
-)
+from kingbus_node.serve.dump.mysql_start import check_fits, decode_set, start_by_gtid_set
+from kingbus_node.serve.dump.outgoing import Outgoing, Selection
 from kingbus_node.serve.dump.refusals import (
     Coordinates,
     checksum_unknown,
@@ -75,27 +65,13 @@ from kingbus_node.serve.dump.refusals import (
     same_replica,
     unknown_file,
 )
-from kingbus_node.serve.dump.registry import (
-    Dump,
-    Registry,
-    StopReason,
-)
+from kingbus_node.serve.dump.registry import Dump, Registry, StopReason
 from kingbus_node.serve.dump.replica_ahead import AskedSource, Lateness
-from kingbus_node.serve.dump.semisync import (
-    ENDS_TRANSACTION,
-    SemiSyncOutgoing,
-)
+from kingbus_node.serve.dump.semisync import ENDS_TRANSACTION, SemiSyncOutgoing
 from kingbus_node.serve.dump.sent_gtids import SentGtids
-from kingbus_node.serve.dump.start import (
-    MaybeLateError,
-    Start,
-    start_at_position,
-)
+from kingbus_node.serve.dump.start import MaybeLateError, Start, start_at_position
 from kingbus_node.serve.session_state import SessionFacts
-from kingbus_node.serve.sql.logview import (
-    CLUSTERS,
-    passed_through,
-)
+from kingbus_node.serve.sql.logview import CLUSTERS, passed_through
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.cursor import Block, Cursor
 from kingbus_node.store.errors import (
@@ -212,7 +188,6 @@ class _Stream:
         self._poll.register(dump.wakeup.fileno(), select.POLLIN)
 
     def run(self) -> None:
-        """See `run_dump`."""
         try:
             self._stream()
         except BeingReplacedError:
@@ -254,9 +229,7 @@ class _Stream:
             try:
                 return self._start()
             except MaybeLateError as late:
-                if self._settings.ends:
-                    raise late.refusal from None
-                if self._reader.current_file() is None:
+                if self._settings.ends or self._reader.current_file() is None:
                     raise late.refusal from None
                 wait = lateness.wait(late, seen)
                 if wait is None:
@@ -284,7 +257,7 @@ class _Stream:
                 return
 
     def _show_life(self) -> None:
-        """Send a ROTATE before a retryable error, so that the replica does not give up: see `lateness`."""
+        """Send a ROTATE before a retryable error, so that the replica does not give up: see `replica_ahead`."""
         request, current = self._dump.request, self._reader.current_file()
         self._artificial.file = request.file or ("" if current is None else current.name)
         if self._artificial.file:

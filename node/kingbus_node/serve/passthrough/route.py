@@ -23,12 +23,9 @@ class UnavailableError(Exception):
 class Route:
     """The current source. It holds names of secret files, but no secrets."""
 
-    settings: SourceSettings
-    """Its endpoints, and how the reader verifies it."""
-    identity: str
-    """``uuid:…`` or ``server_id:…`` of the server whose binlog the cluster reads."""
-    reserved_users: tuple[str, ...]
-    """Kingbus's own accounts at the source."""
+    settings: SourceSettings  # its endpoints, and how the reader verifies it
+    identity: str  # uuid:… or server_id:… of the server whose binlog the cluster reads
+    reserved_users: tuple[str, ...]  # Kingbus's own accounts at the source
 
     @property
     def destination(self) -> object:

@@ -56,8 +56,7 @@ _SOURCE_COMMANDS: Final = frozenset(
         Command.STMT_FETCH,
     )
 )
-_REFRESH_MASTER: Final = 0x80
-"""The flag of COM_REFRESH that means RESET MASTER."""
+_REFRESH_MASTER: Final = 0x80  # the flag of COM_REFRESH that means RESET MASTER
 _OFFLINE_ALLOWED: Final = re.compile(
     rb"(?is)\s*(?:/\*.*?\*/\s*)*+(?:set\b|show\s++(?:\w++\s++)?(?:variables|warnings|collation)\b|select\b.*?[@(])"
 )
@@ -73,7 +72,7 @@ class Services:
     reader: LogReader
     view: ServerView
     admit: Callable[[], Message]
-    """Take a place among the node's connections to the source; returns the route, or a ``problem``."""
+    """Take a slot among the node's connections to the source; returns the route, or a ``problem``."""
     release: Callable[[], None]
 
 
@@ -131,7 +130,7 @@ class PassThrough:
         return None if self._upstream is None else self._upstream.status
 
     def release_if_closed(self) -> None:
-        """Free the session's place under the limit if the source has closed its idle connection. For any thread."""
+        """Free the session's slot under the limit if the source has closed its idle connection. For any thread."""
         upstream = self._upstream
         if upstream is not None and self._has_place and upstream.was_closed_by_source():
             self._release()
@@ -161,7 +160,7 @@ class PassThrough:
             elif command in _SOURCE_COMMANDS:
                 self._relay(upstream, payload)
             elif command in (Command.PING, Command.INIT_DB, Command.SET_OPTION, Command.RESET_CONNECTION):
-                upstream.collect(payload, self._check_client)  # both sides carry these out
+                upstream.collect(payload, self._check_client)  # both sides execute these
         if command == Command.STMT_CLOSE:
             self._prepared.pop(payload[1:5], None)
         elif command == Command.RESET_CONNECTION:
@@ -222,7 +221,7 @@ class PassThrough:
 
     def _prepare(self, upstream: Upstream, payload: bytes) -> None:
         def evaluate(expression: str) -> str | None:
-            if "gtid" in expression.lower():  # the value would stay that of this moment
+            if "gtid" in expression.lower():  # the value would be frozen at the time of PREPARE
                 raise _not_preparable()
             return self._node_values.evaluate(expression)
 

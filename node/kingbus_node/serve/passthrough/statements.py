@@ -50,18 +50,14 @@ _EXPECT_OPERAND: Final = ("IS", "NOT", "LIKE", "REGEXP", "RLIKE", "AND", "OR", "
 class Kind(Enum):
     """How a statement is answered."""
 
-    SOURCE = auto()
-    """Relayed."""
-    NODE = auto()
-    """Answered by the node alone."""
-    WARNINGS = auto()
-    """Answered by the side that ran the previous statement."""
-    POSITION = auto()
-    """``SHOW BINARY LOG STATUS``: the source's result, with the file name translated."""
+    SOURCE = auto()  # relayed
+    NODE = auto()  # by the node alone
+    WARNINGS = auto()  # by the side that ran the previous statement
+    POSITION = auto()  # SHOW BINARY LOG STATUS: the source's result, with the file name translated
+    # The source's result, with the rows that describe the node replaced:
     VARIABLES = auto()
     STATUS = auto()
     GRANTS = auto()
-    """This and the two before: the source's result, with the rows that describe the node replaced."""
 
 
 _SHOW: Final[dict[str, Kind]] = {
@@ -79,8 +75,7 @@ class Plan:
     """The routing of one command: who answers it, and with which text."""
 
     kind: Kind
-    statement: bytes
-    """The text for the source, or for the node if the kind is NODE."""
+    statement: bytes  # the text for the source, or for the node if the kind is NODE
     node_settings: tuple[str, ...] = ()
     """Variables that the statement may SET and that the node needs too, written as in a SELECT."""
 
@@ -151,7 +146,7 @@ def _split(tokens: Sequence[Token]) -> Iterator[list[Token]]:
 
 
 def _changes_state(tokens: Sequence[Token]) -> bool:
-    """Tell whether a statement kills a session or deletes binlogs, which it must not do at the source."""
+    """Return whether a statement kills a session or deletes binlogs, which it must not do at the source."""
     resets_binlog = tokens[0].is_word("RESET") and any(token.is_word("MASTER", "BINARY") for token in tokens)
     return resets_binlog or tokens[0].is_word(*_NODE_WORDS)
 
@@ -236,7 +231,7 @@ def _node_expressions(tokens: Sequence[Token]) -> Iterator[tuple[int, int]]:
 
 
 def _are_file_and_position(tokens: Sequence[Token]) -> bool:
-    """Tell whether these are two literals, and the parenthesis that ends a call."""
+    """Return whether these are two literals, and the parenthesis that ends a call."""
     kinds = [token.kind for token in tokens]
     literals = kinds[::2] in ([TokenKind.STRING, TokenKind.NUMBER], [TokenKind.STRING, TokenKind.STRING])
     return literals and tokens[-1].is_operator(")")
@@ -258,7 +253,7 @@ def _select_items(tokens: Sequence[Token]) -> Iterator[tuple[int, int]]:
 
 
 def _has_alias(item: Sequence[Token]) -> bool:
-    """Tell whether a SELECT item ends with a name. In doubt it does: two aliases would be a syntax error."""
+    """Return whether a SELECT item ends with a name. In doubt it does: two aliases would be a syntax error."""
     if len(item) < 2 or item[-1].kind not in (TokenKind.WORD, TokenKind.QUOTED, TokenKind.STRING):
         return False
     before = item[-2]

@@ -63,7 +63,6 @@ class Result:
     """The rows are those of a prepared statement, with at most six columns, all of them text."""
 
     def packets(self) -> list[bytes]:
-        """Return the payloads to send."""
         return [*self.head, *map(binary_row if self.binary else row_packet, self.rows), self.end]
 
 
@@ -73,10 +72,8 @@ class Upstream:
     def __init__(self, route: Route, endpoint: Address, login: ClientLogin) -> None:
         """Log in, and check that the server is the one whose binlog the cluster reads."""
         self.route = route
-        self.status: int = ServerStatus.AUTOCOMMIT
-        """The status flags of the session at the source."""
-        self.busy = False
-        """Whether a command has been sent and its response is incomplete."""
+        self.status: int = ServerStatus.AUTOCOMMIT  # the status flags of the session at the source
+        self.busy = False  # a command has been sent and its response is incomplete
         self._endpoint = endpoint
         self._login = login
         self._opened = time.monotonic()
@@ -183,7 +180,7 @@ class Upstream:
         return [] if packets[0][0] == OK else self.result(packets).rows
 
     def was_closed_by_source(self) -> bool:
-        """Tell whether the source has closed this idle connection. Any thread may ask."""
+        """Return whether the source has closed this idle connection. Any thread may ask."""
         poll = select.poll()
         with contextlib.suppress(ValueError):  # closed here meanwhile
             poll.register(self._link.fileno(), select.POLLRDHUP)

@@ -15,9 +15,7 @@ from kingbus_node.serve.session_state import UserValue
 from kingbus_node.serve.sql.datetimes import moment
 from kingbus_node.serve.sql.expressions import evaluate, select
 from kingbus_node.serve.sql.lexer import Dialect
-from kingbus_node.serve.sql.privileges import (
-    Privilege,
-)
+from kingbus_node.serve.sql.privileges import Privilege
 from kingbus_node.serve.sql.session import (
     COUNTS,
     INTERRUPTED,
@@ -50,16 +48,11 @@ from kingbus_node.serve.sql.statements import (
     parse,
 )
 from kingbus_node.serve.sql.variables import Changes
-from kingbus_node.serve.sql.view import (
-    KillOutcome,
-)
+from kingbus_node.serve.sql.view import KillOutcome
 from kingbus_node.store.source_variables import VariableValue
 from kingbus_node.wire import limits
 from kingbus_node.wire.errors import ErrorCode, MalformedError, MySQLError, error, sqlstate_of
-from kingbus_node.wire.resultset import (
-    Ok,
-    ResultSet,
-)
+from kingbus_node.wire.resultset import Ok, ResultSet
 
 Answer = Ok | ResultSet
 _TRUNCATED_WRONG_VALUE: Final = 1292

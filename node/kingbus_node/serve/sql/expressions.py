@@ -14,32 +14,13 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.serve.memory import in_turn
 from kingbus_node.serve.session_state import UserValue
 from kingbus_node.serve.sql.datetimes import moment
-from kingbus_node.serve.sql.session import (
-    COUNTS,
-    SessionState,
-)
-from kingbus_node.serve.sql.statements import (
-    Call,
-    Default,
-    Expression,
-    Literal,
-    Select,
-    SystemVariable,
-    UserVariable,
-)
+from kingbus_node.serve.sql.session import COUNTS, SessionState
+from kingbus_node.serve.sql.statements import Call, Default, Expression, Literal, Select, SystemVariable, UserVariable
 from kingbus_node.serve.sql.variables import shown
 from kingbus_node.store.source_variables import VariableValue
 from kingbus_node.wire import limits
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error
-from kingbus_node.wire.resultset import (
-    BINARY_CHARSET,
-    Column,
-    ColumnFlag,
-    ColumnType,
-    ResultSet,
-    Value,
-    integer_column,
-)
+from kingbus_node.wire.resultset import BINARY_CHARSET, Column, ColumnFlag, ColumnType, ResultSet, Value, integer_column
 
 
 def select(session: SessionState, statement: Select) -> ResultSet:
@@ -54,7 +35,6 @@ def select(session: SessionState, statement: Select) -> ResultSet:
 
 
 def evaluate(session: SessionState, expression: Expression) -> UserValue:
-    """Return the value of an expression."""
     return session.counted(_value(session, expression))
 
 
@@ -77,10 +57,10 @@ def _column(session: SessionState, expression: Expression, label: bytes) -> tupl
             return Column(label, kind, 67108864, 0, 39), value if isinstance(value, bytes) else None
         case Call():
             value = evaluate(session, expression)
-            if expression.name.upper() in _DATETIME_FUNCTIONS and isinstance(value, bytes):
+            name = expression.name.upper()
+            if name in _DATETIME_FUNCTIONS and isinstance(value, bytes):
                 flags = ColumnFlag.BINARY | ColumnFlag.NOT_NULL
                 return Column(label, ColumnType.DATETIME, 19, flags, 0, BINARY_CHARSET), value
-            name = expression.name.upper()
             if name == "TIMEDIFF":
                 return Column(label, ColumnType.TIME, 10, ColumnFlag.BINARY, 0, BINARY_CHARSET), _text_of(value)
             column, text = _literal(session, label, value, nullable=name != "VERSION", narrow=name == "CONNECTION_ID")

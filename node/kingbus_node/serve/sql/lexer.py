@@ -20,14 +20,11 @@ from kingbus_node.wire.errors import ErrorCode, MySQLError, error
 class TokenKind(Enum):
     """The kind of a token."""
 
-    WORD = auto()
-    """An identifier or keyword, not quoted."""
-    QUOTED = auto()
-    """An identifier in backticks: never a keyword."""
+    WORD = auto()  # an identifier or keyword, not quoted
+    QUOTED = auto()  # an identifier in backticks: never a keyword
     STRING = auto()
     NUMBER = auto()
-    USER_VARIABLE = auto()
-    """``@name``, in any quotes; the value is the name."""
+    USER_VARIABLE = auto()  # @name, in any quotes; the value is the name
     OPERATOR = auto()
     END = auto()
 
@@ -46,7 +43,6 @@ class Token:
         return self.kind is TokenKind.WORD and self.value.upper() in keywords
 
     def is_operator(self, *operators: str) -> bool:
-        """Return whether the token is one of `operators`."""
         return self.kind is TokenKind.OPERATOR and self.value in operators
 
 

@@ -9,14 +9,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
-from kingbus_node.serve.sql.logevents import (
-    events_of,
-    position_at,
-)
-from kingbus_node.serve.sql.view import (
-    LogEvent,
-    LogFile,
-)
+from kingbus_node.serve.sql.logevents import events_of, position_at
+from kingbus_node.serve.sql.view import LogEvent, LogFile
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import NoEventError, PositionPastEndError, StoreError

@@ -107,12 +107,7 @@ _STATUS: Final = ("SUPER, REPLICATION CLIENT", "SUPER, BINLOG MONITOR")
 _NEEDED: Final[dict[str, tuple[Privilege, str, Privilege, str]]] = {
     "BINARY LOGS": (Privilege.REPLICATION_CLIENT, _STATUS[0], Privilege.REPLICATION_CLIENT, _STATUS[1]),
     "BINARY LOG STATUS": (Privilege.REPLICATION_CLIENT, _STATUS[0], Privilege.REPLICATION_CLIENT, _STATUS[1]),
-    "BINLOG EVENTS": (
-        Privilege.REPLICATION_SLAVE,
-        "REPLICATION SLAVE",
-        Privilege.REPLICATION_CLIENT,
-        "BINLOG MONITOR",
-    ),
+    "BINLOG EVENTS": (Privilege.REPLICATION_SLAVE, "REPLICATION SLAVE", Privilege.REPLICATION_CLIENT, "BINLOG MONITOR"),
     "REPLICAS": (
         Privilege.REPLICATION_SLAVE,
         "REPLICATION SLAVE",
@@ -121,19 +116,12 @@ _NEEDED: Final[dict[str, tuple[Privilege, str, Privilege, str]]] = {
     ),
     "REPLICA STATUS": (Privilege.REPLICATION_CLIENT, _STATUS[0], Privilege.SLAVE_MONITOR, "SUPER, SLAVE MONITOR"),
     "PURGE": (Privilege.BINLOG_ADMIN, "SUPER or BINLOG_ADMIN", Privilege.BINLOG_ADMIN, "SUPER, BINLOG ADMIN"),
-    "DUMP": (
-        Privilege.REPLICATION_SLAVE,
-        "REPLICATION SLAVE",
-        Privilege.REPLICATION_SLAVE,
-        "REPLICATION SLAVE",
-    ),
+    "DUMP": (Privilege.REPLICATION_SLAVE, "REPLICATION SLAVE", Privilege.REPLICATION_SLAVE, "REPLICATION SLAVE"),
 }
 
 
 def check(held: Privileges, what: str, *, mariadb: bool) -> None:
     """Raise the access-denied error unless `held` allows `what`, a key of `_NEEDED`. Others need no privilege."""
     needed = _NEEDED.get(what)
-    if needed is None:
-        return
-    if needed[2 if mariadb else 0] not in held:
+    if needed is not None and needed[2 if mariadb else 0] not in held:
         raise missing(needed[1], needed[3], mariadb=mariadb)

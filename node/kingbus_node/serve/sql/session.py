@@ -11,17 +11,10 @@ from typing import Final, TypeVar
 
 from kingbus_node.serve.session_state import SessionFacts, UserValue
 from kingbus_node.serve.sql.datetimes import time_zone
-from kingbus_node.serve.sql.privileges import (
-    check,
-)
-from kingbus_node.serve.sql.statements import (
-    to_bytes,
-)
+from kingbus_node.serve.sql.privileges import check
+from kingbus_node.serve.sql.statements import to_bytes
 from kingbus_node.serve.sql.variables import SystemVariables, shown
-from kingbus_node.serve.sql.view import (
-    Neighbours,
-    ServerView,
-)
+from kingbus_node.serve.sql.view import Neighbours, ServerView
 from kingbus_node.wire import limits
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error
 

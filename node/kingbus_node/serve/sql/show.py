@@ -8,13 +8,8 @@ import sys
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
-from kingbus_node.serve.sql.privileges import (
-    Privilege,
-    grants,
-)
-from kingbus_node.serve.sql.session import (
-    SessionState,
-)
+from kingbus_node.serve.sql.privileges import Privilege, grants
+from kingbus_node.serve.sql.session import SessionState
 from kingbus_node.serve.sql.statements import (
     Combined,
     Comparison,
@@ -216,7 +211,6 @@ def _process_list(session: SessionState, full: bool) -> ResultSet:
 
 
 def show_events(session: SessionState, show: ShowBinlogEvents) -> ResultSet:
-    """Answer SHOW BINLOG EVENTS."""
     session.check_privilege("BINLOG EVENTS")
     columns = (
         text_column("Log_name", 80),

@@ -11,13 +11,7 @@ from decimal import Decimal
 from typing import Final
 
 from kingbus_node.serve.sql.datetimes import SECONDS
-from kingbus_node.serve.sql.lexer import (
-    Dialect,
-    Token,
-    TokenKind,
-    syntax_error,
-    tokenize,
-)
+from kingbus_node.serve.sql.lexer import Dialect, Token, TokenKind, syntax_error, tokenize
 from kingbus_node.serve.sql.privileges import missing
 from kingbus_node.wire import limits
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error
@@ -265,7 +259,6 @@ _READ_ONLY: Final = frozenset(
         "XA",
     )
 )
-# fmt: on
 _SLAVE_ADMIN: Final = ("SUPER or REPLICATION_SLAVE_ADMIN", "SUPER, REPLICATION SLAVE ADMIN")
 _ADMINISTRATION: Final = {
     "CHANGE": _SLAVE_ADMIN,
@@ -368,6 +361,9 @@ class _Parser:
             value += self._next().value
         return value
 
+    def _name_or_string(self) -> str:
+        return self._string() if self._is(TokenKind.STRING) else self._name()
+
     def _integer(self) -> int:
         if self._token.kind is not TokenKind.NUMBER or not self._token.value.isdecimal():
             raise self._error()
@@ -422,8 +418,7 @@ class _Parser:
         return parsed
 
     def _privilege_missing(self, word: str) -> MySQLError:
-        mysql, mariadb = _ADMINISTRATION[word]
-        return missing(mysql, mariadb, mariadb=self._dialect.mariadb)
+        return missing(*_ADMINISTRATION[word], mariadb=self._dialect.mariadb)
 
     def _select(self) -> Statement:
         self._next()
@@ -454,10 +449,8 @@ class _Parser:
         return error(ErrorCode.NO_SUCH_TABLE, f"Table '{schema}.{name}' doesn't exist")
 
     def _item(self) -> Item:
-        if self._token.is_operator("*"):
-            self._next()
-            if self._token.is_word("FROM"):
-                self._next()
+        if self._take_operator("*"):
+            if self._take("FROM"):
                 raise self._no_such_table()
             raise error(ErrorCode.NO_TABLES_USED, "No tables used")
         first = self._token
@@ -466,7 +459,7 @@ class _Parser:
             first.value if first.kind is TokenKind.STRING else self._text[first.start : self._tokens[self._at - 1].end]
         )
         if self._take("AS"):
-            name = self._string() if self._token.kind is TokenKind.STRING else self._name()
+            name = self._name_or_string()
         elif self._token.kind in (TokenKind.QUOTED, TokenKind.STRING) or (
             self._token.kind is TokenKind.WORD and not self._token.is_word(*_AFTER_ITEM)
         ):
@@ -538,7 +531,7 @@ class _Parser:
     def _charset(self) -> str | None:
         if self._take("DEFAULT"):
             return None
-        return self._string() if self._token.kind is TokenKind.STRING else self._name()
+        return self._name_or_string()
 
     def _assignment(self) -> Assignment:
         target: UserVariable | SystemVariable
@@ -553,8 +546,7 @@ class _Parser:
         self._expect_operator("=", ":=")
         if self._take("DEFAULT"):
             return Assignment(target, Default())
-        words_are_values = isinstance(target, SystemVariable)
-        return Assignment(target, self._expression(words_are_values=words_are_values))
+        return Assignment(target, self._expression(words_are_values=isinstance(target, SystemVariable)))
 
     def _system_variable(self) -> SystemVariable:
         """Parse the variable name after ``@@``."""
@@ -659,7 +651,7 @@ class _Parser:
             if self._take_operator("("):
                 self._expect_operator(")")
             return ShowGrants()
-        user = self._string() if self._token.kind is TokenKind.STRING else self._name()
+        user = self._name_or_string()
         if self._token.kind is TokenKind.USER_VARIABLE:  # the lexer reads @host as a user variable
             return ShowGrants(user, self._next().value)
         return ShowGrants(user, "" if self._take_operator("@") else None)
@@ -684,7 +676,7 @@ class _Parser:
             if named:
                 raise error(ErrorCode.WRONG_ARGUMENTS, _NAMED_TWICE)
             self._expect("CHANNEL")
-            channel = self._string() if self._token.kind is TokenKind.STRING else self._name()
+            channel = self._name_or_string()
         return Show("REPLICA STATUS", source_words=source_words, channel=channel)
 
     def _show_count(self) -> Statement:

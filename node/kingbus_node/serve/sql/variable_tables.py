@@ -28,13 +28,12 @@ class Scope(Enum):
 
 
 class Only(Enum):
-    """The flavour that has a variable."""
+    """The flavor that has a variable."""
 
     EITHER = auto()
     MYSQL = auto()
     MARIADB = auto()
-    AS_SOURCE = auto()
-    """The variable exists on a node if the source has it."""
+    AS_SOURCE = auto()  # the variable exists on a node if the source has it
 
 
 Source = Callable[[ServerView], VariableValue]

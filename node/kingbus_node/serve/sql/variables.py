@@ -1,7 +1,7 @@
 """System variables as one session sees them.
 
 A node answers with the source's values, except for those that describe the node itself (`variable_tables.OWN`). A
-session variable that changes what a node does is either honoured or refused. The others concern tables, of which a node
+session variable that changes what a node does is either honored or refused. The others concern tables, of which a node
 has none: they can be set and read back.
 """
 
@@ -56,8 +56,7 @@ class Changes:
 
     values: dict[str, VariableValue] = field(default_factory=dict)
     defaults: set[str] = field(default_factory=set)
-    warning: str | None = None
-    """The warning that a value was reduced to the node's limit."""
+    warning: str | None = None  # set if a value was reduced to the node's limit
 
 
 def unknown_variable(name: str) -> MySQLError:

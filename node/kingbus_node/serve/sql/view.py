@@ -110,35 +110,27 @@ class ServerView(Protocol):
 
     def uptime(self) -> int:
         """Return the seconds since the node began serving."""
-        ...
 
     def executed(self) -> str:
         """Return the executed GTIDs: a GTID set for MySQL, a GTID position for MariaDB."""
-        ...
 
     def binlog_state(self) -> str:
         """Return MariaDB's @@gtid_binlog_state. For MySQL, return the same as `executed`."""
-        ...
 
     def purged(self) -> str:
         """Return MySQL's @@gtid_purged."""
-        ...
 
     def log_files(self) -> Iterable[LogFile]:
         """Return the retained binlog files, oldest first."""
-        ...
 
     def current_file(self) -> LogFile | None:
         """Return the newest binlog file, up to its committed end."""
-        ...
 
     def gtid_position_at(self, file: str, position: int) -> str | None:
         """Return MariaDB's BINLOG_GTID_POS for a file and position, or None (NULL) if there is no such position."""
-        ...
 
     def events(self, file: str | None, position: int) -> Iterable[LogEvent]:
         """Return the rows of SHOW BINLOG EVENTS from `position` of `file` (None for the oldest file)."""
-        ...
 
 
 class KillOutcome(StrEnum):
@@ -152,24 +144,17 @@ class KillOutcome(StrEnum):
 class Neighbours(Protocol):
     """Access to the rest of the node: the connections of all workers, and the operations of the core process."""
 
-    def replicas(self) -> Sequence[ConnectedReplica]:
-        """Return the connected replicas."""
-        ...
+    def replicas(self) -> Sequence[ConnectedReplica]: ...
 
-    def processes(self) -> Sequence[Process]:
-        """Return all connections."""
-        ...
+    def processes(self) -> Sequence[Process]: ...
 
     def kill(self, connection_id: int, owner: str | None, *, query_only: bool) -> KillOutcome:
         """Kill a connection, or only its statement, if it belongs to `owner` (None for any user).
         Raises `MySQLError` on a timeout.
         """
-        ...
 
     def purge(self, to_file: str | None, before: float | None) -> PurgeOutcome | None:
         """Purge binlogs up to a file or before a Unix time. Return None if there are none. Raises `MySQLError`."""
-        ...
 
     def source_status(self) -> dict[str, str | int | None]:
         """Return the values for SHOW REPLICA STATUS, or {} for no row. Raises `MySQLError` if they are unavailable."""
-        ...
