@@ -1,7 +1,4 @@
-"""The top-level ``kingbus`` command.
-
-Exit codes: 0 for success, 1 for failure (with a message on standard error), 2 for a usage error.
-"""
+"""The top-level ``kingbus`` command. It exits with 1 for a failure (message on stderr) and 2 for a usage error."""
 
 from __future__ import annotations
 

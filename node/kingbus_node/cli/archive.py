@@ -28,11 +28,9 @@ def status(client: AdminClient, form: Format) -> None:
 
 
 def _report(answer: object) -> Report:
-    made = Report()
     if field(answer, "url") is None:
-        made.pairs({"Archive": "none: archive.url is not set"})
-        return made
-    made.pairs(
+        return Report().pairs({"Archive": "none: archive.url is not set"})
+    return Report().pairs(
         {
             "Archive": text(field(answer, "url")),
             "Oldest binlog": _earliest(answer),
@@ -42,7 +40,6 @@ def _report(answer: object) -> Report:
             **({"Gap": text(field(answer, "hole"))} if field(answer, "hole") else {}),
         }
     )
-    return made
 
 
 def _earliest(archived: object) -> str:
@@ -59,7 +56,6 @@ def _local(moment: float) -> str:
 
 
 def recoverable(archived: object) -> str:
-    """Format the latest recoverable time."""
     until = field(archived, "recoverable")
     if not isinstance(until, int | float):
         return "not known yet"
@@ -68,7 +64,6 @@ def recoverable(archived: object) -> str:
 
 
 def _of_a_bucket(command: Callable[..., None]) -> Callable[..., None]:
-    """Add the options of a command that reads the bucket directly."""
     command = click.option(
         "--archive", "name", metavar="NAME", help="The archive's name, if archive.url holds those of several clusters."
     )(command)

@@ -14,7 +14,7 @@ from kingbus_node.cli.output import Format, output_option, tell
 @click.argument("hosts", metavar="HOST...", nargs=-1, required=True)
 @click.option(
     "--to",
-    "folder",
+    "directory",
     default="certs",
     show_default=True,
     metavar="DIR",
@@ -22,7 +22,7 @@ from kingbus_node.cli.output import Format, output_option, tell
     help="The directory for the certificates and their CA.",
 )
 @output_option
-def certs(hosts: tuple[str, ...], folder: Path, form: Format) -> None:
+def certs(hosts: tuple[str, ...], directory: Path, form: Format) -> None:
     """Create a raft.tls certificate for each node. HOST is the host in the node's raft.advertise.
 
     The first run also creates a CA, which later runs reuse. Nothing is overwritten. Copy to each node the directory
@@ -31,10 +31,10 @@ def certs(hosts: tuple[str, ...], folder: Path, form: Format) -> None:
     with needs_node_extra():
         from kingbus_node.cluster.transport.certificates import CertificatesError, make
     try:
-        end = make(folder, hosts)
+        end = make(directory, hosts)
     except (CertificatesError, OSError) as error:
         raise click.ClickException(str(error)) from error
-    folders = {host: f"{folder / host}/" for host in hosts}
+    folders = {host: f"{directory / host}/" for host in hosts}
     lines = [f"{made}  for {host}: ca.crt, tls.crt, tls.key" for host, made in folders.items()]
     sentence = "\n".join([*lines, f"They are valid until {end:%Y-%m-%d}."])
     tell({"folders": folders, "good_until": f"{end:%Y-%m-%d}"}, form, sentence)

@@ -27,11 +27,9 @@ from kingbus_node.util.tokens import authorization, clean_token, read_token
 
 DEFAULT_URL = "http://127.0.0.1:8080"
 
-ORDER_SECONDS = 200.0
-"""The timeout for commands, which may have to wait for a new member or a new source."""
+ORDER_SECONDS = 200.0  # timeout for commands, which may have to wait for a new member or a new source
 
-_CONNECT_SECONDS = 3.0
-"""The connect timeout while there is another node left to try."""
+_CONNECT_SECONDS = 3.0  # connect timeout while there is another node left to try
 
 _TYPED = ParameterSource.COMMANDLINE
 
@@ -39,8 +37,7 @@ _P = ParamSpec("_P")
 _R = TypeVar("_R")
 
 
-_STALE: Final = "Kingbus-Stale"
-"""See `admin.http.STALE`."""
+_STALE: Final = "Kingbus-Stale"  # see `admin.http.STALE`
 
 
 class NoAnswerError(click.ClickException):
@@ -65,7 +62,6 @@ class AdminClient:
 
     @property
     def url(self) -> str:
-        """The URL of the node in use."""
         return self._urls[0]
 
     @property

@@ -97,9 +97,7 @@ def list_members(client: AdminClient, form: Format) -> None:
 
 
 def _members(answer: object) -> Report:
-    made = Report()
-    made.table(MEMBER_COLUMNS, [member_row(member) for member in items(answer)])
-    return made
+    return Report().table(MEMBER_COLUMNS, [member_row(member) for member in items(answer)])
 
 
 @members.command("add")
@@ -170,8 +168,7 @@ def show_leader(client: AdminClient, form: Format) -> None:
 
 
 def _leader(answer: object) -> Report:
-    made = Report()
-    made.pairs(
+    return Report().pairs(
         {
             "Leader": text(field(answer, "leader")),
             "Term": text(field(answer, "term")),
@@ -179,7 +176,6 @@ def _leader(answer: object) -> Report:
             "Admin": text(field(answer, "admin")),
         }
     )
-    return made
 
 
 @leader.command("transfer")

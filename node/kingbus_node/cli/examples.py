@@ -48,7 +48,6 @@ kingbus verify --repair
 
 
 def add_examples(top: click.Command) -> None:
-    """Add the examples to a top-level command and its subcommands."""
     for line in EXAMPLES.strip().splitlines():
         _, name, *words = line.split()
         if name != top.name:

@@ -55,13 +55,9 @@ _CREDENTIALS: Final = 'cat "$KINGBUS_ADMIN_TOKEN_FILE" "$KINGBUS_ADMIN_CA_FILE"'
 
 
 class _Cluster(NamedTuple):
-    """The fields of a BinlogCluster that the plugin uses."""
-
     name: str
-    any_pod: str
-    """A target for which kubectl picks a pod, preferring a ready one."""
-    before: Mapping[str, object]
-    """The original values of the spec fields that a source switch changes."""
+    any_pod: str  # a target for which kubectl picks a pod, preferring a ready one
+    before: Mapping[str, object]  # original values of the spec fields that a source switch changes
     selector: str
     pods: Sequence[str]
     leader: str | None
@@ -98,7 +94,6 @@ def parser() -> argparse.ArgumentParser:
 
 
 def _run(arguments: Sequence[str]) -> int:
-    """Run the command line, and return the exit code."""
     options, words = parser().parse_known_args(arguments)
     if not words or words[0] in ("-h", "--help"):
         parser().print_help()
@@ -179,7 +174,6 @@ def _ask(kubectl: Sequence[str], pod: str, words: Sequence[str], verdict: str) -
 
 
 def _port(said: IO[str]) -> str:
-    """Return the local port from the output of `kubectl port-forward`."""
     before = ""
     for line in said:
         if found := re.match(r"Forwarding from 127\.0\.0\.1:(\d+)", line):
@@ -259,7 +253,6 @@ def _fail(text: str) -> NoReturn:
 
 
 def _commands() -> dict[str, click.Command]:
-    """Return the commands of ``kingbus`` by name."""
     context = click.Context(kingbus)
     found = {name: kingbus.get_command(context, name) for name in kingbus.list_commands(context)}
     return {name: command for name, command in found.items() if command is not None}

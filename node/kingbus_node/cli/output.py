@@ -53,9 +53,7 @@ _CONTROLS_IN_JSON: Mapping[int, str] = {
 
 
 def visible(value: str, *, lines: bool = False) -> str:
-    r"""Escape control characters, such as ``\x1b``, so that text from replicas and sources cannot move the cursor or
-    forge a row. `lines` keeps newlines.
-    """
+    """Escape control characters, with which a server could move the cursor or forge a row. `lines` keeps newlines."""
     return value.translate(_CONTROLS_BUT_LINES if lines else _CONTROLS)
 
 
@@ -65,8 +63,6 @@ def as_json(value: object, *, indent: int | None = None) -> str:
 
 
 class _Fitting:
-    """A table that fits the terminal's width."""
-
     def __init__(self, columns: Sequence[str], rows: Sequence[Sequence[str]], narrow: Sequence[Sequence[str]]) -> None:
         self._columns, self._rows, self._narrow = columns, rows, narrow
 
@@ -97,12 +93,12 @@ class _Fitting:
 
 
 class Report:
-    """A sequence of ``name  value`` lines and tables, which ``show`` prints."""
+    """A sequence of ``name  value`` lines and tables, which ``show`` prints. Calls can be chained."""
 
     def __init__(self) -> None:
         self._parts: list[tuple[RenderableType, str]] = []
 
-    def pairs(self, values: Mapping[str, str]) -> None:
+    def pairs(self, values: Mapping[str, str]) -> Report:
         """Add one ``name  value`` line for each item."""
         values = {name: visible(value, lines=True) for name, value in values.items()}
         grid = Table.grid(padding=(0, 2))
@@ -111,26 +107,22 @@ class Report:
         for name, value in values.items():
             grid.add_row(name, _styled(_AFTER_COMMA.sub(", ", value)))  # lets a long GTID set wrap after a comma
         self._parts.append((grid, _aligned([[name, value] for name, value in values.items()])))
+        return self
 
     def table(
-        self,
-        columns: Sequence[str],
-        rows: Sequence[Sequence[str]],
-        *,
-        narrow: Sequence[Sequence[str]] = (),
-    ) -> None:
+        self, columns: Sequence[str], rows: Sequence[Sequence[str]], *, narrow: Sequence[Sequence[str]] = ()
+    ) -> Report:
         """Add a table. `narrow` has the same rows in a shorter form, for narrow terminals."""
         rows, narrow = ([[visible(value) for value in row] for row in some] for some in (rows, narrow))
         self._parts.append((_Fitting(columns, rows, narrow), _aligned([[column.upper() for column in columns], *rows])))
+        return self
 
     @property
     def renderable(self) -> RenderableType:
-        """The report for a terminal, as a rich renderable."""
         return Group(*(part for part, _ in self._parts))
 
     @property
     def plain(self) -> str:
-        """The report for a pipe, as aligned text."""
         return "\n".join(text for _, text in self._parts)
 
 
@@ -178,7 +170,6 @@ def field(value: object, *path: str) -> object:
 
 
 def items(value: object) -> list[object]:
-    """Return parsed JSON if it is a list, or else an empty list."""
     return value if isinstance(value, list) else []
 
 

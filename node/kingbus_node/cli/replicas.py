@@ -44,49 +44,46 @@ def replicas() -> None:
 
 
 @replicas.command("list")
-@click.option("--all", "everyone", is_flag=True, help="Include replicas that disconnected in the last 30 days.")
+@click.option("--all", "show_all", is_flag=True, help="Include replicas that disconnected in the last 30 days.")
 @output_option
 @asks_a_node
-def list_replicas(client: AdminClient, form: Format, everyone: bool) -> None:
+def list_replicas(client: AdminClient, form: Format, show_all: bool) -> None:
     """List the replicas of all nodes, with the binlog position that each has been sent.
 
     To see how much a replica has applied, run SHOW REPLICA STATUS on it. For a semi-sync replica, -o json shows the
     acknowledged position in acked_file and acked_position.
     """
     # Unlike /v1/replicas, the status names the nodes that did not respond.
-    answer = client.get("/v1/status?all=true" if everyone else "/v1/status")
-    show(items(field(answer, "replicas")), form, _all if everyone else _replicas)
+    answer = client.get("/v1/status?all=true" if show_all else "/v1/status")
+    show(items(field(answer, "replicas")), form, _all if show_all else _replicas)
     silent = [text(name) for name in items(field(answer, "silent"))]
     if silent:
         click.echo(f"{', '.join(silent)} did not respond: replicas connected there are not shown", err=True)
 
 
 def _replicas(answer: object) -> Report:
-    made = Report()
-    add_connected(made, items(answer))
-    return made
+    return add_connected(Report(), items(answer))
 
 
-def add_connected(made: Report, replicas: Sequence[object]) -> None:
-    """Add a table of connected replicas, and their errant transactions."""
+def add_connected(made: Report, replicas: Sequence[object]) -> Report:
     made.table(REPLICA_COLUMNS, [replica_row(replica) for replica in replicas])
     alone = {text(field(one, "id")): text(field(one, "only_there")) for one in replicas if field(one, "only_there")}
     if alone:
         made.pairs({f"Errant transactions on {replica}:": gtids for replica, gtids in alone.items()})
-
-
-def _all(answer: object) -> Report:
-    made = Report()
-    add_replicas(made, items(answer))
     return made
 
 
-def add_replicas(made: Report, replicas: Sequence[object]) -> None:
+def _all(answer: object) -> Report:
+    return add_replicas(Report(), items(answer))
+
+
+def add_replicas(made: Report, replicas: Sequence[object]) -> Report:
     """Add a table of replicas that may be disconnected, and the errors of those that were refused."""
     made.table(_ALL_COLUMNS, [_remembered_row(replica) for replica in replicas])
     refused = {text(field(one, "id")): text(field(one, "error")) for one in replicas if field(one, "error")}
     if refused:
         made.pairs({f"{replica} was refused:": why for replica, why in refused.items()})
+    return made
 
 
 def _remembered_row(replica: object) -> Sequence[str]:

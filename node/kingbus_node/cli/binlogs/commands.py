@@ -65,9 +65,7 @@ def _binlogs(answer: object) -> Report:
     ]
     columns = ("file", "size", "closed", "from", "to", *["where"] * archived, *["at the source"] * moved, "gtids")
     narrow = [[*row[:-1], _UUID.sub(r"\1…", row[-1])] for row in rows]
-    made = Report()
-    made.table(columns, rows, narrow=narrow)
-    return made
+    return Report().table(columns, rows, narrow=narrow)
 
 
 @binlogs.command("events")
@@ -158,15 +156,14 @@ def _free_disk(client: AdminClient, order: dict[str, object]) -> object:
 
 
 def _freed(answer: object, *, dry_run: bool) -> Report:
-    made, freed = Report(), field(answer, "freed_bytes")
+    freed = field(answer, "freed_bytes")
     amount = (
         f"{size(freed)} on the leader; the other nodes follow within about 10 s"
         if freed
         else "nothing: these files fill no whole segment (storage.segment_bytes) on the disk"
     )
     served = f"all files; those that have left the disks are read from {field(answer, 'archive') or 'the archive'}"
-    made.pairs({"Would free" if dry_run else "Freed": amount, "Still served": served})
-    return made
+    return Report().pairs({"Would free" if dry_run else "Freed": amount, "Still served": served})
 
 
 def _archive_note(answer: object, *, done: bool) -> dict[str, str]:
@@ -183,14 +180,12 @@ def _archive_note(answer: object, *, done: bool) -> dict[str, str]:
 
 
 def _is_asked() -> bool:
-    """Return whether a user can answer a prompt."""
     return sys.stdin.isatty()
 
 
 def _plan(answer: object) -> Report:
-    made = Report()
     names, bytes_ = [text(name) for name in items(field(answer, "names"))], size(field(answer, "bytes"))
-    made.pairs(
+    made = Report().pairs(
         {
             "Files to purge": f"{len(names)}, {names[0]} to {names[-1]}, {bytes_}" if names else "none",
             "Kept for replicas": text(field(answer, "held")),
@@ -202,7 +197,6 @@ def _plan(answer: object) -> Report:
 
 
 def _cut_off(made: Report, answer: object) -> Report:
-    """Add the known replicas that still need the purged files."""
     lost, silent = items(field(answer, "cut_off")), [text(name) for name in items(field(answer, "silent"))]
     if lost:
         made.pairs({"Cut off": "these disconnected replicas will get error 1236 if they reconnect:"})
@@ -215,8 +209,7 @@ def _cut_off(made: Report, answer: object) -> Report:
 
 
 def _purged(answer: object) -> Report:
-    made = Report()
-    made.pairs(
+    return Report().pairs(
         {
             "Files purged": text(field(answer, "files")),
             "Oldest left": text(field(answer, "oldest")),
@@ -225,11 +218,9 @@ def _purged(answer: object) -> Report:
             **_archive_note(answer, done=True),
         }
     )
-    return made
 
 
 def _time(given: str) -> float:
-    """Parse the value of --before, which must be in the past."""
     before = moment(given, "--before")
     if before > time.time():
         raise click.BadParameter(f"{given}: expected a time that has passed", param_hint="--before")
@@ -240,13 +231,13 @@ def _time(given: str) -> float:
 @click.argument("files", nargs=-1)
 @click.option("--all", "every", is_flag=True, help="Export all binlog files.")
 @click.option(
-    "--to", "folder", default=".", show_default=True, metavar="DIR", help="The target directory; - is standard output."
+    "--to", "target", default=".", show_default=True, metavar="DIR", help="The target directory; - is standard output."
 )
 @click.option("--overwrite", is_flag=True, help="Replace existing files.")
 @output_option
 @asks_a_node
 def export(
-    client: AdminClient, form: Format, files: tuple[str, ...], every: bool, folder: str, overwrite: bool
+    client: AdminClient, form: Format, files: tuple[str, ...], every: bool, target: str, overwrite: bool
 ) -> None:
     """Download the binlog FILES byte for byte as the source wrote them, for mysqlbinlog or mariadb-binlog."""
     from kingbus_node.cli.binlogs import export as binlogs_export
@@ -259,12 +250,12 @@ def export(
         raise click.ClickException(f"there is no binlog file {', '.join(unknown)}; kingbus binlogs list shows them")
     sizes = {name: field(known[name], "size") for name in (known if every else files)}
     wanted = {name: length if isinstance(length, int) else 0 for name, length in sizes.items()}
-    if folder == "-":
+    if target == "-":
         binlogs_export.to_stream(client, wanted, sys.stdout.buffer, _path)
     else:
-        copied = binlogs_export.to_folder(client, wanted, folder, _path, overwrite=overwrite)
-        answer = {"folder": folder, "files": list(wanted), "bytes": copied}
-        tell(answer, form, f"{len(wanted)} files, {size(copied)}, in {folder}")
+        copied = binlogs_export.to_folder(client, wanted, target, _path, overwrite=overwrite)
+        answer = {"folder": target, "files": list(wanted), "bytes": copied}
+        tell(answer, form, f"{len(wanted)} files, {size(copied)}, in {target}")
     if client.stale:
         raise click.ClickException(client.stale)
 

@@ -29,10 +29,7 @@ from kingbus_node.binlog.constants import FIRST_POSITION, HEADER_LENGTH, Checksu
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import FormatDescription
 from kingbus_node.cli.output import visible
-from kingbus_node.serve.sql.logevents import (
-    describe,
-    name_of,
-)
+from kingbus_node.serve.sql.logevents import describe, name_of
 from kingbus_node.store.entry import Json
 
 Read = Callable[[int], bytes]
@@ -76,14 +73,12 @@ class DecodedEvent:
     rows: list[Json] = field(default_factory=list)
 
     def line(self) -> str:
-        """Format the event as a table row under `HEADING`."""
         info = visible(self.info.replace("\n", " ").replace("\t", " "))
         rows = f" [{len(self.rows)} row{'' if len(self.rows) == 1 else 's'}]" if self.rows else ""
         columns = f"{self.position:>10}  {self._time():<20}  {self.type:<24}  {self.server_id:>10}  {self.end:>10}"
         return f"{columns}  {info}{rows}".rstrip()
 
     def as_json(self, *, rows: bool) -> dict[str, Json]:
-        """Return the event as a JSON object."""
         shown: dict[str, Json] = {
             "position": self.position,
             "end": self.end,

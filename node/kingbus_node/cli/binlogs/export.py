@@ -1,7 +1,4 @@
-"""Downloads binlog files from a node to a directory or to standard output.
-
-A file is written as ``<name>.part``, and renamed once it is complete and synced.
-"""
+"""Downloads binlog files to standard output or a directory, where each is ``<name>.part`` until complete and synced."""
 
 from __future__ import annotations
 
@@ -12,14 +9,7 @@ from typing import BinaryIO, Final
 
 import click
 from rich.console import Console
-from rich.progress import (
-    BarColumn,
-    DownloadColumn,
-    Progress,
-    TextColumn,
-    TimeRemainingColumn,
-    TransferSpeedColumn,
-)
+from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeRemainingColumn, TransferSpeedColumn
 
 from kingbus_node.cli.client import AdminClient
 from kingbus_node.cli.output import visible
@@ -30,9 +20,7 @@ PathOf = Callable[[str], str]
 
 
 def to_folder(client: AdminClient, sizes: Mapping[str, int], folder: str, path_of: PathOf, *, overwrite: bool) -> int:
-    """Download the files in `sizes` (name to length) into `folder`, and return the bytes copied. Without `overwrite`,
-    fail before the first download if any of the files exists.
-    """
+    """Download the files in `sizes` (name to length) and return the bytes copied. Conflicts are checked first."""
     target = Path(folder)
     for name in sizes:
         if name in ("", ".", "..") or "/" in name or "\0" in name:

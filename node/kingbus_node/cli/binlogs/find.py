@@ -51,8 +51,7 @@ def find(client: AdminClient, form: Format, when: str | None, until: str | None,
         raise click.ClickException(f"there is no transaction from {utc(since)} until {utc(end)}: {next_one}")
 
     def report(found: object) -> Report:
-        made = Report()
-        made.pairs(
+        return Report().pairs(
             {
                 "Asked for": text(gtid) if since is None else utc(since),
                 **({} if end is None else {"Until": utc(end)}),
@@ -62,7 +61,6 @@ def find(client: AdminClient, form: Format, when: str | None, until: str | None,
                 "Time": utc(field(found, "time")),
             }
         )
-        return made
 
     show({name: field(answer, name) for name in _FOUND}, form, report)
     if form == "table":

@@ -25,22 +25,22 @@ systemctl daemon-reload
 systemctl enable --now kingbus"""
 _HERE = """\
 sudo mkdir -p /etc/kingbus
-sudo cp -r {folder}/{first}/. /etc/kingbus
+sudo cp -r {directory}/{first}/. /etc/kingbus
 sudo sh -c '
 {install}'
 """
 _ELSEWHERE = """\
 for host in {hosts}; do
 ssh -n root@$host mkdir -p /etc/kingbus
-scp -r {folder}/$host/* root@$host:/etc/kingbus
+scp -r {directory}/$host/* root@$host:/etc/kingbus
 ssh -n root@$host '
 {install}'
 done
 """
 _ASK = """\
 export KINGBUS_ADMIN={nodes}
-export KINGBUS_ADMIN_CA_FILE={folder}/{first}/peer/ca.crt
-export KINGBUS_ADMIN_TOKEN_FILE={folder}/{first}/token
+export KINGBUS_ADMIN_CA_FILE={directory}/{first}/peer/ca.crt
+export KINGBUS_ADMIN_TOKEN_FILE={directory}/{first}/token
 """
 
 
@@ -63,7 +63,7 @@ export KINGBUS_ADMIN_TOKEN_FILE={folder}/{first}/token
 )
 @click.option(
     "--to",
-    "folder",
+    "directory",
     default="cluster",
     show_default=True,
     metavar="DIR",
@@ -71,7 +71,7 @@ export KINGBUS_ADMIN_TOKEN_FILE={folder}/{first}/token
     help="The directory to write the files to.",
 )
 def setup(
-    hosts: tuple[str, ...], source: str | None, user: str | None, password_file: Path | None, port: int, folder: Path
+    hosts: tuple[str, ...], source: str | None, user: str | None, password_file: Path | None, port: int, directory: Path
 ) -> None:
     """Write the configuration for a cluster on one or three hosts, and print the commands that start it.
 
@@ -85,27 +85,27 @@ def setup(
         from kingbus_node.config import ConfigError
         from kingbus_node.source.errors import SourceError
         from kingbus_node.util.addresses import Address
-    known = parts.known_hosts(folder)
+    known = parts.known_hosts(directory)
     if not hosts:
         answer = click.prompt("Hosts of the nodes (one or three), by names or addresses that all of them can reach")
         hosts = tuple(answer.replace(",", " ").split())
     again = set(hosts) <= set(known)
     if len(set(hosts)) < len(hosts) or (set(hosts) & set(known) and not again):
-        more = f"; {folder} has files for {', '.join(known)}" if known else ""
+        more = f"; {directory} has files for {', '.join(known)}" if known else ""
         raise click.ClickException(f"expected each host once{more}")
     if not known and len(hosts) in (0, 2):
         raise click.ClickException("expected one host or three: with two, the loss of either would stop the cluster")
     try:
         if again:
-            common, here = parts.common_of(folder / known[0]), []
+            common, here = parts.common_of(directory / known[0]), []
         elif known:
-            common = parts.common_of(folder / known[0])
+            common = parts.common_of(directory / known[0])
             here = parts.look_up(hosts, common.port, known)
             if common.source_is_here and set(hosts) - set(here):
                 raise click.ClickException(
                     "the source has a loopback address, which nodes on other machines cannot reach. Switch to an "
                     "address that all can reach with `kingbus source switch HOST:PORT`, and put it into "
-                    f"{folder / known[0]}/kingbus.yaml"
+                    f"{directory / known[0]}/kingbus.yaml"
                 )
             parts.check_all_reach([*known, *hosts])
         else:
@@ -113,35 +113,35 @@ def setup(
             parts.check_all_reach(hosts)
             common = _ask_source(source, user, password_file, port, elsewhere=bool(set(hosts) - set(here)))
         if not again:
-            parts.write(folder, hosts, common)
+            parts.write(directory, hosts, common)
     except (parts.SetupError, SourceError, CertificatesError, ConfigError, ValueError, OSError) as error:
         raise click.ClickException(str(error)) from error
 
     first = (known or hosts)[0]
     if again:
-        click.echo(f"{folder} already has files for {', '.join(hosts)}: they set up the same node on a new machine.")
-    click.echo(f"Keep {folder} private: it contains passwords, and the cluster's CA in {folder}/certs.")
-    click.echo(f"Replicas log in as {parts.REPLICAS_USER}; the password is in {folder}/{first}/repl.password.")
+        click.echo(f"{directory} already has files for {', '.join(hosts)}: they set up the same node on a new machine.")
+    click.echo(f"Keep {directory} private: it contains passwords, and the cluster's CA in {directory}/certs.")
+    click.echo(f"Replicas log in as {parts.REPLICAS_USER}; the password is in {directory}/{first}/repl.password.")
     if len(here) > 1:
         click.echo(
             f"{', '.join(here)} are all this machine, but the commands further down assume one machine each. To try "
             "the cluster here, start the nodes like this:"
         )
         for host in here:
-            own = shlex.quote(str(folder / host))
+            own = shlex.quote(str(directory / host))
             click.echo(f"  KINGBUS_NODE__DATA_DIR={own}/data kingbus node --config {own}/kingbus.yaml &")
     click.echo("Install Kingbus in /opt/kingbus on each host, then start the nodes:\n")
     alone = not known and here == list(hosts) and len(hosts) == 1
     commands = (_HERE if alone else _ELSEWHERE) + _ASK
     commands += "" if known else "kingbus init --voters {count}\n"
     joining = [str(Address(host, common.raft_port)) for host in (hosts if known else hosts[1:]) if not again]
-    ports = {host: parts.common_of(folder / host).admin_port for host in (*known, *hosts)}
+    ports = {host: parts.common_of(directory / host).admin_port for host in (*known, *hosts)}
     commands += f"kingbus members add {' '.join(joining)}\n" if joining else ""
     told = commands.format(
         hosts=" ".join(hosts),
         count=len(hosts),
         first=first,
-        folder=shlex.quote(str(folder.absolute())),
+        directory=shlex.quote(str(directory.absolute())),
         install=_INSTALL,
         nodes=",".join(f"https://{Address(host, port)}" for host, port in ports.items()),
     )
@@ -151,9 +151,7 @@ def setup(
 def _ask_source(
     source: str | None, user: str | None, password_file: Path | None, port: int, *, elsewhere: bool
 ) -> Common:
-    """Prompt for the missing source settings, and check them. Prompt again after a failure, with the previous answers
-    as defaults. `elsewhere` says that some nodes are on other machines.
-    """
+    """Prompt for the missing source settings until they work. `elsewhere`: some nodes are on other machines."""
     from kingbus_node.cli.setup import hosts as parts
     from kingbus_node.source.errors import SourceError
     from kingbus_node.util.addresses import Address

@@ -119,9 +119,7 @@ def _taken(connection: SourceConnection) -> set[int]:
 
 
 def look_up(hosts: Sequence[str], port: int, known: Sequence[str] = ()) -> list[str]:
-    """Resolve `hosts`, and return those that are this machine. Raises SetupError if a port is in use here, or if two
-    hosts, including the `known` ones, have the same address.
-    """
+    """Return the `hosts` that are this machine. Raises SetupError for a used port or a shared address, `known` too."""
     found: dict[str, str] = {}
     for host in known:
         with contextlib.suppress(OSError, UnicodeError):  # the host may no longer exist
@@ -153,9 +151,7 @@ def _address(host: str) -> str:
 
 
 def _is_free(address: str, port: int = 0) -> bool:
-    """Return whether the address can be bound; with port 0, whether it belongs to this machine. Privileged ports that
-    this user may not bind count as free.
-    """
+    """Return whether the address can be bound, ignoring privileges; with port 0, whether it is this machine's."""
     with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_STREAM) as tried:
         tried.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
@@ -186,7 +182,6 @@ def known_hosts(folder: Path) -> list[str]:
 
 
 def common_of(home: Path) -> Common:
-    """Read the shared settings from one node's directory."""
     file = home / _CONFIGURATION
     document = read_document(file)
     config = parse(document, home, {}, where=str(file))
