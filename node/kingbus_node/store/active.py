@@ -22,12 +22,10 @@ from kingbus_node.store.index import RECORD_SIZE, end_of, read_records, sealed_r
 from kingbus_node.store.recovery import write_again
 from kingbus_node.store.segment import SegmentHeader, index_path, log_path, read_header
 
-PADDING: Final = 256 << 10
-"""Maximum bytes of zeros after the last entry."""
+PADDING: Final = 256 << 10  # maximum bytes of zeros after the last entry
 _SMALL_SYNC: Final = 32 << 10
 """Maximum bytes that a sync may cover for padding to pay off; padding writes every byte twice."""
-_PAD_AFTER: Final = 128
-"""Consecutive small syncs after which a segment is padded."""
+_PAD_AFTER: Final = 128  # consecutive small syncs after which a segment is padded
 
 
 class ActiveSegment:
@@ -37,13 +35,12 @@ class ActiveSegment:
     """
 
     def __init__(self, directory: Path, first_index: int, end: int | None = None) -> None:
-        """Open the segment. `end` is the offset after its last entry; the default is the file's size."""
+        """Open the segment. `end` defaults to the file's size."""
         self.first_index = first_index
         self.log = FileHandle(log_path(directory, first_index), os.O_RDWR)
         self.index = FileHandle(index_path(directory, first_index), os.O_RDWR)
         self.end = self.log.size() if end is None else end
-        self.synced_end = self.end
-        """The offset up to which the file is synced."""
+        self.synced_end = self.end  # offset up to which the file is synced
         self._padded_to = 0  # end of the padding, if beyond `end`
         self._small_syncs = 0  # consecutive
         self._syncing = threading.Lock()
@@ -52,10 +49,7 @@ class ActiveSegment:
 
     @classmethod
     def create(cls, directory: Path, header: SegmentHeader) -> ActiveSegment:
-        """Create a segment durably and open it. If the disk is full, leave no file behind.
-
-        The index is created first, so every ``.log`` has an ``.idx``.
-        """
+        """Create a segment durably, index first so that every ``.log`` has one. A full disk leaves no file behind."""
         paths = log_path(directory, header.first_index), index_path(directory, header.first_index)
         try:
             FileHandle(paths[1], os.O_RDWR | os.O_CREAT | os.O_TRUNC)
@@ -113,10 +107,7 @@ class ActiveSegment:
         self._padded_to = 0
 
     def make_durable(self, end: int, durable_index: int) -> None:
-        """Sync the file up to byte `end`. Entries up to `durable_index` are already durable.
-
-        Raises OSError. The call may be retried only if the disk was full.
-        """
+        """Sync up to byte `end`; entries to `durable_index` are durable. Raises OSError: retry only for a full disk."""
         with self._syncing:
             self._check_usable()
             try:
@@ -142,7 +133,6 @@ class ActiveSegment:
         durable.fdatasync(self.index.fd)
 
     def end_and_term_of(self, index: int) -> tuple[int, int]:
-        """Return the end offset and the term of an entry in this segment."""
         record = read_records(self.index, index - self.first_index, 1)
         return end_of(record), int(record[0]["term"])
 

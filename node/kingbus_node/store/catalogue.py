@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import os
 import struct
+from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -44,8 +45,6 @@ if _RECORD.size + 2 * MAX_NAME > _LEFT_OUT_AT:
 
 @dataclass(frozen=True, slots=True)
 class FileInfo:
-    """One binlog file of the source."""
-
     id: int
     name: str  # as replicas see it
     source_name: str  # as the source calls it
@@ -64,7 +63,6 @@ class FileInfo:
         return [self.id, self.name, self.source_name, self.start_index, self.end_pos, self.closed, self.left_out]
 
     def encode(self) -> bytes:
-        """Return the 512-byte record."""
         name, source_name = self.name.encode(), self.source_name.encode()
         flags = _CLOSED if self.closed else 0
         record = bytearray(RECORD_SIZE)
@@ -114,20 +112,12 @@ class CatalogueReader:
 
     def starting_from(self, index: int, first: int, last: int) -> FileInfo | None:
         """Return the oldest listed file from `first` to `last` that starts at or after entry `index`, or None."""
-        low, high = max(first, self.first_id), last + 1
-        while low < high:
-            middle = (low + high) // 2
-            if self.get(middle).start_index < index:
-                low = middle + 1
-            else:
-                high = middle
+        low = max(first, self.first_id)
+        low += bisect_left(range(low, last + 1), index, key=lambda file_id: self.get(file_id).start_index)
         return self.get(low) if low <= last else None
 
     def range(self, first: int, last: int) -> Iterator[FileInfo]:
-        """Yield the records of files `first` to `last`, skipping purged ones.
-
-        The record of `last` must have been written: a catalogue that ends earlier raises CorruptLogError.
-        """
+        """Yield files `first` to `last`, skipping purged ones. Raises CorruptLogError if `last` was not written."""
         file_id = max(first, self.first_id)
         while file_id <= last:
             offset = RECORD_SIZE * (1 + file_id - self.first_id)
@@ -147,8 +137,6 @@ class CatalogueReader:
 
 
 class Catalogue:
-    """The writer of the catalogue."""
-
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._file = FileHandle(directory / CATALOGUE_NAME, os.O_RDWR)
@@ -190,7 +178,6 @@ class Catalogue:
         return Catalogue(self._directory)
 
     def cut(self, last_id: int) -> None:
-        """Remove the records after file `last_id`."""
         size = RECORD_SIZE * (1 + last_id + 1 - self.first_id)
         if self._file.size() > size:
             os.ftruncate(self._file.fd, size)

@@ -21,7 +21,7 @@ from kingbus_node.store.entry_offsets import Newest
 from kingbus_node.store.errors import CorruptLogError
 from kingbus_node.store.index import RECORD_SIZE
 from kingbus_node.store.segments import Segments, fold_stored, mark_cancelled
-from kingbus_node.store.state import CurrentFile, LogState
+from kingbus_node.store.state import LogState
 
 logger = logging.getLogger(__name__)
 
@@ -101,7 +101,7 @@ class Commits:
         if header.kind == Kind.CANCEL and opened is not None:
             self._due.append(partial(self._mark_cancelled, opened, header.index, position))
         if state.file is not None and state.file_id != (0 if file is None else file.id):
-            both = [_info_of(one) for one in (file, state.file) if one is not None]
+            both = [FileInfo(*one) for one in (file, state.file) if one is not None]
             self._due.append(partial(self._put_files, both))
 
     def _put_files(self, files: Sequence[FileInfo]) -> None:
@@ -109,10 +109,7 @@ class Commits:
             self._catalogue.put(info)
 
     def _mark_cancelled(self, first: int, last: int, position: int) -> None:
-        """Flag the index records of entries `first` to `last` as cancelled, across segments.
-
-        A log that was copied after a purge may hold a CANCEL without all the entries that it covers.
-        """
+        """Flag the index records of entries `first` to `last` as cancelled. A copied log may lack the purged ones."""
         index = max(first, self._segments.oldest)
         while index <= last:
             segment = self._segments.open(self._segments.containing(index))
@@ -141,7 +138,3 @@ class Commits:
         except CorruptLogError as error:
             logger.warning("%s is corrupt at byte %d; rebuilding it", error.path, error.offset)
         return Catalogue.create(self._directory, *files_in(self._segments, state))
-
-
-def _info_of(file: CurrentFile) -> FileInfo:
-    return FileInfo(*file)

@@ -58,7 +58,6 @@ class Block:
 
     @property
     def file_id(self) -> int:
-        """The id of the source file."""
         return int(self.records[0]["file_id"])
 
     @property
@@ -115,10 +114,7 @@ class _Ahead:
 
 
 class Cursor:
-    """A position in the log, created by `LogReader.cursor`. Not thread-safe.
-
-    It keeps the current segment's files open, so it can finish that segment even after a purge.
-    """
+    """A position in the log, from `LogReader.cursor`. It can finish its segment after a purge. Not thread-safe."""
 
     def __init__(
         self, segments: Segments, watermark: Watermark, index: int, payload_start: int, heal: Heal = hopeless
@@ -143,10 +139,8 @@ class Cursor:
         return self._next
 
     def close(self) -> None:
-        """Release the files and buffers."""
         self._closed = True
-        self._segment = self._ahead = self._big = None
-        self._buffer = self._side = np.empty(0, np.uint8)
+        self.seek(self._next)
 
     def seek(self, index: int) -> None:
         """Move to the start of entry `index` and release the segment and the buffers until the next `read`."""
@@ -278,10 +272,7 @@ class Cursor:
         return memoryview(data), words
 
     def _begin_pieces(self, record: Records) -> _Big:
-        """Verify a whole large entry before its first piece is returned.
-
-        Each piece is verified again when it is read, because a slow replica may reach it hours later.
-        """
+        """Verify a whole large entry. Each piece is verified again, as a slow replica may read it hours later."""
         segment = self._segment
         if segment is None:
             raise LogClosedError("the cursor was closed")

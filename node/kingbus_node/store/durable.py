@@ -37,7 +37,6 @@ class FileHandle:
         self.fd = os.open(path, flags | os.O_CLOEXEC, mode)
 
     def size(self) -> int:
-        """Return the file's size in bytes."""
         return os.fstat(self.fd).st_size
 
     def links(self) -> int:
@@ -94,7 +93,6 @@ class FileSlice:
         return sent
 
     def split(self, count: int) -> tuple[FileSlice, FileSlice]:
-        """Return the first `count` bytes and the rest, as two slices."""
         rest = FileSlice(self._file, self._offset + count, self._size - count)
         return FileSlice(self._file, self._offset, count), rest
 

@@ -56,8 +56,6 @@ if _HEADER.size != HEADER_SIZE:
 
 
 class Kind(IntEnum):
-    """The type of an entry."""
-
     DATA = 1  # events
     NOOP = 2  # a new leader's first entry
     STATE = 3  # changes to the cluster metadata (meta JSON, see `state.LogState`)
@@ -208,16 +206,13 @@ class Header(NamedTuple):
 
     @property
     def body_len(self) -> int:
-        """The number of bytes after the header."""
         return self.meta_len + 4 * self.packet_count + self.payload_len
 
     @property
     def size(self) -> int:
-        """The size of the whole entry in bytes."""
         return HEADER_SIZE + self.meta_len + 4 * self.packet_count + self.payload_len
 
     def encode(self) -> bytes:
-        """Return the 80-byte header."""
         rest = _AFTER_CRC.pack(*self)
         return _BEFORE_FIELDS.pack(MAGIC, crc32(rest)) + rest
 
@@ -282,7 +277,6 @@ class Encoded(NamedTuple):
     body: tuple[Buffer, ...]
 
     def at(self, index: int, term: int) -> Encoded:
-        """Return this entry with the given index and term."""
         header = self.header  # runs for every entry, and is several times as fast as `_replace`
         return Encoded(Header._make((*header[:4], index, term, *header[6:])), self.meta, self.body)
 
@@ -328,10 +322,7 @@ def prepare(entry: Entry) -> Encoded:
 
 
 def encode(entry: Entry, index: int, term: int, unsynced: int) -> tuple[Header, bytes]:
-    """Return the header, and the bytes that precede the payload: header, meta and packet table.
-
-    Raises InvalidEntryError if the packet table does not match the payload.
-    """
+    """Return the header, and the encoded header, meta and packet table. Raises InvalidEntryError as `prepare` does."""
     stored = prepare(entry)
     header = stored.header._replace(index=index, term=term, unsynced=unsynced)
     before = header.meta_len + 4 * header.packet_count
@@ -339,10 +330,7 @@ def encode(entry: Entry, index: int, term: int, unsynced: int) -> tuple[Header, 
 
 
 def parse(data: Buffer, offset: int = 0) -> Encoded:
-    """Verify the entry at `offset` and return it ready to append to another log. The body is a view of `data`.
-
-    Raises InvalidEntryError if the entry is corrupt.
-    """
+    """Verify the entry at `offset` for appending to a log. The body is a view of `data`. Raises InvalidEntryError."""
     header, view = _verified(data, offset)
     return Encoded(header, Meta.decode(view[: header.meta_len]), (view,) if len(view) else ())
 

@@ -45,7 +45,6 @@ class Newest:
         self._noted: list[Noted | None] = [None] * _NOTED_ENTRIES  # a ring, keyed by entry index
 
     def remember(self, noted: Sequence[Noted]) -> None:
-        """Cache entries that were just appended."""
         for entry in noted:
             self._noted[entry.header.index % _NOTED_ENTRIES] = entry if entry.header.meta_len <= _NOTED_META else None
 
@@ -76,10 +75,7 @@ class Newest:
 
 
 def recorded_places(segments: Segments, first: int, last: int, max_bytes: int) -> tuple[Segment, list[Place]]:
-    """Locate consecutive entries from `first` using the index. Raises PurgedError.
-
-    Returns at least one location, and stops at `last`, `max_bytes` or the segment's end.
-    """
+    """Locate entries from `first`: at least one, up to `last`, `max_bytes` or the segment's end. Raises PurgedError."""
     segment, record = segments.record(first)
     records = segments.records(segment, first, min(last - first + 1, 4096), last)
     start = int(record[0]["offset"])

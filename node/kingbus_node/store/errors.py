@@ -14,10 +14,7 @@ class InvalidEntryError(StoreError):
 
 
 class CorruptLogError(StoreError):
-    """Durable data is corrupt or missing. The log refuses to open or to read it, rather than lose it silently.
-
-    `path` and `offset` (in bytes) locate the corruption.
-    """
+    """Durable data at byte `offset` of `path` is corrupt or missing. The log refuses it rather than lose it."""
 
     def __init__(self, path: Path, offset: int, problem: str) -> None:
         self.path = path
@@ -96,10 +93,7 @@ class PositionInsideEventError(NoEventError):
 
 
 class PositionLeftOutError(NoEventError):
-    """A position is in a range that the source skipped, because the log already had those transactions.
-
-    `before` is the end of the last event before the range.
-    """
+    """A position is in a range that the source skipped as already logged. The preceding event ends at `before`."""
 
     def __init__(self, name: str, position: int, before: int) -> None:
         self.before = before

@@ -91,7 +91,6 @@ def read_records(file: FileHandle, position: int, count: int) -> Records:
 
 
 def entry_sizes(records: Records) -> npt.NDArray[np.int64]:
-    """Return the size in bytes of each record's entry in the ``.log``."""
     sizes: npt.NDArray[np.int64] = records["meta_len"].astype(np.int64)
     sizes += 4 * records["packet_count"].astype(np.int64)
     sizes += records["payload_len"]

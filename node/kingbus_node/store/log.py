@@ -60,8 +60,6 @@ _TELL_SECONDS = 60.0  # minimum interval between warnings about a full disk
 
 @dataclass(frozen=True, slots=True)
 class StoreStats:
-    """Figures for status and metrics."""
-
     segments: int
     bytes: int  # of all segments, including their indexes
     free_bytes: int
@@ -83,7 +81,6 @@ class Log:
     """The log of one node, created by `open`. Thread-safe."""
 
     def __init__(self, directory: Path, segment_bytes: int, lock: FileHandle) -> None:
-        """Use `open`."""
         self._directory = directory
         self._segment_bytes = segment_bytes
         self._lock_file = lock
@@ -177,12 +174,10 @@ class Log:
 
     @property
     def directory(self) -> Path:
-        """The directory that holds the log's files."""
         return self._directory
 
     @property
     def segment_bytes(self) -> int:
-        """The maximum size of a segment."""
         return self._segment_bytes
 
     @property
@@ -207,18 +202,15 @@ class Log:
 
     @property
     def durable_index(self) -> int:
-        """The last entry that is synced on this node."""
         return self._durable_index
 
     @property
     def unsynced_bytes(self) -> int:
-        """Bytes that are appended but not yet synced."""
         active = self._active
         return active.end - active.synced_end
 
     @property
     def commit_index(self) -> int:
-        """The last committed entry."""
         return self._commit_index
 
     @property
@@ -250,7 +242,6 @@ class Log:
 
     @property
     def hard_state(self) -> HardState:
-        """Raft's current term and vote."""
         return self._hard_state
 
     def set_hard_state(self, state: HardState) -> None:
@@ -263,7 +254,6 @@ class Log:
         self._hard_state = state
 
     def stats(self) -> StoreStats:
-        """Return sizes for status and metrics."""
         disk = os.statvfs(self._directory)
         with self._commit_lock:
             first = self._commits.state.first_index
@@ -273,10 +263,7 @@ class Log:
         return StoreStats(len(segments), size, disk.f_bavail * disk.f_frsize, oldest)
 
     def _oldest_timestamp(self, first: int) -> int:
-        """Return the first nonzero timestamp from entry `first` on, or 0.
-
-        Corruption is logged, not raised: the node's status matters most when its disk is failing.
-        """
+        """Return the first nonzero timestamp from entry `first`, or 0. Errors are logged: status must still work."""
         try:
             for located, _ in self._segments.entries(max(first, self.first_index), min(first + 16, self.commit_index)):
                 if located.header.timestamp:
@@ -340,10 +327,7 @@ class Log:
         return segment.log, places
 
     def records_from(self, index: int, last: int) -> Records:
-        """Return 1 to 4096 index records from entry `index`, up to `last` or the segment's end.
-
-        Raises PurgedError, or StoreError if there is no such entry.
-        """
+        """Return 1 to 4096 records from `index`, up to `last` or the segment's end. Raises StoreError if absent."""
         self._check_exists(last)
         segment, _ = self._segments.record(self._check_exists(index))
         return self._segments.records(segment, index, 4096, last)

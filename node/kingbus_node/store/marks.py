@@ -110,7 +110,6 @@ def read_hard_state(directory: Path) -> HardState:
 
 
 def write_hard_state(directory: Path, state: HardState) -> None:
-    """Replace term and vote durably."""
     vote = (state.vote or "").encode()
     rest = struct.pack("<QI", state.term, len(vote)) + vote
     write_file(directory / HARD_STATE_NAME, struct.pack("<8sII", _HARD_MAGIC, 1, crc32(rest)) + rest)

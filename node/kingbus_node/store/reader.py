@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 import threading
 import time
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -73,10 +74,7 @@ class LogReader:
             self._closed = True
 
     def let_go(self) -> None:
-        """Close the files of purged segments.
-
-        Call this periodically, even when idle: open files keep their space, so a full disk would stay full.
-        """
+        """Close purged segments. Call this periodically, even when idle: open files keep their disk space."""
         self._segments.let_go(self._watermark.first_index)
 
     @property
@@ -111,7 +109,6 @@ class LogReader:
             return self._snapshot
 
     def facts(self) -> dict[str, Json]:
-        """Return the cluster metadata; see `state.LogState.facts`."""
         return self.state().facts
 
     def purged(self) -> ExecutedSet | None:
@@ -121,10 +118,7 @@ class LogReader:
     # Source files
 
     def files(self, index: int = 0) -> Iterator[FileInfo]:
-        """Yield the retained source files, oldest first, including the visible part of the current one.
-
-        With `index`, files before the one that holds that entry may be skipped.
-        """
+        """Yield the retained, visible source files, oldest first. Those before entry `index` may be skipped."""
         state, first = self.state(), None
         with suppress(LaterError):
             first = self._last_file_before(state, index + 1) if index else None
@@ -272,10 +266,7 @@ class LogReader:
     # Entries
 
     def records(self, first: int, last: int) -> Iterator[Records]:
-        """Yield the index records of the visible entries `first` to `last`, in batches. Raises PurgedError.
-
-        A record's timestamp is that of its entry's last event; records say nothing else about events.
-        """
+        """Yield the index records of the visible entries `first` to `last`, in batches. Raises PurgedError."""
         while first <= last:
             segment, found = self._segments.record(first)
             if first < last:
@@ -406,25 +397,15 @@ class LogReader:
 
     def _last_file_before(self, state: LogState, index: int) -> FileInfo | None:
         """Return the newest retained file that starts before entry `index`."""
-        low, high = state.oldest_file, state.file_id + 1
-        while low < high:
-            middle = (low + high) // 2
-            if self._file(state, middle).start_index < index:
-                low = middle + 1
-            else:
-                high = middle
-        return self._file(state, low - 1) if low > state.oldest_file else None
+        ids = range(state.oldest_file, state.file_id + 1)
+        count = bisect_left(ids, index, key=lambda file_id: self._file(state, file_id).start_index)
+        return self._file(state, ids[count - 1]) if count else None
 
     def _entry_at(self, first: int, behind: int, position: int) -> int:
         """Return the last entry with events in ``range(first, behind)`` that starts at or before `position`."""
-        low, high = first, behind
-        while low < high:
-            middle = (low + high) // 2
-            if int(self._segments.record(middle)[1][0]["start_pos"]) <= position:
-                low = middle + 1
-            else:
-                high = middle
-        for index in range(low - 1, first - 1, -1):
+        indexes = range(first, behind)
+        count = bisect_right(indexes, position, key=lambda at: int(self._segments.record(at)[1][0]["start_pos"]))
+        for index in reversed(indexes[:count]):
             record = self._segments.record(index)[1][0]
             if record["kind"] == Kind.DATA and not record["flags"] & Flag.CANCELLED and record["payload_len"]:
                 return index

@@ -40,8 +40,6 @@ _BLOCK = 4 << 20
 
 @dataclass(frozen=True, slots=True)
 class Tail:
-    """The end of the newest segment after recovery."""
-
     first_index: int
     end: int  # byte offset after entry `last_index`
     last_index: int
@@ -132,10 +130,7 @@ def _find_witness(file: FileHandle, offset: int, bad: int, size: int) -> int | N
 
 
 def write_again(file: FileHandle, start: int, end: int, last: int) -> None:
-    """Rewrite and sync the entries after entry `last`, from byte `start` to `end`.
-
-    Raises OSError, including when the page cache has already lost them.
-    """
+    """Rewrite and sync the entries after `last`, bytes `start` to `end`. Raises OSError, also if they were lost."""
     stop, _, problem = verify_entries(file, start, last, end)
     if problem is not None:
         raise OSError(errno.EIO, f"data at byte {stop} was lost before it was durable: {problem}", str(file.path))
@@ -179,10 +174,7 @@ def repair_indexes(segments: Segments, tail: Tail) -> list[int]:
 
 
 def make_index(segments: Segments, first: int, count: int) -> None:
-    """Rebuild the ``.idx`` of a segment that has `count` entries.
-
-    Raises CorruptLogError, leaving the index unchanged, if the ``.log`` is corrupt.
-    """
+    """Rebuild the ``.idx`` of `count` entries. Raises CorruptLogError, changing nothing, for a corrupt ``.log``."""
     path = index_path(segments.directory, first)
     newest = segments.after(first) is None
     if not newest and path.exists():

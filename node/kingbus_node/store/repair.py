@@ -69,10 +69,7 @@ class _Segment:
 
 
 def damage_in(log: Log, first_index: int) -> CorruptLogError | None:
-    """Return the first corruption in the committed part of the segment that begins at `first_index`, or None.
-
-    Raises StoreError if there is no such segment, or OSError.
-    """
+    """Return the first corruption in a segment's committed part, or None. Raises StoreError if absent, or OSError."""
     segment = _Segment(log, first_index, os.O_RDONLY)
     try:
         at = segment.data_start()

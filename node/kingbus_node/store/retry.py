@@ -23,7 +23,7 @@ _T = TypeVar("_T")
 
 
 def hopeless(_damage: CorruptLogError) -> bool:
-    """Return False. This is the `Heal` to use where no repair is possible."""
+    """Return False: the `Heal` for use where no repair is possible."""
     return False
 
 

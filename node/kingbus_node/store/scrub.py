@@ -21,20 +21,15 @@ from kingbus_node.store.entry import Json
 logger = logging.getLogger(__name__)
 
 FILE: Final = "scrubbed"
-RATE: Final = 32 << 20
-"""Bytes per second: 50 GiB take half an hour."""
+RATE: Final = 32 << 20  # bytes per second: 50 GiB take half an hour
 _TRY_AGAIN: Final = 3600.0
-_LOOK: Final = 60.0
-"""Seconds between checks of the wall clock, which may have been changed."""
+_LOOK: Final = 60.0  # seconds between checks of the wall clock, which may have been changed
 
 Damages = Sequence[Mapping[str, Json]]
 
 
 class Scrub:
-    """A thread that verifies the log every `interval` seconds (None: never) and passes the findings to `found`.
-
-    Call ``start`` and ``stop`` once each.
-    """
+    """A one-use thread that verifies the log every `interval` seconds (None: never) and passes findings to `found`."""
 
     def __init__(self, directory: Path, interval: float | None, found: Callable[[Damages], None]) -> None:
         self._directory = directory

@@ -25,18 +25,15 @@ VERSION = 1
 _FIXED = struct.Struct("<8sIIQQII24x")  # magic, version, crc, first index, term before it, block length, JSON length
 _CRC_START = 16  # the checksum covers everything from the first index on
 _READ_AHEAD = 16 << 10
-SUMMED = 256 << 10
-"""Body bytes between two of the running checksums that `checked_entry` records."""
+SUMMED = 256 << 10  # body bytes between two of the running checksums that `checked_entry` records
 MAX_BLOCK = 256 << 20
 
 
 def log_path(directory: Path, first_index: int) -> Path:
-    """Return the path of the ``.log`` of the segment that begins with entry `first_index`."""
     return directory / f"{first_index:020d}.log"
 
 
 def index_path(directory: Path, first_index: int) -> Path:
-    """Return the path of the ``.idx`` of the segment that begins with entry `first_index`."""
     return directory / f"{first_index:020d}.idx"
 
 
@@ -48,8 +45,6 @@ def list_segments(directory: Path) -> list[int]:
 
 @dataclass(frozen=True, slots=True)
 class SegmentFile:
-    """A segment on disk."""
-
     first_index: int
     last_index: int | None  # None for the active segment
     size: int  # bytes of the .log
@@ -107,7 +102,6 @@ class Located(NamedTuple):
 
     @property
     def end(self) -> int:
-        """The byte offset just after the entry."""
         return self.offset + self.header.size
 
 

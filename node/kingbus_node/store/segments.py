@@ -64,15 +64,12 @@ class Elsewhere(Protocol):
 
 
 class Segment:
-    """A segment open for reading. It stays readable after a purge for as long as it is referenced.
-
-    `behind` is the index after its last entry if it was fetched from the archive, and None if it is local.
-    """
+    """A segment open for reading. It stays readable after a purge for as long as it is referenced."""
 
     __slots__ = ("behind", "first_index", "index", "log", "rebuilt", "rebuilt_to")
 
     def __init__(self, directory: Path, first_index: int) -> None:
-        self.behind: int | None = None
+        self.behind: int | None = None  # the index after its last entry; None for a local segment
         self.first_index = first_index
         self.log = FileHandle(log_path(directory, first_index), os.O_RDONLY)
         self.index = FileHandle(index_path(directory, first_index), os.O_RDONLY)
@@ -80,14 +77,10 @@ class Segment:
         self.rebuilt_to = 0  # commit index at the rebuild: the rebuilt records are final up to here
 
     def header(self) -> SegmentHeader:
-        """Read and verify the header block."""
         return read_header(self.log, self.first_index)
 
     def check_entry(self, row: np.void) -> list[int]:
-        """Verify the entry of an index record and return its running checksums; see `checked_entry`.
-
-        Raises CorruptLogError if the entry is corrupt.
-        """
+        """Verify an index record's entry and return its running checksums (`checked_entry`). Raises CorruptLogError."""
         offset, sums = int(row["offset"]), list[int]()
         try:
             found = checked_entry(self.log, offset, int(row["index"]), self.log.size(), sums)
@@ -98,7 +91,6 @@ class Segment:
         return sums
 
     def state_before(self) -> LogState:
-        """Return the state before the segment's first entry."""
         return state_of(self.header(), self.log.path)
 
 
@@ -156,10 +148,7 @@ class Segments:
             return self._firsts[-1] if self._firsts else 0
 
     def renew(self) -> None:
-        """Drop the cache if the log was replaced, after waiting for the replacement to finish.
-
-        Raises BeingReplacedError on timeout, as does every method that opens a segment.
-        """
+        """Drop the cache if the log was replaced, waiting for that to finish. Raises BeingReplacedError on timeout."""
         changes = self._changes()
         if changes == self._seen_changes:
             return
@@ -183,7 +172,6 @@ class Segments:
             self._opened.clear()
 
     def refresh(self) -> None:
-        """List the directory again."""
         firsts = list_segments(self.directory)
         with self._lock:
             self._firsts = firsts
@@ -198,7 +186,6 @@ class Segments:
                 del self._opened[first]
 
     def add(self, first_index: int) -> None:
-        """Register a new newest segment."""
         with self._lock:
             self._firsts.append(first_index)
 
@@ -257,10 +244,7 @@ class Segments:
         return segment.behind or self.after(segment.first_index)
 
     def find(self, index: int) -> Segment:
-        """Return the segment that holds or would hold entry `index`. Raises PurgedError or LaterError.
-
-        Lists the directory if a newer segment may exist, and uses the archive for one that is no longer local.
-        """
+        """Return the local or archived segment that holds or would hold `index`. Raises PurgedError or LaterError."""
         self.renew()
         try:
             return self._find_here(index)

@@ -16,8 +16,7 @@ from typing import Final
 from kingbus_node.store.entry import Json
 from kingbus_node.store.state import FACT_SOURCE, FACT_VARIABLES
 
-VariableValue = str | int | float | bool | None
-"""A bool is 1 or 0 in SELECT, and ON or OFF in SHOW."""
+VariableValue = str | int | float | bool | None  # a bool is 1 or 0 in SELECT, and ON or OFF in SHOW
 
 # fmt: off
 NODE_VARIABLES: Final = frozenset((
@@ -50,8 +49,7 @@ class SourceVariables:
     global_values: Mapping[str, VariableValue]
     session_values: Mapping[str, VariableValue]
     """The variables that have no global value, as a new session sees them."""
-    utc_offset: int = 0
-    """Seconds by which the source's SYSTEM time zone is ahead of UTC."""
+    utc_offset: int = 0  # seconds by which the source's SYSTEM time zone is ahead of UTC
 
     def to_fact(self, identity: str) -> dict[str, Json]:
         """Encode the variables for the log. `identity` names the server that they were read from."""

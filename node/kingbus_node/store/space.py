@@ -18,8 +18,7 @@ from typing import Final
 GRACE: Final = 3.0
 _BELIEVED: Final = 1.0
 _LOOK: Final = 0.05
-_FOR_ORDERS: Final = 8 << 20
-"""Free bytes that commands need; fewer if the minimum is small."""
+_FOR_ORDERS: Final = 8 << 20  # free bytes that commands need; fewer if the minimum is small
 
 
 class DiskSpace:
@@ -82,7 +81,6 @@ class DiskSpace:
         return was_full or free < least // 2 or now - since >= self._grace
 
     def describe(self) -> str:
-        """Return a message that explains why the node has stopped writing."""
         return (
             f"the disk of {self.directory} is full: {_in_mib(self.free_bytes())} free; writes resume at "
             f"{_in_mib(self.min_free_bytes * 5 // 4)} free (1.25 x storage.min_free_bytes)"

@@ -54,9 +54,7 @@ FACT_CLUSTER_UUID = "cluster_uuid"  # the server_uuid that the cluster presents 
 
 
 def accepted_purged(flavor: Flavor, facts: Mapping[str, Json]) -> dict[int, ExecutedSet]:
-    """Return the accepted gaps: GTIDs that a new source had purged and that the log never held.
-    Each is keyed by the id of the binlog file that follows it. Raises ValueError.
-    """
+    """Return the GTIDs that new sources had purged and the log never held, by next file id. Raises ValueError."""
     gaps = facts.get(FACT_ACCEPTED_PURGED)
     return {
         int(file): executed_from_json(flavor, str(gtids))
@@ -112,7 +110,6 @@ class LogState:
         return 0 if self.file is None else self.file.end_pos
 
     def copy(self) -> LogState:
-        """Return an independent copy."""
         return replace(
             self,
             executed=None if self.executed is None else self.executed.copy(),
@@ -191,7 +188,6 @@ class LogState:
                 raise InvalidEntryError(f"entry {header.index} has invalid {self.flavor} GTIDs: {error}") from error
 
     def _next_file(self, header: Header, meta: Meta) -> CurrentFile:
-        """Return the current file after this entry."""
         if header.end_pos < header.start_pos:
             raise InvalidEntryError(
                 f"entry {header.index} ends at {header.end_pos}, before its start at {header.start_pos}"

@@ -18,10 +18,8 @@ from kingbus_node.store.segments import Segment
 from kingbus_node.store.watermark import Watermark
 from kingbus_node.util.crc import crc32
 
-MAX_ENTRIES: Final = 256
-"""The most entries that one `Tail.read` returns."""
-MAX_BYTES: Final = 256 * 1024
-"""The most bytes that one `Tail.read` takes from a segment."""
+MAX_ENTRIES: Final = 256  # most entries that one `Tail.read` returns
+MAX_BYTES: Final = 256 * 1024  # most bytes that one `Tail.read` takes from a segment
 
 _LOCATION: Final = struct.Struct("<16xQIII")  # of an index record: offset, meta_len, packet_count, payload_len
 _DATA: Final = int(Kind.DATA)
@@ -80,7 +78,6 @@ class Tail:
         return entries
 
     def seconds_visible(self, index: int) -> float | None:
-        """See `Watermark.seconds_visible`."""
         return self._watermark.seconds_visible(index)
 
     def _read_segment(self, segment: Segment, count: int, entries: list[TailEntry]) -> bool:

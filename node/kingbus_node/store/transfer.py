@@ -4,7 +4,7 @@ Only sealed, fully committed segments are offered: they never change, and all no
 collects them in its directory ``incoming``. Each file is fully verified before it gets its final name, so after a crash
 every ``.log`` there is good, and a partial file is resumed. When all have arrived, the directory is opened as a log of
 its own. That builds the indexes and the catalogue, and checks that each segment begins with the state in which the
-previous one ends. `Log.adopt` then replaces the local log with it (see `adoption`).
+previous one ends. `Log.adopt` then replaces the local log with it (see `store.install`).
 
 A copy keeps the original's modification time. Otherwise retention by age would start over on each new disk.
 """
@@ -38,8 +38,6 @@ class CopyError(StoreError):
 
 @dataclass(frozen=True, slots=True)
 class SegmentOffer:
-    """A segment that may be copied."""
-
     first_index: int
     last_index: int
     size: int  # bytes of the .log
@@ -88,8 +86,6 @@ class SegmentReader:
 
 @dataclass(frozen=True, slots=True)
 class Staged:
-    """A complete copy of a log, ready for `Log.adopt`."""
-
     directory: Path
     firsts: Sequence[int]  # the segments' first indexes
     state: LogState  # after the last entry
@@ -119,12 +115,10 @@ class Intake:
 
     @property
     def total_bytes(self) -> int:
-        """The total size of the offered segments."""
         return sum(offer.size for offer in self._wanted.values())
 
     @property
     def done_bytes(self) -> int:
-        """The bytes received so far."""
         return sum(path.stat().st_size for path in self._directory.iterdir() if path.suffix in (".log", _PART))
 
     def next(self) -> tuple[SegmentOffer, int] | None:
@@ -173,10 +167,7 @@ class Intake:
             )
 
     def complete(self, segment_bytes: int) -> Staged:
-        """Build a log from the received segments.
-
-        Raises CopyError if they do not form one (all are removed), LogFullError (all are kept), or OSError.
-        """
+        """Build a log from the segments. Raises CopyError (all are removed), LogFullError (all kept) or OSError."""
         try:
             return self._complete(segment_bytes)
         except (CorruptLogError, FormatVersionError) as error:
@@ -200,10 +191,7 @@ class Intake:
 
 
 def stage(log: Log) -> Staged:
-    """Prepare a locally built log for `Log.adopt`: seal it so that peers can copy it, commit it and sync it.
-
-    Raises StoreError or OSError.
-    """
+    """Seal (so that peers can copy it), commit and sync a local log for `Log.adopt`. Raises StoreError or OSError."""
     log.seal()
     _commit(log, log.last_index)
     for path in log.directory.iterdir():

@@ -60,8 +60,6 @@ _TYPE_AT: Final = EVENT_AT + 4
 
 @dataclass(frozen=True, slots=True)
 class Damage:
-    """One case of corruption."""
-
     file: str
     offset: int  # in the file
     entry: int  # the entry's index; 0 for the header block, or if unknown
@@ -70,8 +68,6 @@ class Damage:
 
 @dataclass(slots=True)
 class Report:
-    """The result of a verification."""
-
     segments: int = 0
     entries: int = 0
     transactions: int = 0
@@ -81,10 +77,7 @@ class Report:
 
 
 def verify(directory: Path, progress: Progress | None = None, rate: int = 0) -> Report:
-    """Verify the log in `directory`, reading at most `rate` bytes per second (0: unlimited).
-
-    `progress` is called periodically with the bytes read and the total.
-    """
+    """Verify a log at up to `rate` bytes per second (0: unlimited). `progress` gets the bytes read and the total."""
     return _Verifier(directory, progress, rate).run()
 
 
@@ -187,7 +180,6 @@ class _Verifier:
             self._damage(file.path, located.offset, header.index, f"duplicate GTIDs: {again}")
 
     def _body(self, path: Path, located: Located, body: bytearray) -> None:
-        """Verify an entry's body."""
         header, actual = located.header, crc32(body)
         if len(body) < header.body_len or actual != header.body_crc:
             problem = f"the body's checksum is {actual:#010x}, expected {header.body_crc:#010x}"
@@ -199,7 +191,6 @@ class _Verifier:
             self._events.reset()
 
     def _data(self, path: Path, located: Located, body: bytearray) -> None:
-        """Verify the events of an intact entry."""
         header = located.header
         payload_at = header.meta_len + 4 * header.packet_count
         packets = np.frombuffer(bytes(body[header.meta_len : payload_at]), "<u4")
@@ -222,7 +213,6 @@ class _Verifier:
         return 0 if self._state is None else self._state.index
 
     def _unreadable(self, error: OSError, path: Path, offset: int, entry: int, what: str) -> None:
-        """Record EIO as corruption; re-raise any other error."""
         if error.errno != errno.EIO:
             raise error
         self._damage(path, offset, entry, f"{what} cannot be read: {error.strerror}")
@@ -279,7 +269,6 @@ def _gaps(state: LogState) -> str:
 
 
 def main() -> None:
-    """Run the command that the module's docstring describes."""
     directory, rate = Path(sys.argv[1]), int(sys.argv[2]) if len(sys.argv) > 2 else 0
     os.nice(19 if rate else 10)  # serving and Raft come first; the rate-limited scrub comes last
 

@@ -70,7 +70,6 @@ class Watermark:
 
     @property
     def commit_index(self) -> int:
-        """The last committed entry."""
         return self._words[_WORD_COMMIT]
 
     @property
@@ -112,6 +111,5 @@ class Watermark:
         self._words[_WORD_CONTACT] = nanoseconds
 
     def close(self) -> None:
-        """Unmap the file."""
         self._words.release()
         self._map.close()
