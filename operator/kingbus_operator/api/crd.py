@@ -41,7 +41,6 @@ _KEPT = ("type", "format", "pattern", "enum", "minimum", "maximum", "minLength",
 
 
 def definition() -> Json:
-    """Build the CustomResourceDefinition."""
     columns = []
     for name, kind, path, description, priority in _COLUMNS:
         column: Json = {"name": name, "type": kind, "jsonPath": path, "description": description}
@@ -191,14 +190,11 @@ def _rule(rule: Rule) -> Json:
 
 
 def text() -> str:
-    """Return the definition as YAML."""
     head = "# Made by `make crds` from operator/kingbus_operator/api/types.py; do not edit.\n"
     return head + yaml.dump(definition(), Dumper=_Plain, sort_keys=False, width=120, allow_unicode=True)
 
 
 class _Plain(yaml.SafeDumper):
-    """A dumper that repeats values instead of using YAML anchors."""
-
     def ignore_aliases(self, data: object) -> bool:  # noqa: ARG002
         return True
 

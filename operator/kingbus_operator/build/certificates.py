@@ -33,8 +33,7 @@ LEAF_LIFE = timedelta(days=365)
 """Renewal starts when a third is left, so the operator may be down or the cluster paused for that long."""
 OVERLAP = timedelta(days=1)
 """How long a new CA is trusted before it signs. This exceeds any kubelet's delay in updating mounted files."""
-_EARLY = timedelta(minutes=5)
-"""Certificates are backdated by this much, to allow for clock skew."""
+_EARLY = timedelta(minutes=5)  # certificates are backdated by this much, to allow for clock skew
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,10 +70,7 @@ def host_names(names: Names, cluster_domain: str, further: Sequence[str] = ()) -
 
 
 def renewed(existing: Certificates | None, common_name: str, names: Sequence[str], now: datetime) -> Certificates:
-    """Return the next contents of the two Secrets, or ``existing`` itself if nothing is due.
-
-    Secrets that are missing, corrupt or mismatched are regenerated.
-    """
+    """Return the Secrets' next contents, or ``existing`` if nothing is due. Missing or invalid ones are regenerated."""
     held = _load(existing, now) if existing is not None else None
     step = _rotate(held, common_name, now) if held is not None else _begin(existing, common_name, now)
     if step.leaf is None or not _good(step.leaf, step, names, now):
@@ -92,7 +88,6 @@ def _begin(existing: Certificates | None, common_name: str, now: datetime) -> _H
 
 
 def _trusted(tls_secret: Mapping[str, str]) -> tuple[x509.Certificate, ...]:
-    """Return the CAs that the pods trust."""
     try:
         return tuple(x509.load_pem_x509_certificates(tls_secret["ca.crt"].encode()))
     except (KeyError, ValueError, TypeError):
@@ -100,7 +95,6 @@ def _trusted(tls_secret: Mapping[str, str]) -> tuple[x509.Certificate, ...]:
 
 
 def _known(certificate: x509.Certificate, now: datetime) -> bool:
-    """Return whether all pods have had time to load this certificate."""
     return now >= certificate.not_valid_before_utc + _EARLY + OVERLAP
 
 
@@ -250,11 +244,7 @@ def _dump(held: _Held) -> Certificates:
         authority |= {"next.crt": _pem(held.upcoming.certificate), "next.key": _key_pem(held.upcoming.key)}
     if held.previous:
         authority["previous.crt"] = "".join(map(_pem, held.previous))
-    leaf = {
-        "ca.crt": _bundle(held),
-        "tls.crt": _pem(held.leaf.certificate),
-        "tls.key": _key_pem(held.leaf.key),
-    }
+    leaf = {"ca.crt": _bundle(held), "tls.crt": _pem(held.leaf.certificate), "tls.key": _key_pem(held.leaf.key)}
     return Certificates(authority, leaf)
 
 

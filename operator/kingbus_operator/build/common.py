@@ -48,8 +48,7 @@ ADMIN_PORT = 8080
 
 DATA_DIR = "/var/lib/kingbus"
 CONFIG_DIR = "/etc/kingbus"
-USER_ID = 10001
-"""User and group of the image."""
+USER_ID = 10001  # user and group of the image
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,29 +61,23 @@ class Certificates:
 
 @dataclass(frozen=True, slots=True)
 class Inputs:
-    """The inputs of all manifest builders."""
-
     cluster: Cluster
-    image: str
-    """The default for ``spec.image``."""
+    image: str  # default for ``spec.image``
     replicas: int
     """The number of pods for now. While scaling, it differs from ``spec.replicas``."""
     certificates: Certificates
     admin_token: str = field(repr=False)
-    claim_size: str | None = None
-    """The size in the existing StatefulSet's claim template, which is immutable."""
+    claim_size: str | None = None  # size in the existing StatefulSet's claim template, which is immutable
     optional_kinds: frozenset[str] = field(default_factory=frozenset)
     """The optional kinds that the API server supports. Objects of the others are not created."""
-    source_certificate: bool = False
-    """Whether the Secret of ``source.tls`` has a client certificate."""
+    source_certificate: bool = False  # whether the Secret of ``source.tls`` has a client certificate
     source_key: bool = False
     """Whether the Secret of ``source.credentialsSecretRef`` has the source's public key."""
     query_as_disabled: frozenset[str] = frozenset()
     """Users whose ``queryAs`` is left out of the users file, because nodes would reject it."""
     cluster_domain: str = "cluster.local"
     everywhere: str = EVERYWHERE
-    cluster_id: str = ""
-    """The id of the pods' cluster; empty before bootstrap."""
+    cluster_id: str = ""  # id of the pods' cluster; empty before bootstrap
 
     @property
     def names(self) -> Names:
@@ -93,8 +86,6 @@ class Inputs:
 
 @dataclass(frozen=True, slots=True)
 class Names:
-    """The names of a cluster's objects."""
-
     cluster: str
     namespace: str
 
@@ -105,7 +96,6 @@ class Names:
 
     @property
     def replicas(self) -> str:
-        """The Service of all ready pods."""
         return f"{self.cluster}-replicas"
 
     @property
@@ -134,22 +124,18 @@ class Names:
 
     @property
     def admin_secret(self) -> str:
-        """The token of the admin API."""
         return f"{self.cluster}-admin"
 
     def pod(self, ordinal: int) -> str:
         return f"{self.cluster}-{ordinal}"
 
     def claim(self, ordinal: int) -> str:
-        """Return the name of a pod's PersistentVolumeClaim."""
         return f"data-{self.pod(ordinal)}"
 
     def host(self, pod: str) -> str:
-        """Return a pod's stable DNS name."""
         return f"{pod}.{self.nodes}.{self.namespace}.svc"
 
     def address(self, pod: str) -> str:
-        """Return a pod's Raft address."""
         return f"{self.host(pod)}:{RAFT_PORT}"
 
 
@@ -168,7 +154,6 @@ def labels(name: str) -> dict[str, str]:
 
 
 def owner(cluster: Cluster) -> Json:
-    """Return an ownerReference to the BinlogCluster."""
     return {"apiVersion": API_VERSION, "kind": KIND, "name": cluster.name, "uid": cluster.uid}
 
 
@@ -195,5 +180,4 @@ def manifest(
 
 
 def digest(value: object) -> str:
-    """Return a short hash of a JSON value."""
     return hashlib.sha256(json.dumps(value, sort_keys=True).encode()).hexdigest()[:16]

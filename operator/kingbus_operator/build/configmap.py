@@ -40,12 +40,10 @@ _LEAST_CACHE, _MOST_CACHE = Decimal(128 * 1024**2), Decimal(1024**3)
 
 
 def configmap(inputs: Inputs) -> Json:
-    """Build the ConfigMap ``<name>-config``."""
     return manifest(inputs, "v1", "ConfigMap", inputs.names.config, data={FILE: _yaml(node_config(inputs))})
 
 
 def users_list(inputs: Inputs) -> str:
-    """Render ``spec.access.users`` as the node's users file."""
     return _yaml(_users(inputs))
 
 
@@ -184,7 +182,7 @@ def _source(inputs: Inputs) -> Json:
     if source.fails_over:  # older nodes reject the key
         failover = {
             "mode": source.failover.mode.lower(),
-            "candidates": [_address(endpoint) for endpoint in source.failover.candidates],
+            "candidates": [address(endpoint) for endpoint in source.failover.candidates],
             "after": source.failover.after,
         }
         if source.failover.admin_secret_ref is not None:
@@ -192,7 +190,7 @@ def _source(inputs: Inputs) -> Json:
             failover |= {"admin_user_file": f"{folder}/username", "admin_password_file": f"{folder}/password"}
     key: Json = {"public_key_file": f"{CONFIG_DIR}/source/publicKey"} if inputs.source_key else {}
     return {
-        "endpoints": [_address(endpoint) for endpoint in source.endpoints],
+        "endpoints": [address(endpoint) for endpoint in source.endpoints],
         "flavor": _FLAVORS[source.flavor],
         "user_file": f"{CONFIG_DIR}/source/username",
         "password_file": f"{CONFIG_DIR}/source/password",
@@ -206,7 +204,7 @@ def _source(inputs: Inputs) -> Json:
     }
 
 
-def _address(endpoint: Endpoint) -> str:
+def address(endpoint: Endpoint) -> str:
     return f"[{endpoint.host}]:{endpoint.port}" if ":" in endpoint.host else f"{endpoint.host}:{endpoint.port}"
 
 

@@ -10,7 +10,6 @@ from kingbus_operator.build.common import Inputs, manifest, selector
 
 
 def network_policy(inputs: Inputs) -> Json:
-    """Build the NetworkPolicy ``<name>``."""
     own: Json = {"podSelector": {"matchLabels": selector(inputs.cluster.name)}}
     anybody: list[Json] = [{"protocol": "TCP", "port": "mysql"}, {"protocol": "TCP", "port": "admin"}]
     spec: Json = {

@@ -7,9 +7,7 @@ from kingbus_operator.build.common import Inputs, manifest, selector
 
 
 def pod_disruption_budget(inputs: Inputs) -> Json:
-    """Build the budget ``<name>``, which lets a minority be unavailable. A single pod and pods that are not ready can
-    always be evicted, so that they do not block drains.
-    """
+    """Let a minority be unavailable. A single pod and unready pods can always be evicted, so as not to block drains."""
     spec: Json = {
         "maxUnavailable": max(1, (inputs.replicas - 1) // 2),
         "unhealthyPodEvictionPolicy": "AlwaysAllow",

@@ -9,14 +9,12 @@ _GROUP = "rbac.authorization.k8s.io"
 
 
 def service_account(inputs: Inputs) -> Json:
-    """Build the ServiceAccount ``<name>``."""
     given = inputs.cluster.spec.service_account_annotations
     name = inputs.cluster.name
     return manifest(inputs, "v1", "ServiceAccount", name, annotations=given, automountServiceAccountToken=False)
 
 
 def role(inputs: Inputs) -> Json:
-    """Build the Role ``<name>``."""
     rule: Json = {
         "apiGroups": [""],
         "resources": ["services"],
@@ -35,7 +33,6 @@ def role(inputs: Inputs) -> Json:
 
 
 def role_binding(inputs: Inputs) -> Json:
-    """Build the RoleBinding ``<name>``."""
     name, namespace = inputs.cluster.name, inputs.cluster.namespace
     return manifest(
         inputs,

@@ -55,7 +55,6 @@ _TOLD_APART_BY = {"volumeMounts": "mountPath", "hostAliases": "ip", "topologySpr
 
 
 def statefulset(inputs: Inputs) -> Json:
-    """Build the StatefulSet ``<name>``."""
     spec, names = inputs.cluster.spec, inputs.names
     claim: Json = {
         "accessModes": [str(spec.storage.access_mode)],
@@ -138,14 +137,12 @@ def beside(ours: object, theirs: object, key: str = "") -> object:
 
 
 def template_version(template: Json) -> str:
-    """Return the digest that ``pod_template`` added."""
     metadata = template["metadata"]
     assert isinstance(metadata, dict)
     return str(metadata["annotations"][TEMPLATE_ANNOTATION])
 
 
 def image_of(inputs: Inputs) -> str:
-    """Return the image that the pods should run."""
     return inputs.cluster.spec.image or inputs.image
 
 
@@ -297,9 +294,7 @@ def _volumes(inputs: Inputs) -> list[Json]:
 
 
 def _query_passwords(inputs: Inputs) -> list[Json]:
-    """Return the Secret projections for ``queryAs``. They share the users volume, which the kubelet updates
-    atomically.
-    """
+    """Return the ``queryAs`` Secret projections. They share the users volume, which the kubelet updates atomically."""
     return [
         {
             "name": account.password_secret_ref.name,

@@ -24,12 +24,9 @@ from kingbus_operator.planning.observed import dig
 
 _TIMEOUT = aiohttp.ClientTimeout(total=15, sock_connect=5)
 """Uses `sock_connect`, because `connect` includes the wait for a pooled connection, which is long under load."""
-_MOST = 64 << 20
-"""Maximum size of a response, in bytes."""
-_PAGE = "50"
-"""Objects per page of a list."""
-_LONGEST = 4096
-"""Maximum length of an error message, which may quote user input."""
+_MOST = 64 << 20  # maximum size of a response, in bytes
+_PAGE = "50"  # objects per page of a list
+_LONGEST = 4096  # maximum length of an error message, which may quote user input
 
 
 class LoginError(Exception):
@@ -102,7 +99,6 @@ class Api:
         await self._client.close()
 
     async def get(self, kind: str, namespace: str | None, name: str) -> Json | None:
-        """Return an object, or None if it does not exist."""
         return await self._find(path(kind, namespace, name))
 
     async def list(
@@ -159,9 +155,7 @@ class Api:
     async def delete(
         self, kind: str, namespace: str, name: str, uid: str, version: str | None = None, *, at_once: bool = False
     ) -> None:
-        """Delete the object with this uid. Do nothing if it is gone, or has changed since `version`. With `at_once`,
-        skip a pod's grace period.
-        """
+        """Delete the object with this uid, unless gone or changed since `version`. `at_once` skips the grace period."""
         seen: Json = {"uid": uid} if version is None else {"uid": uid, "resourceVersion": version}
         body: Json = {"kind": "DeleteOptions", "apiVersion": "v1", "preconditions": seen}
         if at_once:

@@ -11,7 +11,6 @@ import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from types import TracebackType
 from typing import Protocol, Self
 
 import aiohttp
@@ -30,11 +29,9 @@ _MOST = 2 << 20
 """Maximum response size in bytes, enough for thousands of replicas. A tenant's image could send anything."""
 _PARTS = 60_000
 """Maximum number of JSON values in a response. A parsed ``[]`` takes thirty times the memory of its text."""
-_LONGEST = 8192
-"""Maximum length of any text that is passed on."""
+_LONGEST = 8192  # maximum length of any text that is passed on
 _WARNINGS = 3
-_LAST_SECOND = 253402300799
-"""The last second of the year 9999."""
+_LAST_SECOND = 253402300799  # last second of the year 9999
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,8 +82,6 @@ class Nodes(Protocol):
 
 
 class HttpNodes:
-    """The HTTPS implementation of `Nodes`."""
-
     def __init__(self) -> None:
         self._session: aiohttp.ClientSession | None = None
         self._contexts: dict[str, ssl.SSLContext] = {}
@@ -95,9 +90,7 @@ class HttpNodes:
         self._session = aiohttp.ClientSession(auto_decompress=False)
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         if self._session is not None:
             await self._session.close()
 

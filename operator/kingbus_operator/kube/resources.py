@@ -28,8 +28,7 @@ RESOURCES = {
     "StorageClass": "storage.k8s.io/v1/storageclasses",
 }
 """The API version and resource name of each kind."""
-OPTIONAL = ("Certificate", "PodMonitor", "PrometheusRule")
-"""Kinds whose CRDs may not be installed."""
+OPTIONAL = ("Certificate", "PodMonitor", "PrometheusRule")  # kinds whose CRDs may not be installed
 
 
 def path(kind: str, namespace: object, name: object = None, subresource: str | None = None) -> str:

@@ -9,10 +9,7 @@ from kingbus_operator.api.types import FromArchive, Json
 
 @dataclass(frozen=True, slots=True)
 class Apply:
-    """A server-side apply. The manifest may be a Secret, so it is kept out of logs.
-
-    `dry`: only check that the API server would accept it.
-    """
+    """A server-side apply, or its dry run. The manifest may be a Secret, so it is kept out of logs."""
 
     manifest: Json = field(repr=False)
     dry: bool = False
@@ -51,8 +48,7 @@ class LabelPod:
     pod: str
     uid: str
     role: str | None
-    cluster: str
-    """``OWN`` or ``OTHER``."""
+    cluster: str  # ``OWN`` or ``OTHER``
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,10 +136,7 @@ class RestartPod:
 
 @dataclass(frozen=True, slots=True)
 class ReplaceVolume:
-    """The deletion of a lost or unwanted claim and its pod, so that both are recreated empty.
-
-    `gone`: the pod's host is unreachable, so the pod is force-deleted.
-    """
+    """The deletion of a claim and its pod, which are recreated empty. `gone`: the pod's host is unreachable."""
 
     pod: str
     pod_uid: str | None
@@ -154,8 +147,6 @@ class ReplaceVolume:
 
 @dataclass(frozen=True, slots=True)
 class ExpandVolume:
-    """A request for a larger volume."""
-
     claim: str
     size: str
 
@@ -169,8 +160,6 @@ class SwitchSource:
 
 @dataclass(frozen=True, slots=True)
 class SetSource:
-    """A change of the source settings in the cluster metadata."""
-
     changes: Json
 
 

@@ -45,7 +45,6 @@ def birth(desired: Desired, observed: Observed) -> Iterator[Step]:
 
 
 def marks(observed: Observed) -> Iterator[Action]:
-    """Yield actions that record the cluster id on each claim."""
     own = own_cluster(observed)
     for claim in observed.claims:
         pod = observed.pod_of(claim)
@@ -83,7 +82,6 @@ def _last_days(desired: Desired, observed: Observed, view: Quorum | None) -> Ite
 
 
 def problems_of_disks(desired: Desired, observed: Observed, view: Quorum | None) -> Iterator[Problem]:
-    """Yield the volume problems that need an administrator's decision."""
     led = view is not None
     yield from _last_days(desired, observed, view)
     for claim, why in holding_up(observed):

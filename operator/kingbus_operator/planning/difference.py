@@ -15,8 +15,7 @@ from kingbus_operator.build.common import digest
 
 APPLIED_ANNOTATION = "kingbus.io/applied"
 
-Differences = Mapping[str, object]
-"""The live values that differ from the manifest, by path."""
+Differences = Mapping[str, object]  # live values that differ from the manifest, by path
 
 
 def stamped(manifest: Json) -> Json:

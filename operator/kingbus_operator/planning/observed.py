@@ -11,24 +11,18 @@ from kingbus_operator.build.common import EVERYWHERE, OWN, Certificates
 from kingbus_operator.build.statefulset import CONTAINER
 from kingbus_operator.planning.actions import Problem
 
-ObjectKey = tuple[str, str]
-"""Kind and name, in the cluster's namespace."""
-MOST_PODS = 7
-"""The maximum of ``spec.replicas``."""
+ObjectKey = tuple[str, str]  # kind and name, in the cluster's namespace
+MOST_PODS = 7  # maximum of ``spec.replicas``
 _ORDINALS = frozenset(map(str, range(MOST_PODS)))
 
 
 @dataclass(frozen=True, slots=True)
 class MemberView:
-    """A member of the Raft cluster, as a node sees it."""
-
     name: str
     role: str
-    connected: bool
-    """For a voter, this also means that the cluster recognizes its incarnation."""
+    connected: bool  # for a voter, this also means that the cluster recognizes its incarnation
     index: int | None = None
-    joining: bool = False
-    """Whether this is a learner that becomes a voter once it has caught up."""
+    joining: bool = False  # whether this is a learner that becomes a voter once it has caught up
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,26 +34,18 @@ class SourceView:
     error: str | None = None
     semi_sync: bool | None = None
     lag_seconds: float | None = None
-    configured: tuple[str, ...] | None = None
-    """The addresses in the cluster metadata; None if unknown."""
+    configured: tuple[str, ...] | None = None  # addresses in the cluster metadata; None if unknown
     settings: Mapping[str, object] | None = None
     """The other settings in the cluster metadata, from ``GET /v1/source``; None if unknown."""
-    missing: str | None = None
-    """The GTIDs that the source lacks, if it was refused for that reason."""
-    warnings: tuple[str, ...] = ()
-    """Problems that do not affect replication yet."""
+    missing: str | None = None  # GTIDs that the source lacks, if it was refused for that reason
+    warnings: tuple[str, ...] = ()  # problems that do not affect replication yet
 
 
 @dataclass(frozen=True, slots=True)
 class ArchiveView:
-    """The archive, as the leader sees it."""
-
-    url: str | None = None
-    """None if the leader has no archive configured yet."""
-    recoverable: datetime | None = None
-    """The latest recoverable time; None if not known yet."""
-    trouble: str | None = None
-    """Why uploads fail, or a description of a recent gap."""
+    url: str | None = None  # None if the leader has no archive configured yet
+    recoverable: datetime | None = None  # latest recoverable time; None if not known yet
+    trouble: str | None = None  # why uploads fail, or a description of a recent gap
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,49 +65,33 @@ class NodeView:
     replicas: int = 0
     protected: tuple[str, str] | None = None
     """The source's protection state (off, protected or unprotected) and the reason; None if not reported."""
-    archive: ArchiveView | None = None
-    """None if not reported."""
+    archive: ArchiveView | None = None  # None if not reported
     verdict: tuple[str, str] | None = None
     """The cluster's health (healthy, degraded or down) and its summary; None if not reported."""
-    version: str | None = None
-    """The node's Kingbus version."""
+    version: str | None = None  # node's Kingbus version
     cluster: str = ""
     """The id of the cluster that its data directory belongs to. Release 0.1.0 does not report it."""
-    disk: str = ""
-    """The incarnation of its data directory."""
-    empty: bool = False
-    """Whether the data directory has never belonged to a cluster."""
-    last_index: int = 0
-    """The last entry in its log."""
-    last_term: int = 0
-    """The term of that entry."""
-    suspended: str | None = None
-    """Why the node accepts no entries and cannot lead: its disk is full or hangs."""
-    copied: int = 0
-    """Bytes copied so far, while the node copies the log."""
-    members_change: bool = False
-    """Whether `members` has an uncommitted change, which may still be rolled back."""
-    awaited_voters: int = 0
-    """The number of voters needed before replication starts; 0 once it has been reached."""
+    disk: str = ""  # incarnation of its data directory
+    empty: bool = False  # whether the data directory has never belonged to a cluster
+    last_index: int = 0  # last entry in its log
+    last_term: int = 0  # term of that entry
+    suspended: str | None = None  # why the node accepts no entries and cannot lead: its disk is full or hangs
+    copied: int = 0  # bytes copied so far, while the node copies the log
+    members_change: bool = False  # whether `members` has an uncommitted change, which may still be rolled back
+    awaited_voters: int = 0  # number of voters needed before replication starts; 0 once it has been reached
 
 
 @dataclass(frozen=True, slots=True)
 class PodView:
-    """A pod of the StatefulSet."""
-
     name: str
     ordinal: int
     uid: str
     ready: bool = False
     terminating: bool = False
-    overdue: bool = False
-    """Whether it should have terminated more than a minute ago."""
-    template: str | None = None
-    """The digest of the pod template that it was created from."""
-    release: str | None = None
-    """The image of the operator release that created it."""
-    asked: str | None = None
-    """The digest of the spec fields that it was created with."""
+    overdue: bool = False  # whether it should have terminated more than a minute ago
+    template: str | None = None  # digest of the pod template that it was created from
+    release: str | None = None  # image of the operator release that created it
+    asked: str | None = None  # digest of the spec fields that it was created with
     image: str | None = None
     role_label: str | None = None
     cluster_label: str | None = OWN
@@ -129,10 +99,8 @@ class PodView:
     """The cluster id in its environment. It leads no other cluster."""
     stuck: str | None = None
     """Why its container cannot start or keeps crashing; None if it is running or starting."""
-    has_run: bool = True
-    """Whether its container has ever run."""
-    answers_kubelet: bool = False
-    """Whether it has passed its startup probe."""
+    has_run: bool = True  # whether its container has ever run
+    answers_kubelet: bool = False  # whether it has passed its startup probe
     unready_seconds: float = 0.0
     node: NodeView | None = None
     """Its node's status; None if it does not respond, or belongs to a deleted StatefulSet."""
@@ -140,53 +108,37 @@ class PodView:
 
 @dataclass(frozen=True, slots=True)
 class ClaimView:
-    """A PersistentVolumeClaim of the StatefulSet."""
-
     name: str
     ordinal: int
     uid: str
     requested: str
     version: str = ""
-    bound: bool = True
-    """Whether it is or was bound to a volume."""
+    bound: bool = True  # whether it is or was bound to a volume
     lost: bool = False
     terminating: bool = False
-    unwanted: bool = False
-    """Whether an administrator has asked to replace it with an empty volume."""
-    owned: bool = False
-    """Whether it is deleted together with the BinlogCluster."""
-    volume: str | None = None
-    """Name of the PersistentVolume."""
-    labelled: bool = True
-    """Whether it has the labels that the StatefulSet gives its claims."""
-    removed: bool = False
-    """Whether its member was removed, so that it may be deleted."""
+    unwanted: bool = False  # whether an administrator has asked to replace it with an empty volume
+    owned: bool = False  # whether it is deleted together with the BinlogCluster
+    volume: str | None = None  # name of the PersistentVolume
+    labelled: bool = True  # whether it has the labels that the StatefulSet gives its claims
+    removed: bool = False  # whether its member was removed, so that it may be deleted
     left: bool = False
     """Whether its owner was deleted, so that it will be garbage-collected (``storage.reclaim: Delete``)."""
     young: bool = False
-    """Whether both claim and volume were created for this BinlogCluster, and not for an earlier one of the same name.
-    Such a volume is empty until a pod runs.
-    """
-    cluster: str = ""
-    """The cluster that the volume belonged to when its node was last polled."""
-    chosen: str = ""
-    """The incarnation on which that cluster is to be bootstrapped."""
-    expandable: bool | None = None
-    """Whether its storage class allows expansion; None if unknown."""
+    """Whether claim and volume were both made for this very BinlogCluster, so are empty until a pod runs."""
+    cluster: str = ""  # cluster that the volume belonged to when its node was last polled
+    chosen: str = ""  # incarnation on which that cluster is to be bootstrapped
+    expandable: bool | None = None  # whether its storage class allows expansion; None if unknown
 
 
 @dataclass(frozen=True, slots=True)
 class SourceServiceView:
     """The Service through which the spec names the source or a failover candidate."""
 
-    host: str
-    """The server's name, as the spec has it."""
+    host: str  # server's name, as the spec has it
     namespace: str
     name: str
-    cluster_ip: bool
-    """Whether the host resolves to the Service's virtual address, and not to the server's own."""
-    ready_only: bool
-    """Whether the Service drops a pod that fails its readiness probe."""
+    cluster_ip: bool  # whether the host resolves to the Service's virtual address, and not to the server's own
+    ready_only: bool  # whether the Service drops a pod that fails its readiness probe
 
 
 @dataclass(frozen=True, slots=True)
@@ -196,10 +148,8 @@ class Observed:
     objects: Mapping[ObjectKey, Json] = field(default_factory=dict)
     pods: Sequence[PodView] = ()
     claims: Sequence[ClaimView] = ()
-    others_claims: Sequence[ClaimView] = ()
-    """Claims of other owners, with names that the StatefulSet would use."""
-    problems: Sequence[Problem] = ()
-    """Missing Secrets and keys, and objects that cannot be read."""
+    others_claims: Sequence[ClaimView] = ()  # claims of other owners, with names that the StatefulSet would use
+    problems: Sequence[Problem] = ()  # missing Secrets and keys, and objects that cannot be read
     optional_kinds: frozenset[str] = frozenset()
     source_certificate: bool | None = False
     """Whether the Secret of ``source.tls`` has tls.crt and tls.key; None if it does not exist."""
@@ -207,8 +157,7 @@ class Observed:
     """Whether the Secret of ``source.credentialsSecretRef`` has publicKey; None if it does not exist."""
     query_as_disabled: frozenset[str] = frozenset()
     """Users whose ``queryAs`` names a reserved account, lacks its password, or is not mounted by every pod yet."""
-    cluster_id: str = ""
-    """The value of ``status.clusterId``."""
+    cluster_id: str = ""  # value of ``status.clusterId``
     rewritten: Mapping[ObjectKey, Mapping[str, object]] = field(default_factory=dict)
     """The fields that the API server changed when each object was applied; see `differences`."""
     source_services: Sequence[SourceServiceView] = ()
@@ -233,19 +182,15 @@ class Desired:
     image: str
     certificates: Certificates
     admin_token: str = field(repr=False)
-    new_cluster_id: str = ""
-    """An unused id, in case a cluster has to be bootstrapped."""
+    new_cluster_id: str = ""  # an unused id, in case a cluster has to be bootstrapped
     cluster_domain: str = "cluster.local"
     everywhere: str = EVERYWHERE
     now: datetime | None = None
-    certificate_ends: str | None = None
-    """RFC 3339."""
-    others_updated: bool = False
-    """Whether the limit on concurrent updates is taken up by other clusters."""
+    certificate_ends: str | None = None  # RFC 3339
+    others_updated: bool = False  # whether the limit on concurrent updates is taken up by other clusters
 
 
 def dig(body: object, *path: str | int) -> object:
-    """Return the nested JSON value at `path`, or None if there is none."""
     for key in path:
         if isinstance(key, str) and isinstance(body, Mapping):
             body = body.get(key)
@@ -257,9 +202,7 @@ def dig(body: object, *path: str | int) -> object:
 
 
 def ordinal_in(name: str, prefix: str) -> int | None:
-    """Return the ordinal in a pod or claim name, or None if no pod of a cluster can have it. A user's copy of a volume
-    may be called ``data-orders-20261224`` or ``data-orders-01``.
-    """
+    """Return the ordinal in a pod or claim name; None for others, such as a user's copy ``data-orders-01``."""
     number_ = name.removeprefix(prefix)
     return int(number_) if name.startswith(prefix) and number_ in _ORDINALS else None
 

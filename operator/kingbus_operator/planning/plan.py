@@ -9,7 +9,7 @@ The rules, in order of priority:
 3. Followers first. The leader goes last, after a leadership transfer.
 4. Remove members before pods, and add pods before members. Delete a volume only after the leader has removed its
    member, because an observation may be stale.
-5. Bootstrap a cluster only once: see ``belonging``.
+5. Bootstrap a cluster only once: see ``volume_ownership``.
 6. A converged cluster gets an empty plan.
 
 Each plan is computed from a fresh observation, without stored state, so the operator may be killed at any point.
@@ -17,12 +17,12 @@ Each plan is computed from a fresh observation, without stored state, so the ope
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
 from kingbus_operator.api import KIND
 from kingbus_operator.api.quantity import quantity
-from kingbus_operator.api.types import Endpoint, Json, Reclaim
+from kingbus_operator.api.types import Json, Reclaim
 from kingbus_operator.build import certmanager, monitoring
 from kingbus_operator.build.common import (
     ASKED_ANNOTATION,
@@ -36,7 +36,7 @@ from kingbus_operator.build.common import (
     labels,
     selector,
 )
-from kingbus_operator.build.configmap import FILE, source_settings
+from kingbus_operator.build.configmap import FILE, address, source_settings
 from kingbus_operator.build.objects import objects
 from kingbus_operator.build.rbac import role
 from kingbus_operator.build.statefulset import pod_template, template_version
@@ -100,12 +100,10 @@ class Plan:
     actions: tuple[Action, ...] = ()
     progress: str | None = None
     problems: tuple[Problem, ...] = ()
-    waiting_update: str | None = None
-    """The reason why an operator update is deferred."""
+    waiting_update: str | None = None  # reason why an operator update is deferred
     failures: tuple[str, ...] = ()
     """Errors of node commands that got no response. The next observation shows whether those nodes are gone."""
-    updates: bool = False
-    """Whether an operator update is in progress."""
+    updates: bool = False  # whether an operator update is in progress
 
     @property
     def disruptive(self) -> Action | None:
@@ -113,9 +111,7 @@ class Plan:
 
 
 def plan(desired: Desired, observed: Observed) -> Plan:
-    """Return the next actions. The plan is empty when the cluster has converged or is paused, except that ``reclaim:
-    Retain`` is still applied to the claims of a paused cluster.
-    """
+    """Return the next actions: none once converged. A paused cluster only gets ``reclaim: Retain`` on its claims."""
     keeps = desired.cluster.spec.storage.reclaim is Reclaim.RETAIN
     if desired.cluster.spec.paused:
         return Plan(tuple(_ownership(desired, observed)) if keeps else ())
@@ -165,7 +161,6 @@ def _is_outdated(observed: Observed, inputs: Inputs) -> bool:
 
 
 def _on_pods(statefulset: Json | None, annotation: str) -> object:
-    """Return an annotation of the StatefulSet's pod template."""
     return dig(statefulset, "spec", "template", "metadata", "annotations", annotation)
 
 
@@ -176,10 +171,7 @@ def _goes(claim: ClaimView, observed: Observed) -> bool:
 
 
 def _size(desired: Desired, view: Quorum | None) -> int:
-    """Return the number of members needed now.
-
-    It exceeds the spec when the only voter must be removed, because a second voter is added only with a third.
-    """
+    """Return the members needed now: 3 or more to remove a sole voter, as a second is added only with a third."""
     wanted = desired.cluster.spec.replicas
     if view is not None and view.voters == {view.leader} and _ordinal(desired, view.leader) >= wanted:
         return max(wanted, 3)
@@ -241,7 +233,6 @@ def _live(observed: Observed, manifest: Json) -> Json | None:
 
 
 def _differs(manifest: Json, observed: Observed) -> bool:
-    """Return whether applying the manifest would change the live object."""
     live = _live(observed, manifest)
     if live is None:
         return True
@@ -275,7 +266,6 @@ def is_ours(desired: Desired, live: Json | None) -> bool:
 
 
 def _owner(live: Json | None) -> Json | None:
-    """Return the ownerReference of an object's controller."""
     owners = dig(live, "metadata", "ownerReferences")
     return next((owner for owner in owners if owner.get("controller")), None) if isinstance(owners, list) else None
 
@@ -321,7 +311,6 @@ def _powerless(desired: Desired, observed: Observed, strangers: list[Json]) -> I
 
 
 def _unwanted(desired: Desired, observed: Observed, manifests: list[Json]) -> Iterator[Action]:
-    """Delete optional objects that the spec no longer asks for."""
     wanted = set(map(key_of, manifests))
     optional = {
         "PodMonitor": f"{monitoring.GROUP}/v1",
@@ -442,34 +431,20 @@ def _source(
         yield SetSource(changes)
     wanted, present = endpoints(desired), view.node.source.configured
     source = desired.cluster.spec.source
-    if source.fails_over and set(present) <= {*wanted, *addresses(source.failover.candidates)}:
+    if source.fails_over and set(present) <= {*wanted, *map(address, source.failover.candidates)}:
         return  # with failover, the cluster decides which of them is the source
     if present != wanted:
         yield SwitchSource(wanted)
 
 
 def endpoints(desired: Desired) -> tuple[str, ...]:
-    """Return ``spec.source.endpoints`` in the node's format."""
-    return addresses(desired.cluster.spec.source.endpoints)
-
-
-def addresses(servers: Iterable[Endpoint]) -> tuple[str, ...]:
-    """Format servers as the node does."""
-    return tuple(f"[{one.host}]:{one.port}" if ":" in one.host else f"{one.host}:{one.port}" for one in servers)
+    return tuple(map(address, desired.cluster.spec.source.endpoints))
 
 
 def _steps(
-    desired: Desired,
-    observed: Observed,
-    view: Quorum | None,
-    statefulset: Json,
-    applied: list[Apply],
-    *,
-    held: bool,
+    desired: Desired, observed: Observed, view: Quorum | None, statefulset: Json, applied: list[Apply], *, held: bool
 ) -> Iterator[Step]:
-    """Yield the due steps, most urgent first. Only the first is taken.
-    `statefulset` is the desired manifest. With `held`, pods restart only for spec changes.
-    """
+    """Yield the due steps for the desired `statefulset`, most urgent first. `held`: restart only for spec changes."""
     changing = [change for change in applied if change.kind == "StatefulSet"]
     if changing:
         yield Step("the StatefulSet is being updated")
@@ -631,9 +606,7 @@ def _catching_up(desired: Desired, view: Quorum) -> Iterator[Step]:
 
 
 def _shrinking(desired: Desired, view: Quorum, present: int) -> Iterator[Step]:
-    """Remove surplus members one at a time, and then their pods. Disconnected members and those whose volumes will not
-    last go first.
-    """
+    """Remove surplus members one at a time, then their pods. Disconnected ones and doomed volumes go first."""
     wanted = _size(desired, view)
     extra = sorted(
         (name for name in view.names if _ordinal(desired, name) >= wanted),

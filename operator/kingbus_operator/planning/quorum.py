@@ -14,14 +14,11 @@ from kingbus_operator.planning.volume_ownership import strangers
 
 @dataclass(frozen=True, slots=True)
 class Quorum:
-    """The cluster as its leader sees it."""
-
     leader: str
     term: int
     node: NodeView
     members: tuple[MemberView, ...]
-    fleeting: frozenset[str] = frozenset()
-    """Members whose volumes are lost, or will not outlive their pods."""
+    fleeting: frozenset[str] = frozenset()  # members whose volumes are lost, or will not outlive their pods
 
     @property
     def names(self) -> frozenset[str]:
@@ -69,10 +66,7 @@ class Quorum:
 
 
 def quorum(observed: Observed) -> Quorum | None:
-    """Return the view of the leader with quorum contact and the highest term, or None if there is none.
-
-    Leaders of other clusters are ignored, whatever their term.
-    """
+    """Return the view of this cluster's leader with quorum contact and the highest term, or None if there is none."""
     others = strangers(observed)
     leading = [
         (pod, pod.node)

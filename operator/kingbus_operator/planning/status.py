@@ -40,8 +40,6 @@ _SECONDS: Final = {"s": 1, "m": 60, "h": 3600}
 
 @dataclass(frozen=True, slots=True)
 class Note:
-    """An Event."""
-
     type: str
     reason: str
     message: str
@@ -115,7 +113,6 @@ def failing(present: Json, generation: int, why: str, now: str) -> Json:
 
 
 def notes(before: Json, after: Json) -> list[Note]:
-    """Return Events for changed conditions and for a new leader."""
     told = []
     old = _by_type(before)
     for kind, condition in _by_type(after).items():
@@ -182,7 +179,6 @@ def _conditions(
 
 
 def _protected(desired: Desired, view: Quorum | None) -> Iterator[_Found]:
-    """Yield the condition Protected, if failover is enabled."""
     if not desired.cluster.spec.source.fails_over:
         return
     state, why = (None if view is None else view.node.protected) or (
@@ -234,7 +230,6 @@ def _routable(desired: Desired, observed: Observed) -> Iterator[_Found]:
 
 
 def _archived(desired: Desired, view: Quorum | None, now: str) -> Iterator[_Found]:
-    """Yield the condition Archived, if the spec has an archive."""
     wanted = desired.cluster.spec.archive
     if wanted is None:
         return
@@ -255,12 +250,10 @@ def _archived(desired: Desired, view: Quorum | None, now: str) -> Iterator[_Foun
 
 
 def _duration(text: str) -> timedelta:
-    """Parse ``archive.interval``."""
     return timedelta(seconds=sum(int(number) * _SECONDS[unit] for number, unit in re.findall(r"(\d+)([smh])", text)))
 
 
 def _ready(observed: Observed) -> int:
-    """Count the ready pods that belong to this cluster."""
     return len({pod.name for pod in observed.pods if pod.ready} - strangers(observed).keys())
 
 

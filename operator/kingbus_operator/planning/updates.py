@@ -52,9 +52,7 @@ def why_not_now(desired: Desired, observed: Observed) -> str | None:
 
 
 def as_before(manifest: Json, observed: Observed, cluster: str) -> Json:
-    """Return the StatefulSet with its live pod template, unless the spec has changed it. The cluster id, `cluster`, is
-    set in either case.
-    """
+    """Return the StatefulSet with its live pod template, unless the spec changed it. Always set the `cluster` id."""
     present, wanted = dig(observed.statefulset, "spec", "template"), dig(manifest, "spec", "template")
     spec = manifest["spec"]
     assert isinstance(spec, dict)

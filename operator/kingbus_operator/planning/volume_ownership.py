@@ -175,9 +175,7 @@ def remains(observed: Observed) -> Remains | None:
 
 
 def needed(observed: Observed) -> list[ClaimView]:
-    """Return the unreachable volumes that a leaderless cluster needs, either to elect a leader or to prove that its
-    quorum is lost.
-    """
+    """Return the unreachable volumes that a leaderless cluster needs to elect a leader or prove its quorum lost."""
     own = own_cluster(observed)
     if not own or is_new(observed) or chosen(observed) is not None or remains(observed) is not None:
         return []

@@ -155,7 +155,6 @@ class Actor:
         return Names(self._cluster.name, self._cluster.namespace).address(pod)
 
     def _target(self, pod: str | None = None) -> Target:
-        """Return the admin API of a pod, by default that of the leader."""
         target = self._targets.get(pod or self._leader or "")
         if target is None:
             raise NodeError(f"there is no {'leader' if pod is None else f'pod {pod}'} to send the command to")

@@ -39,8 +39,7 @@ class Applied:
     _wanted: dict[ObjectKey, Json] = field(default_factory=dict, repr=False)
     _undone: dict[ObjectKey, Problem] = field(default_factory=dict)
     """For each object, the fields that were last reverted, and by which manager."""
-    _added: set[ObjectKey] = field(default_factory=set)
-    """Objects to which other managers have added fields."""
+    _added: set[ObjectKey] = field(default_factory=set)  # objects to which other managers have added fields
 
     def noting(self, now: datetime) -> Callable[[Json, Json], Note | None]:
         """Return a callback that records an apply and its response, and returns an Event for each new mutation."""
@@ -75,9 +74,7 @@ class Applied:
                 yield Apply(as_seen(self._wanted[key], live))
 
     def without_contested(self, made: Plan, observed: Observed, now: datetime) -> Plan:
-        """Report objects that keep being reverted, and apply them only once a minute. While the StatefulSet is held
-        back, its ConfigMap is too.
-        """
+        """Report objects that keep being reverted, and apply them once a minute. A StatefulSet delays its ConfigMap."""
         left = []
         for action in made.actions:
             if isinstance(action, Apply) and (key := key_of(action.manifest)) in self._times:
@@ -120,7 +117,6 @@ def _lasting(manifest: Json, answer: Json) -> Differences:
 
 
 def _is_others(path: str, live: Json) -> bool:
-    """Return whether managedFields shows another manager at this path."""
     fields = dig(live, "metadata", "managedFields")
     for entry in fields if isinstance(fields, list) else ():
         ours = dig(entry, "manager") == MANAGER and dig(entry, "operation") == "Apply"

@@ -19,10 +19,8 @@ from kingbus_operator.shell.metrics import Metrics
 log = logging.getLogger(__name__)
 
 PLACES = 64
-LONGEST = 5.0
-"""Seconds allowed from accepting a connection to the end of the response."""
-LARGEST = 8 * 1024
-"""Maximum size of a request's headers, in bytes."""
+LONGEST = 5.0  # seconds allowed from accepting a connection to the end of the response
+LARGEST = 8 * 1024  # maximum size of a request's headers, in bytes
 
 
 class Health:

@@ -80,7 +80,6 @@ class Lease:
             await self._release()
 
     async def attempt(self) -> None:
-        """Try once to acquire or renew the Lease."""
         began = self._monotonic()
         try:
             present = await self._api.get("Lease", self._namespace, NAME)

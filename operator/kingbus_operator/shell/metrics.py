@@ -10,8 +10,6 @@ PHASES = ("Pending", "Running", "Progressing", "Degraded", "Paused")
 
 
 class Metrics:
-    """The ``kingbus_operator_*`` metrics."""
-
     def __init__(self) -> None:
         self.registry = CollectorRegistry()
         self.reconcile_seconds = Histogram(
@@ -35,12 +33,10 @@ class Metrics:
         self._count()
 
     def seen(self, namespace: str, name: str, phase: str) -> None:
-        """Record a cluster's phase."""
         self._phases[namespace, name] = phase
         self._count()
 
     def forget(self, namespace: str, name: str) -> None:
-        """Stop counting a deleted cluster."""
         self._phases.pop((namespace, name), None)
         self._count()
 
@@ -55,5 +51,4 @@ class Metrics:
             self._clusters.labels(phase).set(counted[phase])
 
     def exposition(self) -> bytes:
-        """Render the metrics in Prometheus' text format."""
         return generate_latest(self.registry)

@@ -31,15 +31,7 @@ from kingbus_operator.kube.client import Api, ApiError
 from kingbus_operator.kube.nodes import NodeError, Nodes, Target
 from kingbus_operator.kube.resources import OPTIONAL
 from kingbus_operator.planning.actions import Problem
-from kingbus_operator.planning.observed import (
-    ClaimView,
-    ObjectKey,
-    Observed,
-    PodView,
-    dig,
-    of_node,
-    ordinal_in,
-)
+from kingbus_operator.planning.observed import ClaimView, ObjectKey, Observed, PodView, dig, of_node, ordinal_in
 from kingbus_operator.shell.source_services import source_services
 
 _STUCK = frozenset(
@@ -67,8 +59,7 @@ class Sight:
     observed: Observed
     certificates: Certificates | None
     token: str | None = field(repr=False)
-    targets: Mapping[str, Target]
-    """Admin APIs by pod."""
+    targets: Mapping[str, Target]  # Admin APIs by pod
 
 
 async def observe(
@@ -138,9 +129,7 @@ def _keys(cluster: Cluster, kinds: frozenset[str]) -> Iterable[ObjectKey]:
 async def _get(
     api: Api, namespace: str, kind: str, name: str, away: dict[str, Problem]
 ) -> tuple[ObjectKey, Json | None]:
-    """Read an object. If the API server fails on an optional kind, as when its conversion webhook is down, record that
-    in `away` and continue without it.
-    """
+    """Read an object. An optional kind that fails, as when its conversion webhook is down, is recorded in `away`."""
     try:
         return (kind, name), await api.get(kind, namespace, name)
     except ApiError as error:
@@ -152,7 +141,6 @@ async def _get(
 
 
 def values(secret: Json | None) -> dict[str, str]:
-    """Return a Secret's decoded data."""
     data = secret.get("data") if secret is not None else None
     if not isinstance(data, dict):
         return {}
@@ -177,7 +165,6 @@ async def _pod(
 
 
 def pod_view(body: Json, ordinal: int, now: datetime) -> PodView:
-    """Build the view of a Pod object."""
     conditions = dig(body, "status", "conditions")
     by_type = {dig(found, "type"): found for found in conditions} if isinstance(conditions, list) else {}
     ready = by_type.get("Ready")
@@ -218,14 +205,12 @@ def _stuck(body: Json, conditions: Mapping[object, object]) -> str | None:
 
 
 def _has_run(body: Json) -> bool:
-    """Return whether the container has ever started."""
     found = dig(body, "status", "containerStatuses")
     states = [of_node(found, key) for key in ("state", "lastState")]
     return any(dig(state, key) is not None for state in states for key in ("running", "terminated"))
 
 
 def _told(variables: object) -> str:
-    """Return the cluster id in a container's environment."""
     given = variables if isinstance(variables, list) else []
     return next((str(dig(one, "value")) for one in given if dig(one, "name") == CLUSTER_VARIABLE), "")
 
@@ -374,7 +359,6 @@ def _secret_problems(cluster: Cluster, named: Mapping[str, Mapping[str, str]], k
 
 
 def _query_as_problems(cluster: Cluster, named: Mapping[str, Mapping[str, str]]) -> dict[str, Problem]:
-    """Return, by user name, why that user's ``queryAs`` cannot be used."""
     source = cluster.spec.source
     secrets = {"failover admin": source.failover.admin_secret_ref, "replication": source.credentials_secret_ref}
     reserved = {named.get(ref.name, {}).get("username", "").strip(): role for role, ref in secrets.items() if ref}

@@ -22,14 +22,12 @@ from kingbus_operator.shell.reconcile import RESYNC, Fenced
 
 log = logging.getLogger(__name__)
 
-Key = tuple[str, str]
-"""Namespace and name."""
+Key = tuple[str, str]  # namespace and name
 
 FIRST_WAIT = 1.0
 LONGEST_WAIT = 60.0
 PLACES = 16
-SHARE = 4
-"""The worker slots that one namespace may use."""
+SHARE = 4  # worker slots that one namespace may use
 LATE = 12
 """The worker slots for clusters whose last reconciliation was slow, so that hung nodes do not block all others."""
 _LONG = 5.0

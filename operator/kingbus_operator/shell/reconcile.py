@@ -44,14 +44,12 @@ from kingbus_operator.shell.observe import observe
 log = logging.getLogger(__name__)
 
 STATUS_MANAGER = "kingbus-operator-status"
-SOON = 2.0
-"""Seconds until the next reconciliation while a change is in progress."""
+SOON = 2.0  # seconds until the next reconciliation while a change is in progress
 TROUBLED = 10.0
 """Seconds until the next reconciliation while there is a problem, which may clear without a watch event."""
 RESYNC = 15.0
 """Seconds until the next reconciliation of a converged cluster, which finds changes in Secrets and nodes."""
-_CALM = timedelta(seconds=60)
-"""The minimum interval between status writes that change only volatile values."""
+_CALM = timedelta(seconds=60)  # minimum interval between status writes that change only volatile values
 _OLD_CRD = (
     "the installed BinlogCluster CRD is older than the operator, and lacks status fields that bootstrap needs: apply "
     "the CRDs of this release first (docs/kubernetes.md, Upgrade)"
@@ -71,16 +69,12 @@ class Fenced(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """The operator's startup settings."""
-
     image: str
     instance: str
     cluster_domain: str = "cluster.local"
-    operator_class: str = ""
-    """The ``spec.operatorClass`` of the clusters that it manages."""
+    operator_class: str = ""  # ``spec.operatorClass`` of the clusters that it manages
     everywhere: str = EVERYWHERE
-    updates_at_once: int = 1
-    """How many clusters may be updated to a new operator release at the same time."""
+    updates_at_once: int = 1  # how many clusters may be updated to a new operator release at the same time
 
 
 @dataclass(slots=True)
@@ -91,12 +85,9 @@ class _Memory:
     told_of_crd: bool = False
     switch_refused: tuple[tuple[str, ...], Problem, datetime] | None = None
     applied: Applied = field(default_factory=Applied)
-    updated: datetime | None = None
-    """When the current operator update started."""
-    fails: datetime | None = None
-    """When the current run of failed reconciliations started."""
-    moved: tuple[object, datetime] | None = None
-    """The last progress marker, and when it last changed."""
+    updated: datetime | None = None  # when the current operator update started
+    fails: datetime | None = None  # when the current run of failed reconciliations started
+    moved: tuple[object, datetime] | None = None  # last progress marker, and when it last changed
 
 
 class Reconciler:
@@ -350,7 +341,6 @@ class Reconciler:
 
 
 def _with_standstill(made: Plan, observed: Observed, cluster: str, memory: _Memory, now: datetime) -> Plan:
-    """Add a problem to a plan that has made no progress for too long."""
     mark = moves(made, observed)
     if memory.moved is None or memory.moved[0] != mark:
         memory.moved = mark, now

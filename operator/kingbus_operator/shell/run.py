@@ -29,18 +29,13 @@ _RELIST = 60.0
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """The command-line options."""
-
     image: str
     identity: str
-    namespace: str
-    """The namespace of the operator and its Lease."""
-    namespaces: tuple[str, ...] = ()
-    """The namespaces to watch; empty for all."""
+    namespace: str  # namespace of the operator and its Lease
+    namespaces: tuple[str, ...] = ()  # namespaces to watch; empty for all
     port: int = 8081
     cluster_domain: str = "cluster.local"
     operator_class: str = ""
-    """See `Settings`."""
     everywhere: str = EVERYWHERE
     updates_at_once: int = 1
 

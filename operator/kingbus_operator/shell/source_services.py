@@ -12,8 +12,7 @@ from kingbus_operator.kube.client import Api, ApiError
 from kingbus_operator.planning.observed import SourceServiceView, dig
 
 _LABEL: Final = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
-_MOST_ALIASES: Final = 3
-"""How many ExternalName Services are followed: they may form a loop."""
+_MOST_ALIASES: Final = 3  # how many ExternalName Services are followed: they may form a loop
 
 
 async def source_services(api: Api, cluster: Cluster, domain: str) -> list[SourceServiceView]:

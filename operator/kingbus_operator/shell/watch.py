@@ -39,7 +39,6 @@ class _Connection(kopf.ConnectionInfo):
 
 
 def registry_for(queue: Queue, configuration: Configuration) -> kopf.OperatorRegistry:
-    """Build the registry of kopf handlers."""
     registry = kopf.OperatorRegistry()
 
     @kopf.on.login(registry=registry)
