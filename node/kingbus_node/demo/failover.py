@@ -90,7 +90,6 @@ class _Demo:
         self._console.print(Text(f"{time.monotonic() - self._begun:6.1f} s  {text}", style=style), soft_wrap=True)
 
     def _promoted(self) -> bool:
-        """Request the promotion and return whether it succeeded."""
         return self._managed.order("/v1/source/promote", {})[0] == 200
 
     def _back(self, name: str) -> str:

@@ -27,7 +27,6 @@ class ReservedPort:
     """A TCP port on 127.0.0.1, below the ephemeral range, that is reserved for the lifetime of this object."""
 
     def __init__(self) -> None:
-        """Reserve a port. Raises NoFreePort if none is found."""
         for _ in range(_TRIES):
             number = random.choice(_RANGE)
             probe = socket.socket()

@@ -143,11 +143,9 @@ class _Demo:
         return self._compare()
 
     def _progress(self, text: str) -> None:
-        """Print a start-up step."""
         self._console.print(Text(text, style="dim"), soft_wrap=True)
 
     def _leads_at(self) -> tuple[str, int] | None:
-        """Return the leader's host and port, or None."""
         leader = self._cluster.leader()
         return None if leader is None else (leader.place.host, leader.port)
 

@@ -32,8 +32,6 @@ class Party:
 
 @dataclass(frozen=True, slots=True)
 class Moment:
-    """A snapshot of the demo's progress."""
-
     elapsed: float
     seconds: float
     rows: int
@@ -53,7 +51,6 @@ class View:
         self._console = console
         self._title = title
         self._live: Live | None = None
-        self._events: list[str] = []
         self._printed = 0.0
 
     @contextmanager
@@ -67,11 +64,9 @@ class View:
         self._live = None
 
     def event(self, text: str, style: str = "bold") -> None:
-        """Print a one-time event."""
         self._console.print(Text(text, style=style), soft_wrap=True)
 
     def show(self, moment: Moment) -> None:
-        """Display the current state."""
         if self._live is not None:
             self._live.update(self._table(moment), refresh=True)
         elif time.monotonic() - self._printed >= _LINE_SECONDS:

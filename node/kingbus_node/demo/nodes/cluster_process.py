@@ -6,7 +6,6 @@ from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
-from types import TracebackType
 from typing import Self
 
 from kingbus_node.demo.nodes.node_process import LOOPBACK, Listening, NodeProcess, Place, Settings
@@ -29,10 +28,7 @@ class NodeState:
 
 
 class ClusterProcess:
-    """Nodes that replicate from ``source`` as one cluster. As a context manager, it starts and finally kills them.
-
-    ``nodes`` is ordered by name: node-1, node-2, ...
-    """
+    """Nodes node-1, node-2, ... that replicate from ``source``. As a context manager, it starts and kills them."""
 
     def __init__(
         self,
@@ -43,7 +39,7 @@ class ClusterProcess:
         settings: Settings | None = None,
         places: Sequence[Place] = (),
     ) -> None:
-        """``folder`` need not exist. ``settings`` apply to all nodes. ``places``: one per node, default loopback."""
+        """``settings`` apply to all nodes. ``places`` has one item per node; the default is loopback."""
         self.nodes = [
             NodeProcess(source, folder / (name := f"node-{number}"), name=name, settings=settings, place=place)
             for number, place in enumerate(places or [LOOPBACK] * size, 1)
@@ -60,7 +56,6 @@ class ClusterProcess:
 
     @property
     def running(self) -> list[NodeProcess]:
-        """The nodes whose processes are running."""
         return [node for node in self.nodes if node.running]
 
     def start(self, timeout: float = 90.0, *, ready: bool = True) -> Self:
@@ -118,7 +113,6 @@ class ClusterProcess:
         )
 
     def followers(self, leader: NodeProcess) -> list[NodeProcess]:
-        """Return the running nodes other than ``leader``."""
         return [node for node in self.running if node is not leader]
 
     def check(self) -> None:
@@ -141,9 +135,7 @@ class ClusterProcess:
     def __enter__(self) -> Self:
         return self.start()
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.kill()
 
 

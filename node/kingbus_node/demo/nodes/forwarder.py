@@ -43,7 +43,6 @@ class Forwarder:
         self.cut()
 
     def cut(self) -> None:
-        """Close all open connections."""
         with self._lock:
             for connection in self._open:
                 _shut(connection)

@@ -12,7 +12,6 @@ import urllib.request
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from types import TracebackType
 from typing import Protocol, Self
 
 import yaml
@@ -92,10 +91,8 @@ class NodeFailed(Exception):
 class NodeProcess:
     """A node that replicates from ``source``. As a context manager, it starts and finally kills the node.
 
-    Its ports stay the same across restarts, as they would on its own host. Replicas log in as ``REPLICATION_USER``, as
-    they would on the source.
-
-    With ``alone``, the node opens no Raft port and bootstraps a cluster by itself.
+    Its ports stay the same across restarts. Replicas log in as ``REPLICATION_USER``, as they would on the source. With
+    ``alone``, the node opens no Raft port and bootstraps a cluster by itself.
     """
 
     def __init__(
@@ -107,7 +104,6 @@ class NodeProcess:
         settings: Settings | None = None,
         place: Place = LOOPBACK,
     ) -> None:
-        """``folder`` need not exist."""
         self.name = name
         self.folder = folder
         self._reserved = ReservedPort(), ReservedPort(), ReservedPort()
@@ -135,7 +131,6 @@ class NodeProcess:
 
     @property
     def data(self) -> Path:
-        """The node's data directory."""
         return self.folder / "data"
 
     @property
@@ -155,7 +150,6 @@ class NodeProcess:
             raise NodeFailed(f"{self!r} exited with code {code}. The end of its log:\n{self.log_tail()}")
 
     def log_tail(self) -> str:
-        """Return the end of the node's log."""
         if not self.log.is_file():
             return "(nothing)"
         return self.log.read_bytes()[-_TAIL_BYTES:].decode(errors="replace")
@@ -285,7 +279,6 @@ class NodeProcess:
         os.killpg(self.pid, signal.SIGSTOP)
 
     def pause_core(self) -> None:
-        """Send SIGSTOP to the core process only."""
         os.kill(self.pid, signal.SIGSTOP)
 
     def resume(self) -> None:
@@ -317,9 +310,7 @@ class NodeProcess:
     def __enter__(self) -> Self:
         return self.start()
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.kill()
 
     def _probe(self, path: str) -> int | None:

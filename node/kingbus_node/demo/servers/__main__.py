@@ -5,11 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Sequence
 
-from kingbus_node.demo.servers.releases import (
-    RELEASES,
-    ServerMissing,
-    ensure,
-)
+from kingbus_node.demo.servers.releases import RELEASES, ServerMissing, ensure
 
 
 def _say(text: str) -> None:

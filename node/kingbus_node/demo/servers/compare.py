@@ -62,19 +62,13 @@ def _row_differences(table: str, columns: tuple[str, ...], left: Server, right: 
     """Describe the first few rows that differ, by their first column (usually the key)."""
     statement = f"SELECT `{columns[0]}`, {_row_hash(columns)} FROM {_quoted(table)}"
     a, b = left.sql(statement), right.sql(statement)
-    only_a, only_b = set(a) - set(b), set(b) - set(a)
-    shown = {
-        repr(server): sorted(str(row[0])[:40] for row in rows)[:_SHOWN]
-        for server, rows in ((left, only_a), (right, only_b))
-    }
+    unique = (left, set(a) - set(b)), (right, set(b) - set(a))
+    shown = {repr(server): sorted(str(row[0])[:40] for row in rows)[:_SHOWN] for server, rows in unique}
     return f"{table} has {len(a)} rows on {left!r}, {len(b)} on {right!r}; rows found on one side only: {shown}"
 
 
 def _row_hash(columns: tuple[str, ...] | list[str]) -> str:
-    """Return SQL for a row's SHA-256 in hexadecimal (MySQL 9.6 and newer have no SHA1).
-
-    NULL differs from every value, and JSON is compared as text.
-    """
+    """Return SQL for a row's SHA-256 (MySQL 9.6 has no SHA1). NULL differs from any value; JSON counts as text."""
     parts = ", ".join(f"IFNULL(SHA2(CONCAT(`{name}`), 256), '-')" for name in columns)
     return f"SHA2(CONCAT_WS(',', {parts}), 256)"
 

@@ -1,7 +1,4 @@
-"""Unpack conda-forge packages into a directory, using py-rattler (a test dependency).
-
-The packages are relocatable, and need only the C library from the system.
-"""
+"""Unpacks conda-forge packages, which need only the system's C library, using py-rattler (a test dependency)."""
 
 from __future__ import annotations
 
@@ -21,10 +18,9 @@ _AS_OF = datetime(2024, 9, 1, tzinfo=UTC)
 
 
 def unpack(packages: Sequence[str], root: Path, progress: Progress, as_of: datetime = _AS_OF) -> None:
-    """Unpack `packages`, such as `mysql-server ==8.0.33`, and their dependencies into the directory `root`.
+    """Unpack `packages`, such as `mysql-server ==8.0.33`, and their dependencies into `root`. Raises PackageError.
 
     Packages newer than `as_of` are ignored. Temporary files go to `<root>.conda`, which is removed afterwards.
-    Raises PackageError.
     """
     try:
         import rattler

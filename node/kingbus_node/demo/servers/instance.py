@@ -18,7 +18,6 @@ import tempfile
 from collections.abc import Mapping, Sequence
 from contextlib import closing
 from pathlib import Path
-from types import TracebackType
 from typing import Self
 
 import pymysql
@@ -178,7 +177,6 @@ class Server:
         return self._process is not None and self._process.poll() is None
 
     def log_tail(self) -> str:
-        """Return the end of the error log."""
         return _tail(self.error_log)
 
     def start(self, timeout: float = 90.0) -> Self:
@@ -255,9 +253,7 @@ class Server:
     def __enter__(self) -> Self:
         return self.start()
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.kill()
 
     def connect(self, *, user: str = "root", password: str = "", database: str | None = None) -> Connection[Cursor]:
@@ -320,13 +316,9 @@ def data_template(binaries: ServerBinaries) -> Path:
         if not template.is_dir():
             with tempfile.TemporaryDirectory(dir=binaries.folder, prefix="initialising-") as work:
                 data = Path(work) / "data"
-                (_initialise_mysql if binaries.flavor is Flavor.MYSQL else _initialise_mariadb)(
-                    binaries, Path(work), data
-                )
-                for leftover in (
-                    "auto.cnf",
-                    "binlog.index",
-                ):  # auto.cnf holds the server UUID, which each instance must generate
+                initialise = _initialise_mysql if binaries.flavor is Flavor.MYSQL else _initialise_mariadb
+                initialise(binaries, Path(work), data)
+                for leftover in ("auto.cnf", "binlog.index"):  # auto.cnf: each instance must generate its own UUID
                     (data / leftover).unlink(missing_ok=True)
                 data.rename(template)
     return template

@@ -129,6 +129,5 @@ class Managed:
         return None if source is None else ("127.0.0.1", source.port)
 
     def _reader(self) -> tuple[str, int] | None:
-        return next(
-            ((node.place.host, node.port) for node in self.cluster.running if node.answers("/readyz") == 200), None
-        )
+        ready = (node for node in self.cluster.running if node.answers("/readyz") == 200)
+        return next(((node.place.host, node.port) for node in ready), None)

@@ -110,11 +110,8 @@ def debian_mirrors(sources: Iterable[AptSource]) -> list[AptSource]:
     ranked: dict[str, tuple[int, AptSource]] = {}
     for source in sources:
         uri = source.uri.rstrip("/")
-        if (
-            uri.startswith("cdrom:")
-            or "main" not in source.components
-            or not any(map(_DEBIAN_SUITE.match, source.suites))
-        ):
+        has_debian_suite = any(map(_DEBIAN_SUITE.match, source.suites))
+        if uri.startswith("cdrom:") or "main" not in source.components or not has_debian_suite:
             continue
         rank = -2 * ("debian-archive" in source.signed_by) - uri.endswith("/debian")
         if uri not in ranked or rank < ranked[uri][0]:
@@ -126,14 +123,10 @@ def system_mirrors(root: Path = Path("/etc/apt"), environ: Mapping[str, str] = o
     """Return the Debian mirrors to try: KINGBUS_DEBIAN_MIRROR if set, otherwise those in the apt configuration."""
     if chosen := environ.get(MIRROR_VARIABLE):
         return [AptSource(uri=chosen, suites=(), components=("main",))]
-    files = [root / "sources.list", *sorted((root / "sources.list.d").glob("*.list"))]
-    files += sorted((root / "sources.list.d").glob("*.sources"))
-    return debian_mirrors(
-        source
-        for file in files
-        if file.is_file()
-        for source in parse_sources(file.name, file.read_text(errors="replace"))
-    )
+    parts = root / "sources.list.d"
+    files = [root / "sources.list", *sorted(parts.glob("*.list")), *sorted(parts.glob("*.sources"))]
+    parsed = (parse_sources(file.name, file.read_text(errors="replace")) for file in files if file.is_file())
+    return debian_mirrors(source for sources in parsed for source in sources)
 
 
 def unpack(suite: str, packages: Sequence[str], bare: Sequence[str], root: Path, progress: Progress) -> None:

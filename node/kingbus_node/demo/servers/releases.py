@@ -122,13 +122,9 @@ def locked(path: Path) -> Iterator[None]:
         yield
 
 
-def ensure(name: str, progress: Progress | None = None) -> ServerBinaries:
-    """Return the programs of the server `name` (a key of RELEASES), downloading them if needed.
-
-    Raises ServerMissing if the server is not cached, cannot be downloaded, and is not on PATH.
-    """
+def ensure(name: str, progress: Progress = lambda _text: None) -> ServerBinaries:
+    """Return the programs of the release `name`: cached, downloaded, or else from PATH. Raises ServerMissing."""
     release = RELEASES[name]
-    progress = progress or _quiet
     folder = cache_folder() / name
     with locked(folder.with_name(name + ".lock")):
         if not _complete(folder):
@@ -194,11 +190,8 @@ def _of_debian(root: Path, name: str) -> tuple[str, str]:
     )
     if program is None or loader is None:
         raise PackageError(f"cannot find {name} or the dynamic loader in the unpacked packages: {root}")
-    libraries = [
-        root / "usr/lib" / loader.parent.name,
-        root / "lib" / loader.parent.name,
-        root / "usr/lib/mysql/private",
-    ]
+    triplet = loader.parent.name
+    libraries = [root / "usr/lib" / triplet, root / "lib" / triplet, root / "usr/lib/mysql/private"]
     path = ":".join(str(folder) for folder in libraries if folder.is_dir())
     share = f"{root}/usr/share/mysql"
     return f"{loader} --argv0 {program} --library-path {path} {program}", (
@@ -255,13 +248,13 @@ def _describe(release: Release, folder: Path) -> ServerBinaries:
         server=scripts / server,
         binlog=scripts / binlog,
         dump=scripts / dump,
-        bootstrap_sql=_bootstrap_sql(folder / "root" / "usr") if release.flavor is Flavor.MARIADB else None,
+        bootstrap_sql=_bootstrap_sql(release, folder / "root" / "usr"),
     )
 
 
-def _bootstrap_sql(prefix: Path) -> Path | None:
+def _bootstrap_sql(release: Release, prefix: Path) -> Path | None:
     found = _find(prefix, "share/mysql/m*_system_tables.sql", "share/mariadb/m*_system_tables.sql")
-    return found.parent if found else None
+    return found.parent if found and release.flavor is Flavor.MARIADB else None
 
 
 def _from_path(release: Release, reason: PackageError, progress: Progress) -> ServerBinaries:
@@ -289,11 +282,5 @@ def _from_path(release: Release, reason: PackageError, progress: Progress) -> Se
         server=Path(server),
         binlog=Path(binlog),
         dump=Path(dump),
-        bootstrap_sql=_bootstrap_sql(Path(server).resolve().parent.parent)
-        if release.flavor is Flavor.MARIADB
-        else None,
+        bootstrap_sql=_bootstrap_sql(release, Path(server).resolve().parent.parent),
     )
-
-
-def _quiet(text: str) -> None:
-    del text

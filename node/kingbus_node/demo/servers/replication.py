@@ -143,10 +143,7 @@ def _sequence_numbers(position: str) -> dict[str, int]:
 
 
 def wait_caught_up(source: Server, replica: Server, timeout: float = 120.0) -> None:
-    """Wait until the replica has executed everything that the source has written so far.
-
-    Raises ReplicationBroken as soon as the replica stops with an error, or Timeout.
-    """
+    """Wait until the replica has all that the source has written so far. Raises ReplicationBroken or Timeout."""
     target = executed(source)
 
     def reached() -> bool:

@@ -57,10 +57,8 @@ class Ledger:
 
     @staticmethod
     def create(source: Server) -> None:
-        """Create the table on the source."""
         source.sql(
-            "CREATE DATABASE ledger",
-            f"CREATE TABLE {TABLE} (list INT, entry BIGINT, PRIMARY KEY (list, entry))",
+            "CREATE DATABASE ledger", f"CREATE TABLE {TABLE} (list INT, entry BIGINT, PRIMARY KEY (list, entry))"
         )
 
     def __enter__(self) -> Ledger:

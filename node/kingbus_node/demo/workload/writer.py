@@ -62,7 +62,6 @@ class Workload:
             )
 
     def start(self) -> None:
-        """Start writing."""
         self._started = time.monotonic()
         self._running = self._executor.submit(self._run)
 
