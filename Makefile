@@ -1,17 +1,17 @@
-# `make` alone prints what there is. Everything runs in .venv, which is made on first use.
+# `make` without a target lists the targets. Everything runs in .venv, which is created on first use.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
 
 PY := .venv/bin/python
 SOURCES := $(wildcard node operator tests bench scripts/release)
-# Parallel test processes; more than there are cores, because tests also wait. 0 runs them in one, for a debugger.
+# Parallel test processes: more than the cores, because tests also wait. 0 runs all tests in one process, for a debugger.
 WORKERS := 4
 PYTEST = $(PY) -m pytest -n $(WORKERS) --dist worksteal
-# Whose threads stop at random in `make test-stumbling`: see tests/support/thread_jitter/sitecustomize.py.
+# Which threads `make test-stumbling` pauses at random: see tests/support/thread_jitter/sitecustomize.py.
 WHO := others
-# How many seeds `make soak` plays.
+# The number of seeds that `make soak` runs.
 SEEDS := 100000
-# Many images set this. Each of the thousands of processes that tests start would compile all of Kingbus anew.
+# Many container images set this, which would make every process that a test starts recompile all of Kingbus.
 unexport PYTHONDONTWRITEBYTECODE
 
 ##@ Getting started
@@ -29,7 +29,7 @@ venv: ## create .venv with the locked dependencies and an editable install
 	@scripts/venv
 
 .PHONY: servers
-servers: venv ## fetch MySQL and MariaDB into a cache folder outside the tree
+servers: venv ## fetch MySQL and MariaDB into a cache directory outside the tree
 	$(PY) -m kingbus_node.demo.servers
 
 .PHONY: programs
@@ -59,7 +59,7 @@ format: venv ## apply the fixes and formatting of ruff
 test-unit: venv ## the unit tests, which need no servers
 	$(PYTEST) --slice tests/unit $(ARGS)
 
-# Selected tests fetch what they need themselves.
+# With ARGS, `programs` is skipped: the selected tests fetch what they need.
 .PHONY: test
 test: venv servers $(if $(ARGS),,programs) ## every feature, on real servers; ARGS="tests/unit -k gtid" selects tests, WORKERS=0 runs one at a time
 	$(PYTEST) $(or $(ARGS),--slice)
@@ -84,15 +84,15 @@ test-clients: venv servers ## test every client, including those that must be bu
 
 .PHONY: test-pods
 test-pods: venv servers programs ## test the deployed operator with real nodes as pods (root only)
-	$(PY) -m pytest tests/kube/check_real_pods.py --timeout=1800 $(ARGS)
+	$(PY) -m pytest tests/kube/check_real_pods.py --on-request --timeout=1800 $(ARGS)
 
 .PHONY: test-image
 test-image: venv ## build the image with buildah and run it as Kubernetes would (root only)
-	$(PY) -m pytest tests/deploy/check_image.py --timeout=1800 $(ARGS)
+	$(PY) -m pytest tests/deploy/check_image.py --on-request --timeout=1800 $(ARGS)
 
 .PHONY: test-big
 test-big: venv servers ## send 1 GiB transactions and a file over 4 GiB through a cluster (needs 25 GB of disk)
-	$(PY) -m pytest -s tests/integration/check_big_transactions.py tests/integration/check_files_beyond_4_gib.py --timeout=3600 $(ARGS)
+	$(PY) -m pytest -s tests/integration/check_big_transactions.py tests/integration/check_files_beyond_4_gib.py --on-request --timeout=3600 $(ARGS)
 
 .PHONY: e2e
 e2e: venv servers ## test on a real Kubernetes: E2E_USE_KUBECONFIG=1, kind, or a local one (root); ARGS="-k drain"
@@ -132,7 +132,7 @@ archives: venv servers ## make uploads to an S3 server fail, and kill leaders me
 restores: venv servers ## restore to 50 random times and GTIDs, and compare with the source (ARGS="--flavor mariadb")
 	PYTHONPATH=tests $(PY) -m stress.restores $(ARGS)
 
-# How long `make differential` and `make hostile` go on.
+# The duration of `make differential` and `make hostile`.
 MINUTES := 10
 .PHONY: differential
 differential: venv servers ## send the same random dump requests to a source and a node (MINUTES=30 ARGS="--seed 7")

@@ -1,5 +1,5 @@
-"""Programs that people point at a source, pointed at a node: whether each reads what the source wrote.
+"""Replicas, drivers and CDC tools must read from a node what the source wrote.
 
-`programs` builds the ones that are not written in Python, `reading` runs them and compares what they have read with the
-source, `compatibility` notes what passed for docs/compatibility.md.
+`programs` builds the clients that are not written in Python, and `reading` runs them and compares their output with the
+source. `support.servers.compatibility` records the results for docs/compatibility.md.
 """

@@ -1,4 +1,4 @@
-"""Sources with a node each, which the tests of a module share."""
+"""Sources with one node each, shared by the tests of a module."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from kingbus_node.demo.servers.instance import Options
 Chains = Callable[[str], Chain]
 
 _OPTIONS: Options = {"binlog-row-metadata": "FULL"}
-"""Readers need the names of columns; python-mysql-replication insists on them."""
+"""Readers need column names; python-mysql-replication fails without them."""
 
 
 @pytest.fixture(scope="module")
 def chains(module_pool: Pool) -> Chains:
-    """The chain of a release, started when first asked for."""
+    """Return a function that gives the chain of a release, starting it on first use."""
     started: dict[str, Chain] = {}
 
     def chain(release: str) -> Chain:

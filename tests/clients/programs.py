@@ -1,7 +1,7 @@
-"""The reading programs: what they are made of, and how to make them.
+"""Builds the client programs that read binlogs.
 
-Go programs come from the Go module proxy (pinned by go.sum), Java ones from Maven Central (pinned by pom.xml); both are
-built once into ``$KINGBUS_CACHE/clients``, beside the servers, and again when their sources change.
+Go dependencies are pinned by go.sum, Java ones by pom.xml. Each program is built into ``$KINGBUS_CACHE/clients``, and
+rebuilt when its sources change.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ _HERE = Path(__file__).parent
 _BUILD_SECONDS = 1800
 
 Order = Mapping[str, str | int | bool]
-"""What a program is to read, see `reading`."""
+"""The input of a program: where to connect and what to read. See `reading`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Program:
-    """A program that reads a binary log: what people call it, its version, how it is started."""
+    """A program that reads a binlog, with its display name, version and command line."""
 
     name: str
     version: str
@@ -40,13 +40,13 @@ class Program:
 
 
 def python_mysql_replication() -> Program:
-    """julien-duponchelle/python-mysql-replication, the version that is installed."""
+    """Return the reader that uses the installed python-mysql-replication."""
     command = (sys.executable, str(_HERE / "python" / "reader.py"))
     return Program("python-mysql-replication", version("mysql-replication"), command, _json)
 
 
 def go_mysql(program: str) -> Program:
-    """go-mysql's `syncer` (replication.BinlogSyncer) or `canal`."""
+    """Return the reader that uses go-mysql's `syncer` (replication.BinlogSyncer) or `canal`."""
     folder = _built("go", _build_go)
     module = re.search(r"go-mysql (v\S+)", (_HERE / "go" / "go.mod").read_text())
     assert module is not None
@@ -55,14 +55,14 @@ def go_mysql(program: str) -> Program:
 
 
 def mysql_binlog_connector_java() -> Program:
-    """osheroff/mysql-binlog-connector-java, as Maxwell uses it."""
+    """Return the reader that uses osheroff/mysql-binlog-connector-java, as Maxwell does."""
     folder = _built("java/binlog", _build_java)
     found = _version_in_pom("binlog", r"<artifactId>mysql-binlog-connector-java</artifactId>\s*<version>([^<]+)<")
     return Program("mysql-binlog-connector-java", found, _java(folder, "kingbus.clients.BinlogReader"), _properties)
 
 
 def debezium() -> Program:
-    """Debezium's embedded engine with its MySQL connector."""
+    """Return the reader that uses Debezium's embedded engine with its MySQL connector."""
     folder = _built("java/debezium", _build_java)
     found = _version_in_pom("debezium", r"<debezium.version>([^<]+)<")
     return Program("Debezium MySQL connector", found, _java(folder, "kingbus.clients.DebeziumReader"), _properties)
@@ -103,7 +103,7 @@ def _properties(order: Order) -> str:
 
 
 def _built(project: str, build: Callable[[Path], None]) -> Path:
-    """The folder in which `project` was built from the sources as they are."""
+    """Return the build directory of `project`, building it if its sources have changed."""
     source = _HERE / project
     files = sorted(path for path in source.rglob("*") if path.is_file())
     digest = hashlib.sha256(b"".join(path.read_bytes() for path in files)).hexdigest()[:16]

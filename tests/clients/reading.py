@@ -1,9 +1,12 @@
-"""Has a program read what a source wrote, and compares.
+"""Runs a client program, and compares what it has read with the source.
 
-Each program gets an order (`program`'s own keys besides: host, port, user, password, flavor, server_id; by_gtid with
-gtids, or file and position; tls; until) and prints one JSON object a line: ``{"gtid": text}`` for each transaction,
-``{"table": name, "op": "insert" | "delete", "row": [text, …]}`` for each row of ``w.rows_`` (id, n, t) and ``w.blobs``
-(id, SHA-256 of b), an update being both, and ``{"end": true}`` once it has read the row whose t is `until`.
+A program gets its settings on stdin: host, port, user, password, flavor, server_id, tls and until; and either by_gtid
+and gtids, or file and position. It prints one JSON object per line:
+
+- ``{"gtid": text}`` for each transaction
+- ``{"table": name, "op": "insert" | "delete", "row": [text, …]}`` for each row of ``w.rows_`` (id, n, t) and
+  ``w.blobs`` (id, SHA-256 of b); an update is a delete and an insert
+- ``{"end": true}`` once it has read the row whose t is `until`
 """
 
 from __future__ import annotations
@@ -28,20 +31,20 @@ from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION
 from kingbus_node.demo.servers.replication import executed
 
 SECONDS = 240
-"""How long a program may take: a Java program on a busy machine takes its time to begin."""
+"""The timeout for a program. A JVM starts slowly on a busy machine."""
 
 Row = tuple[str | None, ...]
 
 
 @dataclass(slots=True)
 class Read:
-    """What a program has read: by table and key the rows as they ended up, and the GTIDs in order."""
+    """A program's output so far: the final rows by table and key, and the GTIDs in order."""
 
     tables: dict[str, dict[str | None, Row]] = field(default_factory=lambda: {"rows_": {}, "blobs": {}})
     gtids: list[str] = field(default_factory=list)
 
     def take(self, line: str) -> bool:
-        """One line of output; True for the last one."""
+        """Apply one line of output. Return True for the last line."""
         item = json.loads(line)
         if "end" in item:
             return True
@@ -59,11 +62,11 @@ _ERROR = re.compile(r"^(?:Caused by: |Exception in thread \S+ )?((?:\w+\.)*\w*(?
 
 
 class ReaderFailed(Exception):
-    """A program ended without having read the marker; the text is the end of what it said on standard error."""
+    """A program exited before reading the marker. The message is the end of its stderr."""
 
     @property
     def reason(self) -> str:
-        """The program's own words for it, in one line."""
+        """The program's own error message, in one line."""
         said = str(self).strip()
         found = _ERROR.findall(said)
         return str(found[-1]) if found else said.splitlines()[-1] if said else "it ended without a word"
@@ -71,7 +74,7 @@ class ReaderFailed(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Running:
-    """A program at work."""
+    """A running program."""
 
     process: subprocess.Popen[bytes]
     output: Path
@@ -79,7 +82,7 @@ class Running:
     read: Read
 
     def finish(self, seconds: float = SECONDS) -> Read:
-        """Wait until it has read the marker."""
+        """Wait until the program has read the marker, and return its output."""
         try:
             self.process.wait(seconds)
         except subprocess.TimeoutExpired:
@@ -90,13 +93,13 @@ class Running:
         return self.read
 
     def said(self) -> str:
-        """The end of its standard error."""
+        """Return the end of the program's stderr."""
         return self.errors.read_text(errors="replace")[-6000:]
 
 
 @contextmanager
 def reading(program: Program, order: Order, folder: Path, read: Read | None = None) -> Iterator[Running]:
-    """Start a program; it is ended with the block. `read`: what it had read before, when it goes on."""
+    """Run a program inside the context. To resume, pass the output of its previous run as `read`."""
     name = uuid4().hex[:8]
     output, errors = folder / f"{name}.out", folder / f"{name}.err"
     with output.open("wb") as out, errors.open("wb") as err:
@@ -112,7 +115,7 @@ def reading(program: Program, order: Order, folder: Path, read: Read | None = No
 
 
 def order(port: int, source: Server, until: str, **more: str | int | bool) -> Order:
-    """What is to be read from the server on `port`, up to the marker `until`; by default all, by file."""
+    """Return the settings to read from `port` up to the marker `until`; by default from the first file."""
     defaults: Order = {
         "host": "127.0.0.1",
         "port": port,
@@ -132,13 +135,13 @@ def order(port: int, source: Server, until: str, **more: str | int | bool) -> Or
 
 
 def mark(workload: Workload, marker: str) -> str:
-    """Write the row that ends a reading program; returns what the source has executed after it."""
+    """Write the row that makes a program exit, and return the source's executed GTID set."""
     workload.source.sql(f"INSERT INTO w.rows_ VALUES ({uuid4().int >> 65}, NULL, '{marker}', NULL)")
     return executed(workload.source)
 
 
 def assert_equal(source: Server, read: Read, *, gtids: bool = True) -> None:
-    """The tables are the source's; with `gtids` also: every GTID was read, once."""
+    """Assert that the tables equal the source's, and with `gtids` that each GTID was read exactly once."""
     for table, columns in (("rows_", "id, n, t"), ("blobs", "id, SHA2(b, 256)")):
         rows: list[Row] = [
             tuple(None if value is None else text(value) if isinstance(value, bytes) else str(value) for value in row)

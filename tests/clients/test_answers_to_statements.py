@@ -5,10 +5,10 @@ where it can be the same at all, the rows; and the errors by number and words.
 from __future__ import annotations
 
 from contextlib import closing
-from dataclasses import dataclass
 
 import pymysql
 import pytest
+from support.servers.responses import Told, tell
 
 from clients.conftest import Chains
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
@@ -245,30 +245,6 @@ LOGINS = {
     ),
 }
 """What drivers send after they have logged in. A column named ``own`` has a value that describes the server itself."""
-
-
-@dataclass(frozen=True, slots=True)
-class Told:
-    """An answer. columns: name, type, whether it may be NULL. error: number and text."""
-
-    columns: list[tuple[str, int, bool]]
-    rows: list[tuple[object, ...]]
-    error: str = ""
-
-
-def tell(port: int, user: str, password: str, statements: str) -> Told:
-    told = Told([], [])
-    with closing(connect(port, user=user, password=password)) as connection, connection.cursor() as cursor:
-        for statement in statements.split("; "):
-            try:
-                cursor.execute(statement)
-                rows = list(cursor.fetchall())
-            except pymysql.MySQLError as refused:
-                told = Told([], [], str(refused))
-            else:
-                columns = [(str(column[0]), int(column[1]), bool(column[6])) for column in cursor.description or ()]
-                told = Told(columns, rows)
-    return told
 
 
 def both(chains: Chains, release: str, statement: str) -> tuple[Told, Told]:

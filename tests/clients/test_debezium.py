@@ -7,12 +7,12 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from support.servers.cdc_workload import source_name, write
 from support.servers.compatibility import Note
 
 from clients.conftest import Chains
 from clients.programs import Order, debezium
 from clients.reading import assert_equal, mark, reading
-from clients.test_readers_of_change_data import source_name, write
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
 
 pytestmark = [pytest.mark.thorough, pytest.mark.timeout(600)]

@@ -16,9 +16,9 @@ from pymysql.cursors import Cursor
 from support.servers.chain import Chain
 from support.servers.fixtures import Pool
 from support.servers.raw import file_command
+from support.servers.responses import tell
 from support.servers.workload import Workload
 
-from clients.test_answers_to_statements import tell
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
 

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from support.servers.cdc_workload import source_name, write
 from support.servers.chain import Chain
 from support.servers.compatibility import OTHER_MYSQL, Limit, Note
 from support.servers.fixtures import Pool
@@ -23,10 +24,6 @@ RELEASES = ("mysql-8.4", "mariadb-10.11", "mariadb-11.8")
 NOTHING = "11111111-2222-3333-4444-555555555555:1"
 """A GTID that no source has: python-mysql-replication takes an empty set for "no GTIDs wanted"."""
 
-APART = ("xa", "compressed", "tagged", "compressed_events")
-"""Kinds of data that are tested apart. XA: the rows of a branch that is rolled back in the end are in the log, so no
-reader ends up with the source's. The others: not every reader can, and once a source has seen a tag it is in all files.
-"""
 
 READERS: dict[str, Callable[[], Program]] = {
     "python": python_mysql_replication,
@@ -41,19 +38,6 @@ every_reader = pytest.mark.parametrize(
 every_release = pytest.mark.parametrize(
     "release", [*RELEASES[:2], *(pytest.param(name, marks=pytest.mark.thorough) for name in RELEASES[2:]), *OTHER_MYSQL]
 )
-
-
-def write(chain: Chain) -> None:
-    """A round of all that every reader can read."""
-    for name, kind in chain.workload.kinds().items():
-        if name not in APART:
-            kind()
-
-
-def source_name(chain: Chain) -> str:
-    """The source as it is called in the table."""
-    version = chain.source.binaries.version
-    return ("MySQL " if chain.source.flavor is Flavor.MYSQL else "MariaDB ") + version.partition("-")[0]
 
 
 @every_release

@@ -1,3 +1,5 @@
+"""Fixtures for switchover and failover under load, on each release that Kingbus can manage."""
+
 from __future__ import annotations
 
 import pytest
@@ -19,7 +21,7 @@ def mysql(request):
 
 @pytest.fixture
 def begin(pool, tmp_path):
-    """Return a function that starts a protected stage, with the ledger's table."""
+    """Return a function that starts a test bed with a protected source and the ledger's table."""
     made = []
 
     def start(release, **arguments):

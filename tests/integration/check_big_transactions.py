@@ -13,7 +13,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.replication import wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
-pytestmark = pytest.mark.exec_nodes
+pytestmark = [pytest.mark.exec_nodes, pytest.mark.on_request]
 
 ROW = 8 << 20
 ROWS = 128

@@ -23,7 +23,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, connect, text
 from kingbus_node.demo.servers.replication import FilePosition, executed, replicate, wait_caught_up
 
-pytestmark = pytest.mark.exec_nodes
+pytestmark = [pytest.mark.exec_nodes, pytest.mark.on_request]
 
 ROW = 12 << 20
 BEFORE, ROWS = 80, 310

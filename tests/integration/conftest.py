@@ -1,4 +1,4 @@
-"""Chains of source and node for the integration tests, each of both flavours."""
+"""Fixtures for the integration tests: a source and a node of each flavour, a shell, and an S3 server."""
 
 from __future__ import annotations
 
@@ -17,25 +17,25 @@ from kingbus_node.binlog.constants import Flavor
 
 @pytest.fixture(params=list(Flavor), ids=str)
 def flavor(request: pytest.FixtureRequest) -> Flavor:
-    """Each test that asks for it runs for both."""
+    """Run the test once for each flavour."""
     return Flavor(request.param)
 
 
 @pytest.fixture(scope="module", params=list(Flavor), ids=str)
 def shared(request: pytest.FixtureRequest, module_pool: Pool) -> Chain:
-    """A source and a node of each flavour that the tests of a module share."""
+    """Return a source and a node that the tests of a module share, once for each flavour."""
     return Chain.start(module_pool, Flavor(request.param))
 
 
 @pytest.fixture
 def chain(pool: Pool, flavor: Flavor) -> Chain:
-    """A source and a node of each flavour for one test."""
+    """Return a source and a node for one test, once for each flavour."""
     return Chain.start(pool, flavor)
 
 
 @pytest.fixture
 def shell(request: pytest.FixtureRequest, pool: Pool, tmp_path: Path) -> Iterator[Shell]:
-    """With a MySQL as the source, or what a test's parameter says."""
+    """Yield a shell with a MySQL source, or with the flavour given as an indirect parameter."""
     source = pool.server(SOURCE[getattr(request, "param", Flavor.MYSQL)])
     source.sql(*statements("docs/quickstart.md", "## One node")[0])
     shell = Shell(tmp_path, source)
@@ -45,7 +45,7 @@ def shell(request: pytest.FixtureRequest, pool: Pool, tmp_path: Path) -> Iterato
 
 @pytest.fixture(scope="module")
 def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ObjectStore]:
-    """A real S3 server."""
+    """Yield a real S3 server."""
     store = ObjectStore(tmp_path_factory.mktemp("store")).start()
     yield store
     store.stop()

@@ -2,55 +2,23 @@
 
 from __future__ import annotations
 
-import errno
 import re
-import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.clusters.lab import Lab, Node, note, notes, soon, until
+from support.clusters.disk_faults import CALM, Disks
+from support.clusters.lab import Lab, note, notes, soon, until
 
 from kingbus_node.raft.errors import ConsensusFailedError
 from kingbus_node.raft.leadership import Leadership
-from kingbus_node.store import durable
-
-CALM = 6.0
-"""Election timeout: no leader but for the disks' sake, however busy the machine is."""
 
 
 @pytest.fixture
 def lab(tmp_path: Path) -> Iterator[Lab]:
     with Lab(tmp_path) as lab:
         yield lab
-
-
-class Disks:
-    """fdatasync of segments, which a test can make hang or fail for one node."""
-
-    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        self._real = durable.fdatasync
-        self._hanging: dict[Path, threading.Event] = {}
-        self._failing: set[Path] = set()
-        monkeypatch.setattr(durable, "fdatasync", self._sync)
-
-    def hang(self, node: Node) -> threading.Event:
-        """Until the event is set."""
-        event = self._hanging[node.directory] = threading.Event()
-        return event
-
-    def fail(self, node: Node) -> None:
-        self._failing.add(node.directory)
-
-    def _sync(self, fd: int) -> None:
-        path = Path(f"/proc/self/fd/{fd}").readlink()
-        if path.suffix == ".log":
-            if event := self._hanging.get(path.parent):
-                event.wait()
-            if path.parent in self._failing:
-                raise OSError(errno.EIO, "the disk is broken")
-        self._real(fd)
 
 
 @pytest.fixture

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import pytest
-from integration.test_runbook_source_moved import backup, from_backup
-from integration.test_the_source_moves import copy_of, kingbus
-from integration.test_what_no_binlog_tells import deleted, write_in
+from support.servers.backups import backup, from_backup
 from support.servers.chain import Chain
+from support.servers.domains import deleted, write_in
 from support.servers.fixtures import Pool
-from support.servers.switching import promote
+from support.servers.source_commands import kingbus
+from support.servers.switching import copy_of, promote
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import text

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import re
 
-from integration.test_the_source_moves import kingbus, wait_told
 from support.servers.chain import Chain
 from support.servers.fixtures import Pool
+from support.servers.source_commands import kingbus, wait_told
 from support.servers.switching import restart_receiver, restore, snapshot
 
 from kingbus_node.binlog.constants import Flavor

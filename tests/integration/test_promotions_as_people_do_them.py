@@ -9,10 +9,10 @@ import re
 import subprocess
 
 import pytest
-from integration.test_runbook_source_moved import GIVE_BACK, Runbook
-from integration.test_the_source_moves import kingbus
 from support.servers.chain import SOURCE, Chain
 from support.servers.fixtures import Pool
+from support.servers.runbook import GIVE_BACK, Runbook
+from support.servers.source_commands import kingbus
 from support.servers.switching import follow, promote, successor, word
 
 from kingbus_node.binlog.constants import Flavor

@@ -8,8 +8,6 @@ from __future__ import annotations
 import itertools
 import json
 import socket
-import subprocess
-import sys
 import urllib.request
 from pathlib import Path
 
@@ -18,7 +16,8 @@ from support.servers.chain import SOURCE, Chain
 from support.servers.compatibility import Reads
 from support.servers.fixtures import Pool
 from support.servers.ingest import Ingest
-from support.servers.switching import promote, purge
+from support.servers.source_commands import kingbus, told, wait_told
+from support.servers.switching import copy_of, promote, purge
 from support.servers.workload import Workload
 
 from kingbus_node.binlog.constants import Flavor
@@ -29,38 +28,6 @@ from kingbus_node.demo.waiting import wait_until
 from kingbus_node.source.names import comes_after
 from kingbus_node.source.reader import SourceState
 from kingbus_node.util.addresses import Address
-
-
-def copy_of(source: Server, pool: Pool) -> Server:
-    """A replica of the source, which writes a binlog of its own and has all that the source has by now."""
-    copy = pool.server(SOURCE[source.flavor])
-    replicate(copy, Upstream(source.port))
-    wait_caught_up(source, copy)
-    return copy
-
-
-def kingbus(node: NodeProcess, *arguments: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "kingbus_node.cli", "source", *arguments]
-    command += ["--admin", f"http://127.0.0.1:{node.admin_port}"]
-    return subprocess.run(command, capture_output=True, text=True, timeout=240, check=False)
-
-
-def told(node: NodeProcess) -> dict[str, object]:
-    """What the node says of its source."""
-    source = node.status()["source"]
-    assert isinstance(source, dict)
-    return source
-
-
-def wait_told(node: NodeProcess, **wanted: object) -> dict[str, object]:
-    """Wait until the node says that of its source."""
-    wait_until(
-        lambda: all(told(node)[key] == value for key, value in wanted.items()),
-        90,
-        f"the source to be {wanted}",
-        found=lambda: str(told(node)),
-    )
-    return told(node)
 
 
 def metrics(node: NodeProcess) -> str:

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Sequence
 
-import pymysql
 from support.servers.chain import SOURCE, Chain
+from support.servers.domains import deleted, write_in
 from support.servers.fixtures import Pool
 from support.servers.raw import Dump, dump, file_command, gtid_command
 from support.servers.switching import follow, promote, successor
@@ -14,7 +13,6 @@ from support.servers.switching import follow, promote, successor
 from kingbus_node.binlog.constants import HEADER_LENGTH, EventType, Flavor
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.demo.servers.instance import Server, text
 from kingbus_node.demo.servers.replication import Upstream, executed, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
@@ -61,20 +59,6 @@ def gtids_from(port: int, position: str) -> list[str]:
             sequence, domain = struct.unpack_from("<QI", event, HEADER_LENGTH)
             out.append(f"{domain}-{struct.unpack_from('<I', event, 5)[0]}-{sequence}")
     return out
-
-
-def write_in(server: Server, domain: int, statements: Sequence[str]) -> None:
-    server.sql(f"SET SESSION gtid_domain_id = {domain}", *statements)
-
-
-def deleted(source: Server, domain: int) -> bool:
-    """Whether the source has forgotten a domain; it refuses while a file has something of it."""
-    source.sql("FLUSH BINARY LOGS", f"PURGE BINARY LOGS TO '{source.binary_logs()[-1]}'")
-    try:
-        source.sql(f"FLUSH BINARY LOGS DELETE_DOMAIN_ID = ({domain})")
-    except pymysql.err.MySQLError:
-        return False
-    return f"{domain}-" not in text(source.value("SELECT @@gtid_binlog_state"))
 
 
 def test_a_domain_that_the_source_has_forgotten_does_not_come_again(pool: Pool) -> None:

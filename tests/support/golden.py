@@ -1,6 +1,6 @@
-"""Texts that are kept in files and made by the code: documentation, and what commands print.
+"""Golden files: generated documentation and expected command output.
 
-``make docs`` writes them all anew; otherwise a test that finds another text in the file fails, and shows what differs.
+``make docs`` rewrites them. Otherwise a test fails with a diff if a file is out of date.
 """
 
 from __future__ import annotations
@@ -10,11 +10,11 @@ import os
 from pathlib import Path
 
 WRITE = "KINGBUS_WRITE_GOLDEN"
-"""The environment variable that, if set, has the files written instead of compared."""
+"""The environment variable that makes tests write the files instead of comparing them."""
 
 
 def check(path: Path, text: str) -> None:
-    """`path` holds exactly `text`."""
+    """Assert that `path` contains exactly `text`."""
     if os.environ.get(WRITE):
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text, encoding="utf-8")

@@ -1,3 +1,3 @@
-"""Binlogs for the tests: events made to measure (`make`), and whole files that real servers wrote (`captured`)."""
+"""Binlogs for tests: synthetic events (`make`), and files that real servers wrote (`captured`)."""
 
 from __future__ import annotations

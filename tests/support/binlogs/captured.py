@@ -1,6 +1,6 @@
-"""Binlog files as real servers wrote them, small ones, and their events as a replica receives them.
+"""Small binlog files that real servers wrote, and their events as a replica receives them.
 
-What is in them, all with CRC32 except the files numbered 3:
+All files have CRC32 checksums, except those numbered 3. They contain:
 
 mysql-9.7.4-000001      DDL, InnoDB, MyISAM, savepoints, XA (committed, rolled back, one phase), CREATE TABLE ... AS
                         SELECT, statements (INTVAR, USER_VAR), compressed and empty transactions, tagged GTIDs
@@ -26,12 +26,12 @@ FILES = tuple((Flavor.MYSQL, name) for name in MYSQL) + tuple((Flavor.MARIADB, n
 
 
 def events(name: str) -> list[bytes]:
-    """The events of a file, in order."""
+    """Return the events of a captured file, in order."""
     return list(split_file((_DATA / name).read_bytes()))
 
 
 def split_file(data: bytes) -> Iterator[bytes]:
-    """The events of a binlog file's content."""
+    """Yield the events in the content of a binlog file."""
     assert data[:4] == b"\xfebin", data[:4]
     at = 4
     while at < len(data):
@@ -41,5 +41,5 @@ def split_file(data: bytes) -> Iterator[bytes]:
 
 
 def packets(name: str) -> bytearray:
-    """The events of a file as packets."""
+    """Return the events of a captured file as packets."""
     return bytearray(b"".join(packetize(event) for event in events(name)))

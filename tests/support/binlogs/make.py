@@ -1,4 +1,4 @@
-"""Events made to measure. All end in a CRC32 unless the maker is told otherwise."""
+"""Builds synthetic events. They end in a CRC32 unless `Maker.checksum` is off."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ GTID_FLAGS_STANDALONE = 1
 
 
 def varlen(value: int) -> bytes:
-    """An unsigned variable-length integer of MySQL's serialization library, of at most 56 bits."""
+    """Encode an unsigned integer of at most 56 bits in the variable-length format of MySQL's serialization library."""
     width = max(1, -(-value.bit_length() // 7))
     return (value << width | (1 << width - 1) - 1).to_bytes(width, "little")
 
 
 def signed_varlen(value: int) -> bytes:
-    """The same for a signed integer that is not negative, of any size."""
+    """Encode a non-negative signed integer of any size in that format."""
     doubled = value << 1
     if doubled.bit_length() > 56:
         return b"\xff" + doubled.to_bytes(8, "little")
@@ -38,7 +38,7 @@ def signed_varlen(value: int) -> bytes:
 
 @dataclass(frozen=True)
 class Maker:
-    """Makes events of one server."""
+    """A builder of one server's events."""
 
     server_id: int = 1
     checksum: bool = True
@@ -99,12 +99,12 @@ class Block:
 
 
 def stream(events: Iterable[bytes]) -> bytearray:
-    """Events as packets."""
+    """Return the events as packets."""
     return bytearray(b"".join(packetize(event) for event in events))
 
 
 def block(events: Iterable[bytes]) -> Block:
-    """Events as packets, scanned."""
+    """Return the events as packets, with their scanned headers."""
     data = stream(events)
     packets, end = packet_offsets(data, 0, len(data))
     assert end == len(data)
@@ -112,7 +112,7 @@ def block(events: Iterable[bytes]) -> Block:
 
 
 def blocks(events: list[bytes], cuts: Iterable[int]) -> list[Block]:
-    """The same events in several blocks, cut before the given indices."""
+    """Return the events as several blocks, split before the given indices."""
     edges = sorted({0, len(events), *(cut % (len(events) + 1) for cut in cuts)})
     return [block(events[low:high]) for low, high in pairwise(edges)]
 
@@ -122,5 +122,5 @@ def rows(values: Iterable[int]) -> np.ndarray[tuple[int], np.dtype[np.int64]]:
 
 
 def decode_executed(flavor: Flavor, data: bytes) -> ExecutedSet:
-    """The inverse of `ExecutedSet.encode`."""
+    """Decode the result of `ExecutedSet.encode`."""
     return MariadbState.decode(data) if flavor is Flavor.MARIADB else GtidSet.decode(data)

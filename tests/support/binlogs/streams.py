@@ -1,4 +1,4 @@
-"""Streams of events whose transactions are known because they were put together from them (for hypothesis)."""
+"""Hypothesis strategies for event streams whose transaction boundaries are known by construction."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ TAGS = ("", "", "", "red", "t_1")
 
 @dataclass
 class Stream:
-    """Events, and what is true of them."""
+    """Events, and the transactions that a scanner must find in them."""
 
     flavor: Flavor
     events: list[bytes] = field(default_factory=list)
     transactions: list[tuple[int, int]] = field(default_factory=list)
     """First and last event of each complete transaction."""
     deltas: list[ExecutedSet] = field(default_factory=list)
-    """The GTID of each, as a set; empty if it has none."""
+    """The GTID of each transaction as a set, which is empty for an anonymous one."""
     abandoned: list[tuple[int, int]] = field(default_factory=list)
     """First event of a transaction that its server never finished, and the file boundary after it."""
 
@@ -38,7 +38,7 @@ class Stream:
         self.events += events
 
     def safe(self) -> list[bool]:
-        """For each event whether no transaction is open after it."""
+        """Return for each event whether no transaction is open after it."""
         out = [True] * len(self.events)
         for first, last in self.transactions:
             out[first:last] = [False] * (last - first)
@@ -47,7 +47,7 @@ class Stream:
         return out
 
     def owners(self) -> list[int]:
-        """For each event the number of its complete transaction, or -1."""
+        """Return for each event the index of its complete transaction, or -1."""
         out = [-1] * len(self.events)
         for number, (first, last) in enumerate(self.transactions):
             out[first : last + 1] = [number] * (last + 1 - first)
@@ -124,7 +124,7 @@ MARIADB_BETWEEN = st.sampled_from([_T.HEARTBEAT, _T.BINLOG_CHECKPOINT, _T.GTID_L
 
 @st.composite
 def streams(draw: st.DrawFn, flavor: Flavor, max_size: int = 12) -> Stream:
-    """A stream of one flavor, which begins and ends between transactions."""
+    """Draw a stream that begins and ends between transactions."""
     stream = Stream(flavor)
     for _ in range(draw(st.integers(0, max_size))):
         kind = draw(st.integers(0, 9))
@@ -145,7 +145,7 @@ def streams(draw: st.DrawFn, flavor: Flavor, max_size: int = 12) -> Stream:
 
 
 def _between(kind: int) -> bytes:
-    if kind in (99, 200):  # a type of the future
+    if kind in (99, 200):  # an unknown event type
         return _rewritten(_MAKER.event(_T.HEARTBEAT, b"x" * 9), kind)
     return _MAKER.event(kind, b"\1\0\0")
 
@@ -165,7 +165,7 @@ def _boundaries(flavor: Flavor) -> list[bytes]:
 
 @st.composite
 def transactions(draw: st.DrawFn, flavor: Flavor) -> tuple[list[bytes], ExecutedSet]:
-    """One transaction, and its GTID as a set."""
+    """Draw one transaction, and its GTID as a set."""
     if flavor is Flavor.MARIADB:
         domain, server, sequence = (draw(st.integers(*limits)) for limits in ((0, 2), (1, 2), (1, 2**64 - 1)))
         state = MariadbState()
@@ -185,7 +185,7 @@ def transactions(draw: st.DrawFn, flavor: Flavor) -> tuple[list[bytes], Executed
 
 
 def executed(stream: Stream) -> ExecutedSet:
-    """What executing all complete transactions of the stream leaves."""
+    """Return the GTID set of the stream's complete transactions."""
     out = executed_set(stream.flavor)
     for delta in stream.deltas:
         out.apply_delta(delta.encode())

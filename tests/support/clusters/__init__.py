@@ -1,1 +1,1 @@
-"""Clusters for tests: several nodes of Raft on this machine, and a network between them that a test can break."""
+"""Raft clusters on this machine, with a network that tests can partition."""

@@ -1,4 +1,4 @@
-"""Certificates of a test's own, as a cluster's CA makes them."""
+"""A certificate authority for tests."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from kingbus_node.cluster.options import TlsFiles
 
 
 class Authority:
-    """A CA with its files in a directory; the one that ``kingbus certs`` has made there, if it has."""
+    """A CA with its files in a directory. It reuses one that ``kingbus certs`` has created there."""
 
     def __init__(self, directory: Path, name: str = "test CA") -> None:
         directory.mkdir(parents=True, exist_ok=True)
@@ -34,9 +34,7 @@ class Authority:
         self.ca.write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
 
     def issue(self, name: str, hosts: Sequence[str], purposes: Sequence[x509.ObjectIdentifier] = ()) -> TlsFiles:
-        """A certificate for these DNS names and IP addresses, in files named after `name`; without `purposes` it does
-        not say what it is for.
-        """
+        """Issue `name`.crt for these DNS names and IP addresses. `purposes` is its extended key usage, if any."""
         key = ec.generate_private_key(ec.SECP256R1())
         subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
         certificate = self._build(subject, key.public_key(), x509.BasicConstraints(False, None), hosts, purposes)

@@ -1,4 +1,4 @@
-"""Some nodes in this process, each with its log, its threads and its sockets, behind doors that a test can shut."""
+"""Raft nodes in the test's own process, with real logs, threads and sockets, on a network that can be partitioned."""
 
 from __future__ import annotations
 
@@ -22,16 +22,16 @@ from support.clusters.network import Network
 from support.clusters.together import belong_together
 
 PATIENCE = 120.0
-"""Seconds that anything may take on a machine that does much else."""
+"""Seconds to wait for any condition on a busy machine."""
 
 
 def soon() -> float:
-    """A deadline."""
+    """Return the deadline for a wait that starts now."""
     return time.monotonic() + PATIENCE
 
 
 def until(condition: Callable[[], bool], what: str) -> None:
-    """Waits for a condition that other threads bring about; polls, for it may be about anything."""
+    """Poll until `condition` holds. Fails the test after a timeout."""
     deadline = soon()
     pause = threading.Event()
     while not condition():
@@ -40,12 +40,12 @@ def until(condition: Callable[[], bool], what: str) -> None:
 
 
 def note(text: str, size: int = 0) -> Entry:
-    """An entry that says something: a fact that the next note replaces."""
+    """Return an entry that sets the metadata key `note` to `text`, padded by `size` bytes."""
     return Entry(Kind.STATE, meta=Meta(json={"note": text, "ballast": "x" * size}))
 
 
 def contents(log: Log, last: int | None = None) -> list[bytes]:
-    """All committed entries (up to `last`), without what each node notes for itself: how much it had not synced."""
+    """Return the committed entries up to `last`, without the node-local fields such as the unsynced count."""
     found, index = [], log.first_index
     last = log.commit_index if last is None else last
     while index <= last:
@@ -61,7 +61,7 @@ def contents(log: Log, last: int | None = None) -> list[bytes]:
 
 
 def notes(log: Log) -> list[str]:
-    """What was noted, in order."""
+    """Return the texts of the committed notes, in order."""
     found = []
     for index in range(log.first_index, log.commit_index + 1):
         facts = log.read(index).meta.json
@@ -71,7 +71,7 @@ def notes(log: Log) -> list[str]:
 
 
 class Node:
-    """One node, which can be stopped and started again."""
+    """A node that can be stopped and restarted."""
 
     def __init__(self, lab: Lab, name: str, options: ClusterOptions) -> None:
         self.lab = lab
@@ -84,7 +84,7 @@ class Node:
         self.running = False
 
     def start(self) -> Node:
-        """Opens the log and takes part."""
+        """Open the log and start Raft."""
         self.log = Log.open(self.directory, segment_bytes=self.lab.segment_bytes)
         self.cluster = Cluster(self.log, self.name, self.options)
         self.lab.network.behind(self.address, "127.0.0.1", self.cluster.listens_at.port)
@@ -92,27 +92,27 @@ class Node:
         return self
 
     def stop(self) -> None:
-        """Ends both."""
+        """Stop Raft and close the log."""
         if self.running:
             self.running = False
             self.cluster.close()
             self.log.close()
 
     def lead(self) -> None:
-        """The only voter need not wait for others, of which he could not know."""
+        """Start an election without waiting for the timeout."""
         loop = self.cluster._loop
         with loop.lock:
             loop.raft.hurry()
         loop.wake()
 
     def lose_disk(self) -> None:
-        """A node that does not run gets an empty disk."""
+        """Delete the data directory of a stopped node."""
         assert not self.running
         shutil.rmtree(self.directory)
 
     @property
     def ready(self) -> bool:
-        """Whether it leads, and knows everything."""
+        """Whether the node is the leader, and has caught up with the known commit index."""
         return any(m.leader and m.address == self.address for m in self.cluster.members()) and (
             self.cluster.known_commit_index <= self.cluster.commit_index
         )
@@ -127,7 +127,7 @@ class Lab:
         self.network = Network()
         self.nodes: dict[str, Node] = {}
         self._unelected: list[Node] = []
-        # Long enough that nobody is elected but when a test brings it about, however busy the machine is.
+        # Long enough that only a test causes an election, however busy the machine is.
         self.options = ClusterOptions(listen=Address("127.0.0.1", 0), election_timeout=3.0, min_free_bytes=1 << 20)
 
     def __enter__(self) -> Lab:
@@ -139,7 +139,7 @@ class Lab:
         self.network.close()
 
     def begin_cluster(self, count: int, **changes: object) -> list[Node]:
-        """A cluster of that many members, started."""
+        """Start a cluster of `count` members."""
         addresses = [self.network.door() for _ in range(count)]
         nodes = [self.add(address, addresses, **changes).start() for address in addresses]
         if count == 1:
@@ -149,7 +149,7 @@ class Lab:
         return nodes
 
     def _skip_first_timeout(self) -> None:
-        """Have a node of a new cluster stand for election as soon as it is connected to all others."""
+        """Make a node of a new cluster campaign as soon as it is connected to all others."""
         nodes = self._unelected
         if any(not node.running or node.cluster.term for node in nodes):
             self._unelected = []
@@ -158,7 +158,7 @@ class Lab:
             random.choice(nodes).lead()
 
     def add(self, address: str, members: Sequence[str] = (), **changes: object) -> Node:
-        """A node that is not started yet. Its disk is new, or with `members` that of one of them."""
+        """Add a node without starting it. Its data directory is empty, or belongs to a cluster of `members`."""
         name = f"node-{len(self.nodes) + 1}"
         options = replace(self.options, address=address, **changes)  # type: ignore[arg-type]
         node = self.nodes[address] = Node(self, name, options)
@@ -167,11 +167,11 @@ class Lab:
         return node
 
     def up(self) -> Iterator[Node]:
-        """The nodes that run."""
+        """Return the running nodes."""
         return (node for node in self.nodes.values() if node.running)
 
     def leader(self, among: Sequence[Node] | None = None) -> Node:
-        """The node that leads, once one does."""
+        """Wait for a leader, and return it."""
         found: list[Node] = []
 
         def leads() -> bool:
@@ -184,7 +184,7 @@ class Lab:
         return found[0]
 
     def write(self, *texts: str, size: int = 0) -> Node:
-        """Notes committed by whoever leads; gives that node. A note may be there twice if leaders changed meanwhile."""
+        """Commit notes and return the leader. A note may be committed twice if the leader changes meanwhile."""
         deadline = soon()
         while True:
             leader = self.leader()
@@ -197,7 +197,7 @@ class Lab:
             assert time.monotonic() < deadline, "nothing could be written"
 
     def settle(self, *nodes: Node) -> None:
-        """Waits until these (or all) hold the same, committed."""
+        """Wait until these nodes, by default all, have the same last entry and have committed it."""
         members = list(nodes) or list(self.up())
 
         def same() -> bool:
@@ -207,9 +207,9 @@ class Lab:
         until(same, f"the same in all logs: {[(n.name, n.log.last_index, n.cluster.commit_index) for n in members]}")
 
     def check_equal(self, *nodes: Node) -> None:
-        """All logs (or these) hold the same bytes, each entry once."""
+        """Assert that the logs of these nodes, by default all, are identical."""
         members = nodes or tuple(self.up())
         self.settle(*members)
-        last = min(node.log.commit_index for node in members)  # the leader may write down a name meanwhile
+        last = min(node.log.commit_index for node in members)  # the leader may commit a member's name meanwhile
         logs = [contents(node.log, last) for node in members]
         assert len({zlib.crc32(b"".join(one)) for one in logs}) == 1, "the logs differ"

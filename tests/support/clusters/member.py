@@ -1,8 +1,7 @@
-"""One node as a process of its own, which writes whenever it leads: ``python -m support.clusters.member DIRECTORY NAME
-ADDRESS PORT``.
+"""A Raft node in its own process, which commits notes whenever it is the leader.
 
-On its standard output it says ``committed TEXT`` for every note that it saw committed, and nothing else. It ends with
-its standard input.
+Usage: ``python -m support.clusters.member DIRECTORY NAME ADDRESS PORT``. It prints only ``committed TEXT``, for each
+note that it saw committed, and exits when stdin closes.
 """
 
 from __future__ import annotations
@@ -26,7 +25,6 @@ from support.clusters.lab import PATIENCE, note
 
 
 def main() -> None:
-    """See the module."""
     directory, name, address, port = sys.argv[1:]
     logging.basicConfig(level=logging.INFO, format=f"%(asctime)s {name} %(message)s")
     log = Log.open(Path(directory), segment_bytes=1 << 20)

@@ -1,9 +1,9 @@
-"""A network of this machine's own: every node is reached through a door, which can be shut or slowed down for each pair
-of nodes and direction. Nothing but this process is needed for it; delays, lost packets and nodes that are processes
-have namespaces (`sites`).
+"""An in-process network: each node is behind a TCP proxy that can block or throttle any direction between two nodes.
 
-A door reads the greeting with which a connection begins, so it knows who comes; with TLS it does not, and then only
-treats all alike. What a shut door does is what a broken network does: bytes stay where they are, nobody is told.
+For delays, packet loss, or nodes in other processes, use the network namespaces of `support.sites`.
+
+A proxy identifies the sender by the connection's hello message. With TLS it cannot, and treats all senders alike.
+Blocking works like a real partition: bytes are held back, and neither side gets an error.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _PIECES = 64
 
 
 class Network:
-    """All doors. Close it at the end."""
+    """The proxies of all nodes. The caller closes it."""
 
     def __init__(self) -> None:
         self._changed = threading.Condition()
@@ -34,7 +34,7 @@ class Network:
         self._closing = False
 
     def door(self, host: str = "127.0.0.1", port: int = 0) -> str:
-        """A new address at which a node can be reached once it is behind it."""
+        """Open a proxy, and return its address. `behind` sets its target."""
         listener = socket.create_server((host, port), backlog=64)
         address = f"{host}:{listener.getsockname()[1]}"
         self._listeners.append(listener)
@@ -42,18 +42,18 @@ class Network:
         return address
 
     def behind(self, address: str, host: str, port: int) -> None:
-        """The node of that door listens there."""
+        """Forward the proxy at `address` to this host and port."""
         self._targets[address] = (host, port)
 
-    # What a test does
+    # Faults
 
     def shut(self, source: str, target: str) -> None:
-        """No byte goes from `source` to `target`."""
+        """Block all bytes from `source` to `target`."""
         with self._changed:
             self._shut.add((source, target))
 
     def part(self, *groups: list[str]) -> None:
-        """Nobody of one group hears anybody of another."""
+        """Block all traffic between the groups."""
         for group in groups:
             for other in groups:
                 if group is not other:
@@ -62,18 +62,18 @@ class Network:
                             self.shut(source, target)
 
     def heal(self) -> None:
-        """Every door is open, and fast."""
+        """Remove all blocks and rate limits."""
         with self._changed:
             self._shut.clear()
             self._rates.clear()
             self._changed.notify_all()
 
     def slow(self, source: str, target: str, bytes_per_second: float) -> None:
-        """No more than that goes through each connection."""
+        """Limit the rate of each connection from `source` to `target`."""
         self._rates[source, target] = bytes_per_second
 
     def cut(self, address: str) -> None:
-        """Breaks every connection through the door of `address`, as a reset does."""
+        """Break every connection through the proxy at `address`, like a TCP reset."""
         port = int(address.rpartition(":")[2])
         with self._changed:
             sockets = [s for s in self._sockets if s.fileno() >= 0 and s.getsockname()[1] == port]
@@ -82,7 +82,7 @@ class Network:
                 one.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
-        """The end of all connections and threads."""
+        """Close all connections and join the threads."""
         with self._changed:
             self._closing = True
             self._changed.notify_all()
@@ -95,7 +95,7 @@ class Network:
         for one in sockets:
             one.close()
 
-    # Inside
+    # Forwarding
 
     def _start(self, target: object, *arguments: object) -> None:
         assert callable(target)
@@ -159,7 +159,7 @@ class Network:
                 raise ConnectionError
 
     def _pump(self, here: socket.socket, there: socket.socket, source: str, target: str) -> None:
-        """Carries bytes one way, until either end is closed."""
+        """Forward bytes in one direction until either end closes."""
         under_way: queue.Queue[bytes] = queue.Queue(_PIECES)
         sender = threading.Thread(target=self._deliver, args=(under_way, here, there, source, target), daemon=True)
         sender.start()
@@ -199,7 +199,7 @@ class Network:
                     here.shutdown(socket.SHUT_RDWR)
 
     def _pass(self, seconds: float) -> None:
-        """Lets time pass, unless it is all over."""
+        """Sleep, unless the network is closed meanwhile."""
         if seconds > 0:
             with self._changed:
                 self._changed.wait_for(lambda: self._closing, seconds)

@@ -1,6 +1,4 @@
-"""Disks that belong to one cluster from the start, as release 0.1.0 founded them: for tests that are about something
-else than how clusters begin.
-"""
+"""Data directories that already form a cluster, as in release 0.1.0, for tests that are not about bootstrapping."""
 
 from __future__ import annotations
 
@@ -14,7 +12,7 @@ from kingbus_node.raft.storage import Identity
 
 
 def belong_together(directory: Path, address: str, addresses: Sequence[str]) -> None:
-    """Makes the disk in a log's directory, which is new, that of `address`; the others are made by the same call."""
+    """Create the log directory of `address`, as a founding member of the cluster of `addresses`."""
 
     def number(of: str) -> int:
         return zlib.crc32(of.encode()) + 1

@@ -1,6 +1,6 @@
-"""Real servers for the tests: fixtures, a Kingbus node as a process, a proxy that cuts connections, and workloads.
+"""Real servers for tests: fixtures, proxies, workloads and comparisons.
 
-The servers themselves come from `kingbus_node.demo`, which the demonstration uses too; `make servers` fetches them.
+The servers and node processes come from `kingbus_node.demo`; `make servers` fetches them.
 """
 
 from __future__ import annotations

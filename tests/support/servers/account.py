@@ -1,4 +1,4 @@
-"""The account that nodes read with, as a Secret holds it."""
+"""The nodes' account on the source, as the data of a Kubernetes Secret."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION
 def credentials(
     source: Server, username: str = REPLICATION_USER, password: str = REPLICATION_PASSWORD
 ) -> dict[str, str]:
-    """What `credentialsSecretRef` is to lead to."""
+    """Return the data of the Secret that `credentialsSecretRef` names."""
     key = source.public_key
     known = {} if key is None else {"publicKey": key.read_text().rstrip("\0")}
     return {"username": username, "password": password, **known}

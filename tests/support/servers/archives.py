@@ -1,4 +1,4 @@
-"""What tests of the archive ask of nodes, and the commands that read a bucket."""
+"""Helpers for archive tests: a node's archive status, and the commands that read a bucket."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.waiting import wait_until
 
 LITTLE = {"segment_bytes": "64KiB", "retention": {"max_bytes": "200KB"}, "min_free_bytes": 0}
-"""So that hardly anything stays on the disk."""
+"""Storage settings that keep almost nothing on the local disk."""
 
 
 def archived(node: NodeProcess) -> dict[str, object]:
@@ -23,7 +23,7 @@ def archived(node: NodeProcess) -> dict[str, object]:
 
 
 def wait_stored(node: NodeProcess) -> None:
-    """Until all that the node has now is in the archive."""
+    """Wait until everything that the node has now is archived."""
     now = time.time()
 
     def is_stored() -> bool:
@@ -34,7 +34,7 @@ def wait_stored(node: NodeProcess) -> None:
 
 
 def wait_gone(node: NodeProcess) -> None:
-    """Until its oldest binlogs are in the archive alone."""
+    """Wait until the node's oldest binlogs exist only in the archive."""
     first = node.data / "log" / f"{1:020d}.log"
     wait_until(lambda: not first.exists(), 90, "the oldest binlogs to leave the disk")
 
@@ -46,7 +46,7 @@ def kingbus(node: NodeProcess, *arguments: str) -> subprocess.CompletedProcess[s
 
 @contextmanager
 def restoring(node: NodeProcess, log: Path, *arguments: str) -> Iterator[int]:
-    """``kingbus restore``; the port where it serves."""
+    """Run ``kingbus restore`` inside the context, and yield the port that it serves on."""
     port = ReservedPort()
     command = [sys.executable, "-m", "kingbus_node.cli", "restore", "--config", str(node.folder / "kingbus.yaml")]
     with log.open("wb") as output:

@@ -1,4 +1,4 @@
-"""The chain that most integration tests are about: a source, a node that reads from it, replicas of the node."""
+"""The replication chain of most integration tests: a source, one node, and the node's replicas."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 SOURCE = {Flavor.MYSQL: "mysql-8.4", Flavor.MARIADB: "mariadb-10.11"}
 _ENCRYPTION_HEADER = 512
-"""Bytes of an encrypted file of MySQL that its positions do not count."""
+"""The header size of an encrypted MySQL binlog, which positions do not count."""
 REPLICAS = {Flavor.MYSQL: ("mysql-8.4", "mysql-9.7"), Flavor.MARIADB: ("mariadb-10.11", "mariadb-11.8")}
 
 
@@ -34,7 +34,7 @@ class Chain:
     def start(
         cls, pool: Pool, flavor: Flavor, *, options: Options | None = None, settings: Settings | None = None
     ) -> Chain:
-        """A new source of the flavour's main release with the workload's tables, and a node that reads from it."""
+        """Start a source of the flavour's default release with the workload's tables, and a node."""
         source = pool.server(SOURCE[flavor], options)
         return cls(pool, Workload(source).create(), pool.node(source, settings))
 
@@ -44,7 +44,7 @@ class Chain:
 
     @property
     def upstream(self) -> Upstream:
-        """What a replica of the node connects to."""
+        """The address that a replica of the node connects to."""
         return Upstream(self.node.port, host=self.node.place.host)
 
     @property
@@ -53,13 +53,13 @@ class Chain:
         return REPLICAS[self.source.flavor]
 
     def replica(self, start: FilePosition | None = None, release: str = "", options: Options | None = None) -> Server:
-        """A new server that reads from the node, by GTID or from the file position `start`."""
+        """Start a server that replicates from the node, by GTID or from the file position `start`."""
         replica = self.pool.server(release or SOURCE[self.source.flavor], options)
         replicate(replica, self.upstream, start)
         return replica
 
     def holds(self, gtids: str) -> bool:
-        """Whether the node's executed set is exactly `gtids`; False too while it does not answer."""
+        """Return whether the node's executed set is exactly `gtids`; False if it does not respond."""
         try:
             return self.node.executed() == gtids
         except OSError:
@@ -67,9 +67,9 @@ class Chain:
             return False
 
     def at_end(self) -> bool:
-        """Whether the node is where the source's last binlog file ends: a file may begin without any GTID.
+        """Return whether this node (not its leader) has reached the end of the source's last binlog.
 
-        The node itself, not its leader. False too while it does not answer.
+        GTIDs cannot show that, because a new file may have none yet. False if the node does not respond.
         """
         name, size, *more = self.source.sql("SHOW BINARY LOGS")[-1]
         end = int(text(size)) - (_ENCRYPTION_HEADER if more == ["Yes"] else 0)
@@ -81,8 +81,9 @@ class Chain:
         return isinstance(place, dict) and (place["file"], place["position"]) == (text(name), end)
 
     def is_quiet(self) -> bool:
-        """Whether the source writes nothing by itself any more: MariaDB writes a BINLOG_CHECKPOINT that names a new
-        file into it, at its beginning or later, from a thread of its own.
+        """Return whether the source has stopped writing by itself.
+
+        After a rotation, a background thread of MariaDB writes a BINLOG_CHECKPOINT into the new file.
         """
         if self.source.flavor is Flavor.MYSQL:
             return True
@@ -91,10 +92,7 @@ class Chain:
         return any((text(event[2]), text(event[5])) == ("Binlog_checkpoint", file) for event in events)
 
     def wait_node(self, timeout: float = 90.0) -> None:
-        """Wait until the node's executed set is exactly what the source has executed by now, in the same place.
-
-        There it stays for as long as nobody writes to the source.
-        """
+        """Wait until the node has the source's executed set and binlog position. It stays there until the next write."""
         wait_until(self.is_quiet, timeout, f"{self.source!r} to write the checkpoint of its last file")
         target = executed(self.source)
         what = f"{self.node!r} to hold {target}"
@@ -103,7 +101,7 @@ class Chain:
         wait_until(self.at_end, timeout, what, interval=0.05, found=lambda: str(self.node.status(local=True)))
 
     def converge(self, *replicas: Server) -> None:
-        """Node and replicas come to hold what the source has written by now; their tables equal the source's."""
+        """Wait until the node and the replicas have caught up, and assert that the replicas have the source's rows."""
         self.wait_node()
         for replica in replicas:
             wait_caught_up(self.source, replica, 90)

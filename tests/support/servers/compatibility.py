@@ -1,9 +1,8 @@
-"""Which client works with which source, as found by a run of the tests: what docs/compatibility.md is made of.
+"""A pytest plugin that generates docs/compatibility.md from the tests that pass.
 
-A test that shows that a client works in a mode says so with the fixture `works`, one that shows that a node reads
-from a source of some kind with `reads`; its row is in the table if the test has passed. What a client cannot do by
-itself (its error is the same when it reads from the source) is told with `limits`. ``pytest --compatibility FILE``
-writes the page, and runs only what speaks of it; `make compatibility` names all that is needed.
+A test records a working client with the fixture `works`, and a supported kind of source with `reads`. `limits` records
+an error that a client also gets when it reads directly from the source. ``pytest --compatibility FILE`` runs only the
+tests that contribute to the page, and writes it; see `make compatibility`.
 """
 
 from __future__ import annotations
@@ -21,12 +20,12 @@ from kingbus_node.demo.servers.instance import Server
 Note = Callable[[str, str, str], None]
 """Called with client, mode and source."""
 Reads = Callable[[Server, str], None]
-"""Called with the source, and what is special about it or the way to it."""
+"""Called with the source, and a description of its configuration or connection."""
 Limit = Callable[[str, str, str, str], None]
 """Called with client, mode, source, and the client's own error."""
 
 OTHER_MYSQL = [pytest.param(release, marks=pytest.mark.thorough) for release in ("mysql-8.0", "mysql-9.7")]
-"""The releases beside the default one. `make test` covers them in test_mysql_releases.py."""
+"""The releases besides the default one. `make test` covers them in test_mysql_releases.py."""
 
 _WORKS = "compatibility: works"
 _READS = "compatibility: reads"
@@ -121,20 +120,18 @@ def _table(rows: Iterable[Iterable[str]]) -> str:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Two options of our own."""
     group = parser.getgroup("kingbus")
     group.addoption("--all-clients", action="store_true", help="also the tests that are marked `thorough`")
     group.addoption("--compatibility", metavar="FILE", type=Path, help="write the table of what works to FILE")
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Begin to collect."""
     config.addinivalue_line("markers", "thorough: for `make test-clients`, not for `make test`")
     config.pluginmanager.register(Collector(config), "kingbus-compatibility")
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leave out what `make test` has no time for, and, when the page is written, what it does not tell of."""
+    """Deselect `thorough` tests unless requested, and with --compatibility those that add nothing to the page."""
     if config.getoption("--compatibility"):
         _keep(config, items, _is_told_of)
     if config.getoption("--all-clients"):
@@ -150,19 +147,19 @@ def _keep(config: pytest.Config, items: list[pytest.Item], wanted: Callable[[pyt
 
 
 def _is_told_of(item: pytest.Item) -> bool:
-    """Whether it is one of those that the page is made of."""
+    """Return whether the test contributes to the page."""
     return item.path.parent.name == "clients" or "reads" in getattr(item, "fixturenames", ())
 
 
 def name_of(server: Server) -> str:
-    """The server as it is called in the tables."""
+    """Return the server's name in the tables."""
     flavor = "MySQL" if server.flavor is Flavor.MYSQL else "MariaDB"
     return f"{flavor} {server.binaries.version.partition('-')[0]}"
 
 
 @pytest.fixture
 def reads(request: pytest.FixtureRequest) -> Reads:
-    """Say that a node reads from a source of this kind, if the test passes."""
+    """Return a function that records a supported kind of source, if the test passes."""
 
     def note(source: Server, mode: str) -> None:
         request.node.user_properties.append((_READS, (mode, name_of(source))))
@@ -172,7 +169,7 @@ def reads(request: pytest.FixtureRequest) -> Reads:
 
 @pytest.fixture
 def works(request: pytest.FixtureRequest) -> Note:
-    """Say that a client works in a mode with a source, if the test passes."""
+    """Return a function that records a working client, mode and source, if the test passes."""
 
     def note(client: str, mode: str, source: str) -> None:
         request.node.user_properties.append((_WORKS, (client, mode, source)))
@@ -182,7 +179,7 @@ def works(request: pytest.FixtureRequest) -> Note:
 
 @pytest.fixture
 def limits(request: pytest.FixtureRequest) -> Limit:
-    """Say that a client fails by itself."""
+    """Return a function that records a client's own limitation."""
 
     def note(client: str, mode: str, source: str, error: str) -> None:
         request.node.user_properties.append((_LIMIT, (client, mode, source, error)))
@@ -191,7 +188,7 @@ def limits(request: pytest.FixtureRequest) -> Limit:
 
 
 class Collector:
-    """Collects what the passed tests have said."""
+    """A plugin that collects the records of the tests that passed."""
 
     def __init__(self, config: pytest.Config) -> None:
         self._config = config
@@ -199,7 +196,6 @@ class Collector:
         self._passed = 0
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        """After each phase of a test."""
         if report.when != "call" or not report.passed:
             return
         self._passed += 1
@@ -208,9 +204,10 @@ class Collector:
                 self._noted[name].add(tuple(str(part) for part in value))
 
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
-        """Write the page, if the run was asked for it."""
+        """Write the page, if --compatibility was given."""
         path: Path | None = self._config.getoption("--compatibility")
-        if path is None or hasattr(self._config, "workerinput"):  # with pytest-xdist, only who has all results
+        # with pytest-xdist, only the controller has all results
+        if path is None or hasattr(self._config, "workerinput"):
             return
         if session.testsfailed or not self._passed:
             print(f"\n{path} stays as it was: {session.testsfailed} tests failed")

@@ -1,4 +1,4 @@
-"""A client of the compressed protocol, which PyMySQL cannot speak: it logs in, says statements and begins a dump."""
+"""A minimal client of the compressed protocol, which PyMySQL lacks. It can log in, run statements and start a dump."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _NATIVE = b"mysql_native_password"
 
 
 class CompressedClient:
-    """Logs in with mysql_native_password."""
+    """A client that logs in with mysql_native_password."""
 
     def __init__(self, port: int, user: str, password: str, algorithm: Algorithm) -> None:
         self.sock = socket.create_connection(("127.0.0.1", port), timeout=60)
@@ -35,7 +35,7 @@ class CompressedClient:
         head = struct.pack("<IIB23x", flags, 1 << 24, 45)
         self._send_plain(head + user + b"\0" + bytes((len(proof),)) + proof + _NATIVE + b"\0" + level, 1)
         answer = self._plain_packet()
-        if answer[:1] == b"\xfe":  # the server's own plugin is another one
+        if answer[:1] == b"\xfe":  # an authentication switch request
             self._send_plain(native_response(password, answer[1 + len(_NATIVE) + 1 :][:20]), 3)
             answer = self._plain_packet()
         assert answer[:1] == b"\0", answer
@@ -55,13 +55,13 @@ class CompressedClient:
         return bytes(data)
 
     def send(self, payload: bytes) -> None:
-        """A command."""
+        """Send a command."""
         self._compression.number = 0
         for piece in self._compression.deflate([len(payload).to_bytes(3, "little") + b"\0" + payload]):
             self.sock.sendall(piece)
 
     def say(self, statement: str) -> None:
-        """A statement that is answered with OK."""
+        """Run a statement, and assert that the response is OK."""
         self.send(b"\x03" + statement.encode())
         while len(self._data) < 4 or len(self._data) < 4 + int.from_bytes(self._data[:3], "little"):
             self._data += self.read()
@@ -69,7 +69,7 @@ class CompressedClient:
         self._data.clear()
 
     def read(self) -> bytes:
-        """Some of what comes, as it was before it was compressed; b"" when what has come is not a whole piece yet."""
+        """Receive and decompress some bytes. Return b"" if no compressed packet is complete yet."""
         received = self.sock.recv(1 << 18)
         assert received, "the server has closed the connection"
         out = bytearray()

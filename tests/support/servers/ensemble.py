@@ -1,4 +1,4 @@
-"""A source, a cluster of nodes that read from it, and replicas of the nodes."""
+"""A replication chain through a cluster: a source, several nodes, and their replicas."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Ensemble:
-    """All of it; replicas are added by `replica`."""
+    """A source with its workload, and a cluster; replicas are added by `replica`."""
 
     pool: Pool
     workload: Workload
@@ -40,7 +40,7 @@ class Ensemble:
         settings: Settings | None = None,
         places: Sequence[Place] = (),
     ) -> Ensemble:
-        """A new source of the flavour's main release with the workload's tables, and a cluster that reads from it."""
+        """Start a source of the flavour's default release with the workload's tables, and a cluster."""
         source = pool.server(SOURCE[flavor], options)
         return cls(pool, Workload(source).create(), pool.cluster(source, size, settings, places))
 
@@ -50,26 +50,26 @@ class Ensemble:
 
     @property
     def leader(self) -> NodeProcess:
-        """The node that leads, as soon as one does."""
+        """The leader; waits until there is one."""
         return self.cluster.wait_leader()
 
     @property
     def follower(self) -> NodeProcess:
-        """One of those that follow."""
+        """Any running follower."""
         return self.cluster.followers(self.leader)[0]
 
     def replica(self, node: NodeProcess, options: Options | None = None) -> Server:
-        """A new server that reads from `node` by GTID."""
+        """Start a server that replicates from `node` by GTID."""
         replica = self.pool.server(SOURCE[self.source.flavor], options)
         replicate(replica, upstream(node))
         return replica
 
     def at(self, node: NodeProcess) -> Chain:
-        """The chain through one of the nodes."""
+        """Return the chain through one node."""
         return Chain(self.pool, self.workload, node)
 
     def settle(self) -> None:
-        """Wait until all nodes are up, and hold exactly what the source has executed by now, in the same place."""
+        """Start any stopped nodes, and wait until all have the source's executed set and binlog position."""
         for node in self.cluster.nodes:
             node.launch()
         self.cluster.wait_ready()
@@ -77,7 +77,7 @@ class Ensemble:
             self.at(node).wait_node()
 
     def converge(self, *replicas: Server) -> None:
-        """All nodes and replicas come to hold what the source has written by now, and nothing else."""
+        """Wait until all nodes and the replicas have caught up, and assert that the replicas equal the source."""
         self.settle()
         for replica in replicas:
             wait_caught_up(self.source, replica, 90)
@@ -87,12 +87,12 @@ class Ensemble:
                 assert executed(replica) == executed(self.source), "promise 5: each GTID once, and none of its own"
 
     def assert_files_equal(self, since: str = "") -> None:
-        """Promise 6: every node serves the same files as the source, byte for byte; `since`: those from this one on."""
+        """Assert that every node serves the source's files byte for byte, starting with the file `since`."""
         for node in self.cluster.nodes:
             assert_files_equal(self.at(node), since)
 
     def wait_held(self, gtids: str, *nodes: NodeProcess, timeout: float = 90.0) -> None:
-        """Wait until nodes hold exactly `gtids`."""
+        """Wait until the executed set of these nodes is exactly `gtids`."""
         for node in nodes:
             chain = self.at(node)
             wait_until(
@@ -105,5 +105,5 @@ class Ensemble:
 
 
 def upstream(node: NodeProcess) -> Upstream:
-    """What a replica of the node connects to."""
+    """Return the address that a replica of the node connects to."""
     return Upstream(node.port, host=node.place.host)

@@ -1,4 +1,4 @@
-"""Whether a node's binary logs are the source's, byte for byte and file for file."""
+"""Compares a node's binlogs with the source's, byte for byte."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ from support.servers.raw import NotServedError, fetch_files
 
 
 def assert_files_equal(chain: Chain, since: str = "") -> None:
-    """Fetch all files from node and source, or those from `since` on, with the flavour's own tool and compare them.
+    """Download the files from `since` on from node and source with the flavour's own tool, and assert equality.
 
-    For MySQL once by file and position and once by GTID.
+    On MySQL this is done twice: by file position and by GTID.
     """
     for gtid in (False, True) if chain.source.flavor is Flavor.MYSQL else (False,):
         with tempfile.TemporaryDirectory(dir=chain.node.folder) as work:
@@ -30,10 +30,10 @@ def assert_files_equal(chain: Chain, since: str = "") -> None:
 
 
 def _fetch_both(chain: Chain, work: Path, since: str, gtid: bool) -> tuple[Path, Path]:
-    """The folders with the files of node and source, fetched while the source wrote nothing.
+    """Download the files from node and source, and return the two directories.
 
-    MariaDB writes a BINLOG_CHECKPOINT by itself some time after it has begun a file. A node of a cluster ends its dumps
-    when it has not heard of the others for a while, as it does when the machine is busy.
+    It retries if the source wrote meanwhile, as MariaDB does with a BINLOG_CHECKPOINT after a rotation, or if the node
+    ended the dump because it lost quorum contact on a busy machine.
     """
     attempts = itertools.count()
     said: list[str] = []
@@ -57,7 +57,7 @@ def _fetch_both(chain: Chain, work: Path, since: str, gtid: bool) -> tuple[Path,
 
 
 def first_difference(ours: Path, theirs: Path) -> str | None:
-    """Where two files part, in words; None when they are equal."""
+    """Describe the first difference between two files, or return None if they are equal."""
     if filecmp.cmp(ours, theirs, shallow=False):
         return None
     a, b = ours.read_bytes(), theirs.read_bytes()

@@ -1,6 +1,6 @@
-"""Fixtures: `pool` gives a test, `module_pool` a module, its own servers, nodes and proxies, all ended with it.
+"""The fixtures `pool` and `module_pool`, which own the servers, nodes and proxies of a test or a module.
 
-When a test fails, the ends of the logs of everything that its pools hold are part of the report.
+The report of a failed test includes the end of each of their logs.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ _LEAN_MYSQL: Options = {
 
 
 class Pool:
-    """Servers, nodes and proxies in one folder, with distinct server ids and free ports."""
+    """Servers, nodes and proxies in one directory, with distinct server ids and free ports."""
 
     def __init__(self, folder: Path, *, fork_nodes: bool = False, mysql_options: Options | None = None) -> None:
-        """`fork_nodes`: start nodes the cheap way, see `support.servers.preloaded`. `mysql_options`: for MySQL 8+."""
+        """`fork_nodes` starts nodes faster, see `support.servers.preloaded`. `mysql_options` apply to MySQL 8+."""
         self.folder = folder
         self._fork_nodes = fork_nodes
         self._mysql_options = mysql_options or {}
@@ -46,9 +46,7 @@ class Pool:
         self._clusters = 0
 
     def server(self, release: str, options: Options | None = None, port: int | None = None) -> Server:
-        """A running server of a release of `kingbus_node.demo.servers.releases.RELEASES`, on a free port if none is
-        given.
-        """
+        """Start a server of a release in `RELEASES`, by default on a free port."""
         server_id = len(self._servers) + 1
         folder = self.folder / f"{release}-{server_id}"
         binaries = ensure(release)
@@ -57,12 +55,12 @@ class Pool:
         return self.add(Server(binaries, folder, server_id=server_id, port=port, options=options))
 
     def add(self, server: Server) -> Server:
-        """Start a server that a test has made itself, and end it with the pool."""
+        """Start a server that the test has created. The pool kills it."""
         self._servers.append(server)
         return server.start()
 
     def node(self, source: Server, settings: Settings | None = None, *, ready: bool = True) -> NodeProcess:
-        """A running node that reads from `source`."""
+        """Start a node that replicates from `source`."""
         name = f"node-{len(self._nodes) + 1}"
         node = NodeProcess(source, self.folder / name, name=name, settings=settings)
         self._adopt(node)
@@ -71,7 +69,7 @@ class Pool:
     def cluster(
         self, source: Listening, size: int = 3, settings: Settings | None = None, places: Sequence[Place] = ()
     ) -> ClusterProcess:
-        """Running nodes that read from `source` together."""
+        """Start a cluster that replicates from `source`."""
         self._clusters += 1
         folder = self.folder / f"cluster-{self._clusters}"
         cluster = ClusterProcess(source, folder, size=size, settings=settings, places=places)
@@ -80,20 +78,20 @@ class Pool:
         return cluster.start()
 
     def _adopt(self, node: NodeProcess) -> None:
-        """End the node with the pool, and give it ready-made keys that no other node of the pool has."""
+        """Take ownership of the node, and give it ready-made keys that no other node of the pool has."""
         install_keys(node.data / "keys", len(self._nodes))
         if self._fork_nodes:
             node.execute = _fork_or_execute
         self._nodes.append(node)
 
     def proxy(self, target_port: int, host: str = "127.0.0.1") -> CuttingProxy:
-        """A proxy before a port of loopback, which listens on `host`."""
+        """Start a proxy on `host` that forwards to a loopback port."""
         proxy = CuttingProxy(target_port, host)
         self._proxies.append(proxy)
         return proxy
 
     def logs(self) -> Iterator[tuple[str, str]]:
-        """A title and the end of the log of each server and node."""
+        """Yield a title and the end of the log for each server and node."""
         for server in self._servers:
             yield f"log of {server!r}", server.log_tail()
         for node in self._nodes:
@@ -125,13 +123,13 @@ def _pool(request: pytest.FixtureRequest, folder: Path) -> Iterator[Pool]:
 
 @pytest.fixture
 def pool(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Pool]:
-    """Servers and nodes for one test."""
+    """Yield a pool for one test."""
     yield from _pool(request, tmp_path)
 
 
 @pytest.fixture(scope="module")
 def module_pool(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pool]:
-    """Servers and nodes that the tests of a module share."""
+    """Yield a pool that the tests of a module share."""
     yield from _pool(request, tmp_path_factory.mktemp("pool"))
 
 
@@ -146,9 +144,9 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
 
 
 def pytest_configure() -> None:
-    """End a run that is told to terminate as Ctrl-C ends it: with the fixtures' ends, so that no server is left.
+    """Treat SIGTERM like Ctrl-C, so that fixtures are torn down and no server is left running.
 
-    The worker processes of pytest-xdist are told by a SIGINT, which a run in the background has inherited as ignored.
+    pytest-xdist stops its workers with SIGINT, which a background run would otherwise inherit as ignored.
     """
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, signal.default_int_handler)

@@ -1,4 +1,4 @@
-"""A proxy before an object store that counts requests, and does to them what stores and networks do now and then."""
+"""An HTTP proxy in front of an object store, which records requests and injects faults."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _HOP = ("connection", "content-length", "transfer-encoding")
 
 
 class Fate(StrEnum):
-    """Of a request."""
+    """The fault to inject into a request."""
 
     PASSES = "passes"
     LOST = "request lost"
@@ -40,7 +40,7 @@ _REFUSALS = {
 
 
 class Request(NamedTuple):
-    """One that the store has answered. size: bytes of the answer."""
+    """A request that the store has answered. `size` is the length of the response body."""
 
     method: str
     path: str
@@ -49,8 +49,10 @@ class Request(NamedTuple):
 
 
 class Gate:
-    """Listens on `port`. `fate` is asked about each request, by its method; `answered` hears of each that the store has
-    answered, before the client does.
+    """A proxy on `port`.
+
+    `fate` chooses the fault for each request from its HTTP method. `answered` is called for each response of the store,
+    before the client gets it.
     """
 
     def __init__(self, target: int) -> None:
@@ -61,7 +63,8 @@ class Gate:
         """Paths of objects that are listed but cannot be read, as in S3 Glacier."""
         self._target = target
         self._healed = threading.Event()
-        self._uploading = threading.Lock()  # of two at the same instant SeaweedFS 4.09 may take both; S3 does not
+        # SeaweedFS 4.09 may accept both of two simultaneous conditional PUTs; S3 does not
+        self._uploading = threading.Lock()
         gate = self
 
         class Handler(BaseHTTPRequestHandler):
@@ -72,14 +75,14 @@ class Gate:
             do_PUT = do_POST = do_DELETE = do_GET  # noqa: N815
 
             def log_message(self, *_: object, **__: object) -> None:
-                """Silent."""
+                """Log nothing."""
 
         self._server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
         self.port = self._server.server_port
         threading.Thread(target=self._server.serve_forever, daemon=True).start()
 
     def heal(self) -> None:
-        """All pass from now on, and those that hang."""
+        """Stop injecting faults, and release the requests that hang."""
         self.fate = lambda _: Fate.PASSES
         healed, self._healed = self._healed, threading.Event()
         healed.set()

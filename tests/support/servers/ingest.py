@@ -1,4 +1,4 @@
-"""A reader and a log in the test's own process, and whether the log holds what is on the source's disk."""
+"""A source reader and a log in the test's own process, and a comparison of the log with the source's files."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from support.single_node import lead_alone
 
 UUID = "77777777-e697-11f1-8268-02fc00000001"
 IN_USE = 21
-# The source waits for an acknowledgement once, for half a second, when nobody is there to give it (by default ten).
+# Without a semi-sync replica, the source waits once for half a second (the default is ten seconds).
 SEMI_SYNC: dict[Flavor, Options] = {
     Flavor.MYSQL: {
         "plugin-load-add": "semisync_source.so",
@@ -56,7 +56,7 @@ class Ingest:
 
     @contextmanager
     def running(self, **settings: object) -> Iterator[Running]:
-        """Read from the source meanwhile."""
+        """Replicate from the source inside the context."""
         log = Log.open(self.folder / "log", segment_bytes=8 << 20)
         node = lead_alone(log)
         values = SourceSettings.model_validate(self.settings | settings)
@@ -74,7 +74,7 @@ class Ingest:
 
 
 class Running:
-    """An `Ingest` that runs."""
+    """A running `Ingest`."""
 
     def __init__(self, ingest: Ingest, log: Log, reader: SourceReader) -> None:
         self.ingest = ingest
@@ -85,17 +85,17 @@ class Running:
         return self.reader.status()
 
     def wait_for(self, *states: SourceState) -> SourceStatus:
-        """Wait until it is in one of these states; the status then."""
+        """Wait until the reader is in one of these states, and return its status."""
 
         def reached() -> SourceStatus | None:
-            now = self.status()  # once: it may be in another state when it is asked again
+            now = self.status()  # read once, because the state may change
             return now if now.state in states else None
 
         names = " or ".join(states)
         return wait_until(reached, 60, f"state {names}", found=lambda: str(self.status()))
 
     def wait_all(self) -> None:
-        """Until the log ends where the source's last file does."""
+        """Wait until the log has reached the end of the source's last file."""
         wait_until(self.has_all, 120, "the log to hold all that the source has", found=lambda: str(self.status()))
 
     def has_all(self) -> bool:
@@ -104,7 +104,7 @@ class Running:
         return file is not None and file.source_name == last["Log_name"] and str(file.end_pos) == str(last["File_size"])
 
     def files(self, *, served: bool = False) -> dict[str, bytes]:
-        """The bytes of each file in the log, by the source's name or that which replicas see, as a file has them."""
+        """Rebuild the binlog files from the log, keyed by the source's names, or with `served` by the served names."""
         out: dict[str, bytearray] = {}
         opened: list[bytes] = []
         name = ""
@@ -130,19 +130,19 @@ class Running:
     def assert_holds_the_source_files(self) -> None:
         names = self.ingest.source.binary_logs()
         on_disk = {name: bytearray((self.ingest.source.data / name).read_bytes()) for name in names}
-        # MariaDB adds a BINLOG_CHECKPOINT whenever it likes: what was on disk just now is to be here in a moment.
+        # MariaDB may add a BINLOG_CHECKPOINT at any time, so wait for what was just read from disk.
         last = len(on_disk[names[-1]])
         wait_until(lambda: self.log.state.end_pos >= last, 60, f"position {last} of {names[-1]}")
         stored = self.files()
         for name, wanted in on_disk.items():
             wanted[IN_USE] &= 0xFE
             found = stored[name][: len(wanted)] if name == names[-1] else stored[name]
-            # Hundreds of megabytes: not for pytest's explanation of what differs.
+            # Not an assert, because pytest would diff hundreds of megabytes.
             if found != wanted:
                 at = first_difference(found, wanted)
                 pytest.fail(f"{name}: {len(wanted)} bytes expected, {len(found)} found, which differ from byte {at} on")
 
 
 def first_difference(one: Sequence[int], other: Sequence[int]) -> int:
-    """Where two different strings of bytes begin to differ."""
+    """Return the offset at which two different byte strings first differ."""
     return next((i for i, (a, b) in enumerate(zip(one, other, strict=False)) if a != b), min(len(one), len(other)))

@@ -1,4 +1,4 @@
-"""A real object store that speaks S3: SeaweedFS, of conda-forge, in a folder of its own."""
+"""A real S3 server: SeaweedFS from conda-forge."""
 
 from __future__ import annotations
 
@@ -30,14 +30,14 @@ def _two_ports() -> ReservedPort:
         port = ReservedPort()
         with contextlib.suppress(OSError), socket.socket() as probe:
             probe.bind(("127.0.0.1", port.number + 10_000))
-            if port.number < 22_000:  # that is below the range of outgoing connections, too
+            if port.number < 22_000:  # keeps the gRPC port below the ephemeral range too
                 probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # see `ReservedPort`
                 weakref.finalize(port, os.close, probe.detach())
                 return port
 
 
 class ObjectStore:
-    """Buckets come into being when somebody writes there."""
+    """An S3 server that creates each bucket on the first write."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -46,7 +46,7 @@ class ObjectStore:
         self._process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> ObjectStore:
-        """Start, or start again with what it had."""
+        """Start the server, or start it again with its data."""
         self._folder.mkdir(parents=True, exist_ok=True)
         identity = {
             "name": "kingbus",
@@ -78,13 +78,13 @@ class ObjectStore:
         return True
 
     def stop(self) -> None:
-        """What it has stays."""
+        """Kill the server. Its data stays."""
         if self._process is not None:
             self._process.kill()
             self._process.wait()
 
     def settings(self, port: int = 0, **more: object) -> dict[str, object]:
-        """A node's, of `archive`. `port`: of a proxy before the store."""
+        """Return a node's `archive` section for this server, or for a proxy on `port`."""
         credentials = self._folder / "credentials"
         credentials.write_text(f"[default]\naws_access_key_id = {_KEY}\naws_secret_access_key = {_SECRET}\n")
         return {

@@ -1,4 +1,4 @@
-"""What the processes of a node use, from proc(5)."""
+"""The memory and CPU usage of a node's processes, from proc(5)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from kingbus_node.demo.nodes.node_process import NodeProcess
 
 
 def peak_memory(node: NodeProcess) -> dict[int, int]:
-    """The most memory (bytes, VmHWM) that each process of a node has had resident so far, by pid."""
+    """Return the peak resident memory (VmHWM) of each of the node's processes in bytes, by pid."""
     found = {}
     for process in Path("/proc").glob("[0-9]*"):
         fields = _told(process / "stat").rpartition(b") ")[2].split()
@@ -21,30 +21,30 @@ def peak_memory(node: NodeProcess) -> dict[int, int]:
 
 
 def forget_peaks(node: NodeProcess) -> None:
-    """`peak_memory` begins anew."""
+    """Reset the values that `peak_memory` returns."""
     for pid in peak_memory(node):
         Path(f"/proc/{pid}/clear_refs").write_text("5")
 
 
 def children(pid: int) -> list[int]:
-    """The processes that any thread of `pid` has started, as far as they run."""
+    """Return the running children of all threads of `pid`."""
     lists = Path(f"/proc/{pid}/task").glob("*/children")
     return sorted(int(child) for children in lists for child in _told(children).split())
 
 
 def command_line(pid: int) -> bytes:
-    """How a process was started, in proc(5)'s form; empty when it has ended."""
+    """Return a process's NUL-separated command line, or b"" if it has exited."""
     return _told(Path(f"/proc/{pid}/cmdline"))
 
 
 def processor_seconds(pid: int) -> float:
-    """What a process has taken of a processor so far."""
+    """Return the CPU seconds that a process has used so far."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
 def _told(path: Path) -> bytes:
-    """What a file of proc(5) says; nothing when its process or thread has ended since it was found, open or not."""
+    """Read a file in /proc. Return b"" if its process or thread has exited."""
     try:
         return path.read_bytes()
     except (FileNotFoundError, ProcessLookupError):

@@ -1,6 +1,6 @@
-"""A TCP proxy before a port of loopback that counts what the server sends and cuts the connection after a chosen byte.
+"""A TCP proxy to a loopback port, which can cut a connection after a chosen byte from the server.
 
-After a cut the client has received exactly the bytes before it, and neither side hears of the other again.
+The client receives exactly the bytes before the cut, and then both sides are disconnected.
 """
 
 from __future__ import annotations
@@ -14,17 +14,16 @@ _BLOCK = 1 << 16
 
 
 class CuttingProxy:
-    """Forwards connections on `port` to `target_port`, which may change while it runs."""
+    """A proxy from `port` on `host` to `target_port`, which may change while it runs."""
 
     def __init__(self, target_port: int, host: str = "127.0.0.1") -> None:
-        """It listens on `host`."""
         self.target_port = target_port
         self.admits = b""
-        """What the first bytes of a client hold that gets through from now on; nobody else does."""
+        """Only clients whose first bytes contain this are let through."""
         self.connections = 0
-        """How many were accepted so far."""
+        """The number of connections accepted so far."""
         self.cut_count = 0
-        """How many were cut after their number of bytes so far."""
+        """The number of connections cut at their byte limit so far."""
         self._lock = threading.Lock()
         self._cuts: deque[int] = deque()
         self._wanted = b""
@@ -35,26 +34,25 @@ class CuttingProxy:
         threading.Thread(target=self._accept, name=f"proxy-{self.port}", daemon=True).start()
 
     def cut_after(self, cuts: Iterable[int]) -> None:
-        """For each connection from now on, after how many bytes from the server it is cut.
+        """Cut each new connection after the next number of bytes in `cuts`, counting bytes from the server.
 
-        One that ends before leaves its number to the next. When `cuts` is used up, connections live as long as their
-        ends want.
+        A connection that ends earlier passes its limit on to the next one. Once `cuts` is used up, nothing is cut.
         """
         with self._lock:
             self._cuts = deque(cuts)
 
     def cut_behind(self, data: bytes, further: int = 0) -> None:
-        """Cut the connection on which the server is the first to send `data`, so many bytes further on."""
+        """Cut the first connection on which the server sends `data`, `further` bytes after it."""
         self._wanted, self._further = data, further
 
     def cut_now(self) -> None:
-        """Cut every connection that is open."""
+        """Cut all open connections."""
         with self._lock:
             for connection in self._open:
                 _shut(connection)
 
     def close(self) -> None:
-        """Stop listening and cut what is open."""
+        """Stop listening and cut all open connections."""
         _shut(self._listener)  # ends the blocked accept(), which close() alone would not
         self._listener.close()
         self.cut_now()
@@ -94,7 +92,7 @@ class CuttingProxy:
                 upward.join()
 
     def _doorkeeper(self) -> Callable[[bytes], int | None]:
-        """Looks at what one client sends."""
+        """Return a function that applies `admits` to the bytes of one client."""
         passed = False
 
         def look(seen: bytes) -> int | None:
@@ -105,7 +103,7 @@ class CuttingProxy:
         return look
 
     def _left_behind(self, seen: bytes) -> int | None:
-        """How many bytes may still pass behind `seen`, the last that the server has sent: None for all."""
+        """Return how many more bytes may pass after `seen`, the server's latest; None for no limit."""
         with self._lock:
             found = seen.find(self._wanted) if self._wanted else -1
             if found < 0:
@@ -118,7 +116,10 @@ class CuttingProxy:
 def _copy(
     reader: socket.socket, writer: socket.socket, limit: int | None, look: Callable[[bytes], int | None] | None = None
 ) -> bool:
-    """Copy until either side ends (False) or `limit` bytes have passed (True). `look`: gives a limit by what comes."""
+    """Copy until either side closes (False) or `limit` bytes have passed (True).
+
+    `look` sees each chunk, and may return a new limit relative to its end.
+    """
     buffer = memoryview(bytearray(_BLOCK))
     left = limit
     try:
@@ -141,7 +142,7 @@ def _copy(
 
 
 def _shut(connection: socket.socket) -> None:
-    """End both directions; a connection that has ended already stays so."""
+    """Shut down both directions, unless the connection is closed already."""
     try:
         connection.shutdown(socket.SHUT_RDWR)
     except OSError:

@@ -1,4 +1,4 @@
-"""What a source sends, as raw bytes: whole files by mysqlbinlog or mariadb-binlog, and the packets of a dump."""
+"""Raw bytes from a source or node: whole files through mysqlbinlog or mariadb-binlog, and the packets of a dump."""
 
 from __future__ import annotations
 
@@ -26,16 +26,16 @@ _HERE = "127.0.0.1"
 
 
 class NotServedError(AssertionError):
-    """The node is late for a moment and says so: whoever reads from it is to come again."""
+    """The node has briefly lost quorum contact and ended the dump. The caller should retry."""
 
 
 def fetch_files(
     binaries: ServerBinaries, port: int, folder: Path, names: Sequence[str], *, gtid: bool = False, host: str = _HERE
 ) -> None:
-    """Write the named binary logs of the server on `port` of `host` into `folder`, as its own tool's raw option does.
+    """Download the named binlogs into `folder` with the --raw option of the flavour's own tool.
 
-    `gtid` (MySQL) asks for them with COM_BINLOG_DUMP_GTID and an empty set, else with COM_BINLOG_DUMP.
-    AssertionError when they do not come; NotServedError, which is one, when that says nothing about the node.
+    With `gtid`, MySQL's tool sends COM_BINLOG_DUMP_GTID with an empty set instead of COM_BINLOG_DUMP. Raises
+    AssertionError on failure, or its subclass NotServedError if a retry may succeed.
     """
     folder.mkdir(parents=True)
     command = [*remote(binaries, port, gtid=gtid, host=host), "--raw", f"--result-file={folder}/", *names]
@@ -49,7 +49,7 @@ def fetch_files(
 
 
 def remote(binaries: ServerBinaries, port: int, *, gtid: bool = False, host: str = _HERE) -> list[str]:
-    """The command line of mysqlbinlog or mariadb-binlog that reads from a server, without what to read."""
+    """Return a mysqlbinlog or mariadb-binlog command that reads from a server, without the file names."""
     command = [
         str(binaries.binlog),
         "--no-defaults",
@@ -66,12 +66,12 @@ def remote(binaries: ServerBinaries, port: int, *, gtid: bool = False, host: str
 
 
 def environment() -> dict[str, str]:
-    """The environment that gives such a command its password."""
+    """Return the environment that gives such a command its password."""
     return {**os.environ, "MYSQL_PWD": REPLICATION_PASSWORD}
 
 
 class Socket(Protocol):
-    """As pymysql has it."""
+    """The part of PyMySQL's socket that is used here."""
 
     def sendall(self, data: bytes) -> None: ...
 
@@ -80,7 +80,7 @@ class Socket(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Packet:
-    """One packet of the protocol; a part of 0xffffff bytes and its continuations are one."""
+    """A logical packet: parts of 0xffffff bytes are joined with their continuations."""
 
     sequences: tuple[int, ...]
     payload: bytes
@@ -88,23 +88,23 @@ class Packet:
 
 @dataclass(frozen=True, slots=True)
 class Dump:
-    """All that a dump command was answered with."""
+    """The complete response to a dump command."""
 
     events: tuple[Packet, ...]
     """Payloads without the leading zero byte."""
     end: Packet | None
-    """The EOF or ERR packet; None when the connection simply ended."""
+    """The EOF or ERR packet; None if the connection closed without one."""
 
 
 def gtid_command(gtids: bytes, flags: int = NON_BLOCK, file: str = "", position: int = 4, server_id: int = 0) -> bytes:
-    """COM_BINLOG_DUMP_GTID; `gtids` is an encoded set."""
+    """Build COM_BINLOG_DUMP_GTID; `gtids` is an encoded set."""
     name = file.encode()
     header = struct.pack("<BHII", COM_BINLOG_DUMP_GTID, flags, server_id, len(name))
     return header + name + struct.pack("<QI", position, len(gtids)) + gtids
 
 
 def file_command(file: str, position: int = 4, flags: int = NON_BLOCK, server_id: int = 0) -> bytes:
-    """COM_BINLOG_DUMP."""
+    """Build COM_BINLOG_DUMP."""
     return struct.pack("<BIHI", COM_BINLOG_DUMP, position, flags, server_id) + file.encode()
 
 
@@ -118,7 +118,7 @@ def dumping(
     user: str = REPLICATION_USER,
     password: str = REPLICATION_PASSWORD,
 ) -> Iterator[Socket]:
-    """Log in, run statements and send a dump command; `read_packet` reads what comes."""
+    """Log in, run statements, send a dump command, and yield the socket for `read_packet`."""
     with closing(connect(port, user=user, password=password, host=host)) as connection:
         with connection.cursor() as cursor:
             for statement in statements:
@@ -140,7 +140,7 @@ def dump(port: int, command: bytes, statements: Sequence[str] = (), *, host: str
 
 
 def read_packet(sock: Socket) -> Packet | None:
-    """The next packet, put together; None when the connection has ended."""
+    """Return the next logical packet, or None if the connection has closed."""
     sequences: list[int] = []
     parts: list[bytes] = []
     while True:

@@ -1,4 +1,4 @@
-"""Something that goes on in a thread while a test does something else."""
+"""Repeats a function in a background thread while a test runs."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 @contextmanager
 def repeating(work: Callable[[], None], pause: float) -> Iterator[None]:
-    """Does it again and again in a thread while the context lasts; its failure is the context's."""
+    """Call `work` repeatedly in a thread inside the context. Its exception is re-raised on exit."""
     stop = threading.Event()
     failures: list[Exception] = []
 
@@ -17,7 +17,7 @@ def repeating(work: Callable[[], None], pause: float) -> Iterator[None]:
         try:
             while not stop.wait(pause):
                 work()
-        except Exception as error:  # noqa: BLE001 - raised where the test is
+        except Exception as error:  # noqa: BLE001 - re-raised in the test's thread
             failures.append(error)
 
     thread = threading.Thread(target=run)

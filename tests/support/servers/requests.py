@@ -1,4 +1,4 @@
-"""Dump requests at random: GTID sets with holes, positions of all kinds, UNTIL, strict mode, old replicas."""
+"""Random dump requests: GTID sets with gaps, valid and invalid positions, UNTIL, strict mode and old replicas."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from support.servers.raw import file_command, gtid_command
 
 Variables = dict[str, UserValue]
 Places = Mapping[str, Sequence[int]]
-"""By binlog file, where its events begin, and its end."""
+"""The start positions of the events and the end position, by binlog file."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,8 +36,9 @@ def _literal(value: UserValue) -> str:
 
 
 def in_order(event: bytes) -> bytes:
-    """An artificial GTID_LIST with domains and their servers ascending, without its checksum: MariaDB's order is that
-    of hash tables in its memory. What counts is which GTID is a domain's last.
+    """Normalise an artificial GTID_LIST: sort its domains and servers, and drop the checksum.
+
+    MariaDB's order depends on its hash tables. Only the last GTID of each domain keeps its place, because it matters.
     """
     if event[4] != EventType.GTID_LIST or not event[17] & EventFlag.ARTIFICIAL:
         return event
@@ -62,7 +63,7 @@ def _checksum(random: Random) -> Variables:
 
 
 def _some_of(random: Random, everything: GtidSet, purged: GtidSet) -> GtidSet:
-    """A random set: usually with all that is purged, then runs of what there is, and strangers."""
+    """Return a random set: usually all of `purged`, some ranges of `everything`, and sometimes unknown GTIDs."""
     out = GtidSet() if random.random() < 0.1 else purged.copy()
     for (uuid, tag), intervals in everything.sources():
         last = intervals.last or 1
@@ -79,7 +80,7 @@ def _some_of(random: Random, everything: GtidSet, purged: GtidSet) -> GtidSet:
 
 
 def mysql_by_gtid(random: Random, everything: GtidSet, purged: GtidSet, places: Places) -> Request:
-    """COM_BINLOG_DUMP_GTID, now and then with a file and position. `everything`: that was executed."""
+    """Return a COM_BINLOG_DUMP_GTID, sometimes with a file and position. `everything` is the executed set."""
     name, position = _position(random, places) if random.random() < 0.2 else ("", 4)
     held = _some_of(random, everything, purged)
     command = gtid_command(held.encode(), random.choice([1, 3, 5, 7]), name, position)
@@ -87,13 +88,13 @@ def mysql_by_gtid(random: Random, everything: GtidSet, purged: GtidSet, places: 
 
 
 def mysql_by_position(random: Random, places: Places) -> Request:
-    """COM_BINLOG_DUMP."""
+    """Return a COM_BINLOG_DUMP."""
     name, position = _position(random, places)
     return Request(file_command(name, position), _checksum(random))
 
 
 def _gtid_position(random: Random, gtids: Sequence[str]) -> bytes:
-    """Usually a GTID of each domain, now and then one that is not there."""
+    """Return a random position, usually with a GTID of each domain, and sometimes with one that does not exist."""
     chosen: dict[str, str] = {}
     for gtid in random.sample(gtids, min(len(gtids), random.randint(0, 12))):
         domain, server, sequence = gtid.split("-")
@@ -106,7 +107,7 @@ def _gtid_position(random: Random, gtids: Sequence[str]) -> bytes:
 
 
 def mariadb_by_gtid(random: Random, gtids: Sequence[str]) -> Request:
-    """A dump by @slave_connect_state. `gtids`: all that the binlogs hold."""
+    """Return a dump request by @slave_connect_state. `gtids` lists all GTIDs in the binlogs."""
     variables: Variables = {
         "master_binlog_checksum": random.choice([b"CRC32", b"NONE"]),
         "mariadb_slave_capability": random.choice([4, 4, 4, 3]),
@@ -120,7 +121,7 @@ def mariadb_by_gtid(random: Random, gtids: Sequence[str]) -> Request:
 
 
 def mariadb_by_position(random: Random, places: Places) -> Request:
-    """COM_BINLOG_DUMP of replicas of all ages."""
+    """Return a COM_BINLOG_DUMP with a random replica capability level."""
     name, position = _position(random, places)
     variables: Variables = {}
     if random.random() < 0.9:

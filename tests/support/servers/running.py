@@ -1,4 +1,4 @@
-"""What the long runs of `make` have in common: servers in a folder of their own, and a word about what happens."""
+"""Helpers for stress runs and benchmarks outside pytest: a temporary pool, and progress output."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ Say = Callable[[str], None]
 
 
 def teller() -> Say:
-    """Prints sentences with the time that has passed since now."""
+    """Return a function that prints a line with the time elapsed since this call."""
     begun = time.monotonic()
 
     def say(text: str) -> None:
@@ -27,7 +27,7 @@ def teller() -> Say:
 
 @contextmanager
 def own_pool(name: str) -> Iterator[Pool]:
-    """Servers and nodes for one run. When it fails, the ends of all their logs are printed."""
+    """Yield a pool in a temporary directory. On failure, print the end of each log."""
     with tempfile.TemporaryDirectory(prefix=f"kingbus-{name}-") as folder:
         pool = Pool(Path(folder))
         try:

@@ -1,4 +1,4 @@
-"""Sources that wait for an acknowledgement, for ever."""
+"""Sources whose semi-sync wait practically never times out."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Options, Server
 from kingbus_node.demo.waiting import wait_until
 
-NEVER = 3_600_000  # milliseconds until the source would give up waiting
+NEVER = 3_600_000  # the semi-sync timeout, in milliseconds
 
 OPTIONS: dict[Flavor, Options] = {
     Flavor.MYSQL: {
@@ -22,22 +22,22 @@ OPTIONS: dict[Flavor, Options] = {
         "rpl-semi-sync-master-wait-point": "AFTER_SYNC",
     },
 }
-"""Once a replica is there, but not before the first one; see `wait_without_replicas`."""
+"""Commits wait only once a replica has connected; see `wait_without_replicas`."""
 
 
 def variable(source: Server, name: str) -> str:
-    """A status variable of semi-sync by the end of its name."""
+    """Return a semi-sync status variable by the end of its name."""
     word = "source" if source.flavor is Flavor.MYSQL and not source.binaries.release.is_mysql_5 else "master"
     return str(source.sql(f"SHOW STATUS LIKE 'rpl_semi_sync_{word}_{name}'")[0][1])
 
 
 def clients(source: Server) -> int:
-    """How many semi-sync replicas it has."""
+    """Return the number of semi-sync replicas."""
     return int(variable(source, "clients"))
 
 
 def wait_for_node(source: Server) -> None:
-    """Until commits wait: a replica is there, and has acknowledged what there was; before that MySQL lets them by."""
+    """Wait until a replica has connected and caught up. Before that, MySQL commits without waiting."""
     wait_until(
         lambda: clients(source) == 1 and variable(source, "status") == "ON",
         120,
@@ -47,6 +47,6 @@ def wait_for_node(source: Server) -> None:
 
 
 def wait_without_replicas(source: Server) -> None:
-    """From now on, until it restarts, it waits even while no replica is connected."""
+    """Make commits wait even while no replica is connected, until the source restarts."""
     word = "source_wait_no_replica" if source.flavor is Flavor.MYSQL else "master_wait_no_slave"
     source.sql(f"SET GLOBAL rpl_semi_sync_{word} = ON")

@@ -1,4 +1,4 @@
-"""A shell in which tests type what documents and programs say, with real nodes and a real source."""
+"""A shell that runs the commands from the documentation against real nodes and a real source."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from kingbus_node.demo.waiting import wait_until
 
 
 class Shell:
-    """A shell in an empty folder, on a network of its own, which nobody else has while the source has its port."""
+    """A shell in an empty directory. It has a loopback subnet of its own, derived from the source's port."""
 
     def __init__(self, folder: Path, source: Server) -> None:
         self.folder = folder
@@ -31,7 +31,7 @@ class Shell:
         self._environment["HERE"] = f"{self.network}1"
 
     def type(self, text: str) -> str:
-        """Types a block; what goes on in the background does so until ``end``."""
+        """Run a block of commands and return its output. Background jobs keep running until ``end``."""
         text = text.replace(".venv/bin/", "").replace("127.0.0.1:3307", f"127.0.0.1:{self.source.port}")
         text = text.replace("-P3307", f"-P{self.source.port}")
         text = text.replace("127.0.0.1:3308", f"{self.network}1:3308")
@@ -49,25 +49,25 @@ class Shell:
         return told()
 
     def use_files(self, token: str, ca: str) -> None:
-        """For the admin API, which has a certificate."""
+        """Use HTTPS for the admin API, with these token and CA files."""
         self._scheme = "https"
         self._environment["KINGBUS_ADMIN"] = ",".join(f"https://{self.network}{number}:8080" for number in (1, 2, 3))
         self._environment["KINGBUS_ADMIN_TOKEN_FILE"] = str(self.folder / token)
         self._environment["KINGBUS_ADMIN_CA_FILE"] = str(self.folder / ca)
 
     def status(self, node: int = 1) -> dict[str, object]:
-        """Of one node alone."""
+        """Return the status from one node, or {} if the command fails."""
         command = ["kingbus", "status", "-o", "json", "--admin", f"{self._scheme}://{self.network}{node}:8080"]
         done = subprocess.run(command, env=self._environment, capture_output=True, text=True, check=False)
         return dict(json.loads(done.stdout)) if done.returncode == 0 else {}
 
     def executed(self) -> str:
-        """What the first node holds, in one line."""
+        """Return the first node's executed GTID set on one line."""
         gtid = self.status().get("gtid")
         return str(gtid["executed"]).replace("\n", "") if isinstance(gtid, dict) else ""
 
     def wait(self, what: str, at: int = 1, **wanted: object) -> None:
-        """Until the status of a node says so."""
+        """Wait until the status of node `at` has the `wanted` values."""
 
         def so() -> bool:
             now = self.status(at)
@@ -84,7 +84,7 @@ class Shell:
         wait_until(votes, 120, f"{count} voters", found=lambda: str(self.status()))
 
     def end(self, number: signal.Signals = signal.SIGKILL) -> None:
-        """Everything that was typed, and what it started."""
+        """Signal all commands and their children, and wait until they have exited."""
         for process in self._processes:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(process.pid, number)
@@ -103,7 +103,7 @@ def _runs(group: int) -> bool:
 
 
 MACHINES = """\
-# Each host is a folder here, with what it has in /etc; services are processes of this shell.
+# Each host is a directory with its own /etc; services are processes of this shell.
 ssh() {
   [ "$1" = -n ] || { echo "without -n, ssh takes what was pasted after it"; return 1; }
   shift
@@ -136,4 +136,4 @@ systemctl() {
   until (exec 3<>/dev/tcp/${PWD##*/}/8080) 2>/dev/null; do sleep 0.1; done
 }
 """
-"""What lets a shell type commands for several machines with systemd. HERE: the one that `sudo` is typed on."""
+"""Shell functions that simulate several machines with systemd. `sudo` runs on the machine named by HERE."""

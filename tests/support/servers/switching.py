@@ -1,4 +1,4 @@
-"""Another server takes the source's place: made of a replica, as people do it."""
+"""Manual source switches: promoting a replica, and resetting, purging or restoring a server as a DBA would."""
 
 from __future__ import annotations
 
@@ -10,27 +10,28 @@ from kingbus_node.demo.servers.instance import Server, text
 from kingbus_node.demo.servers.replication import Upstream, executed, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from support.servers.chain import SOURCE, Chain
+from support.servers.fixtures import Pool
 
 
 def word(server: Server) -> str:
-    """What the server's statements call a replica."""
+    """Return REPLICA or SLAVE, whichever the server's statements use."""
     return "REPLICA" if server.flavor is Flavor.MYSQL and not server.binaries.release.is_mysql_5 else "SLAVE"
 
 
 def successor(chain: Chain) -> Server:
-    """A new replica of the chain's source."""
+    """Start a replica of the chain's source."""
     replica = chain.pool.server(SOURCE[chain.source.flavor])
     replicate(replica, Upstream(chain.source.port))
     return replica
 
 
 def promote(replica: Server) -> None:
-    """It is nobody's replica any more."""
+    """Stop replication and remove its configuration."""
     replica.sql(f"STOP {word(replica)}", f"RESET {word(replica)} ALL")
 
 
 def switched(chain: Chain, replica: Server) -> Chain:
-    """The chain with that replica of its source as the source, once it has everything. Nobody may write meanwhile."""
+    """Promote `replica` once it has caught up, switch the node to it, and return the new chain. Stop writes first."""
     wait_caught_up(chain.source, replica)
     promote(replica)
     chain.node.order("POST", "/v1/source/switch", {"endpoints": [f"127.0.0.1:{replica.port}"]})
@@ -38,7 +39,7 @@ def switched(chain: Chain, replica: Server) -> Chain:
 
 
 def begin_binlogs_anew(source: Server) -> None:
-    """From number 1, with all GTIDs put back."""
+    """Restart the binlog numbering at 1, keeping the GTID state."""
     if source.flavor is Flavor.MYSQL:
         held = executed(source)
         source.sql("RESET BINARY LOGS AND GTIDS", f"SET GLOBAL gtid_purged = '{held}'")
@@ -48,12 +49,12 @@ def begin_binlogs_anew(source: Server) -> None:
 
 
 def purge(server: Server, to: str = "") -> None:
-    """Purge all files before `to`; without it, all but a new last one."""
+    """Purge all files before `to`. Without `to`, rotate first and keep only the new file."""
     if not to:
         server.sql("FLUSH BINARY LOGS")
         to = server.binary_logs()[-1]
 
-    def purged() -> bool:  # MariaDB keeps files for a while that its recovery would need
+    def purged() -> bool:  # MariaDB briefly keeps files that its crash recovery would need
         server.sql(f"PURGE BINARY LOGS TO '{to}'")
         return server.binary_logs()[0] == to
 
@@ -61,9 +62,9 @@ def purge(server: Server, to: str = "") -> None:
 
 
 def follow(server: Server, source: Server) -> None:
-    """The server becomes a replica of `source`, which has everything that the server has, and may have been one of its.
+    """Make `server` a replica of `source`, which has all its transactions and may be its former replica.
 
-    MariaDB does not count what a server wrote itself as replicated, and would fetch it again.
+    MariaDB does not count a server's own writes as replicated, and would otherwise fetch them again.
     """
     if server.flavor is Flavor.MARIADB:
         server.sql("STOP SLAVE", "SET GLOBAL gtid_slave_pos = @@GLOBAL.gtid_current_pos")
@@ -71,12 +72,12 @@ def follow(server: Server, source: Server) -> None:
 
 
 def restart_receiver(replica: Server) -> None:
-    """The replica connects anew: it asks for what comes next from where it stands."""
+    """Make the replica reconnect from its current position."""
     replica.sql(f"STOP {word(replica)} IO_THREAD", f"START {word(replica)} IO_THREAD")
 
 
 def snapshot(server: Server) -> Path:
-    """A copy of its disk, made while it is shut down."""
+    """Copy the data directory while the server is shut down, and return the copy."""
     server.stop()
     copy = server.folder / "snapshot"
     shutil.copytree(server.data, copy, symlinks=True)
@@ -85,8 +86,16 @@ def snapshot(server: Server) -> Path:
 
 
 def restore(server: Server, copy: Path) -> None:
-    """Its disk goes back to what it was, whatever it has told others since."""
+    """Restore the data directory from a snapshot, losing all later transactions."""
     server.kill()
     shutil.rmtree(server.data)
     copy.rename(server.data)
     server.start()
+
+
+def copy_of(source: Server, pool: Pool) -> Server:
+    """Start a replica of `source` with a binlog of its own, and wait until it has caught up."""
+    copy = pool.server(SOURCE[source.flavor])
+    replicate(copy, Upstream(source.port))
+    wait_caught_up(source, copy)
+    return copy

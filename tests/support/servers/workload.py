@@ -1,7 +1,7 @@
-"""Data of every kind that goes through a binary log, written to a source.
+"""Writes every kind of data that goes through a binlog.
 
-Each function writes one kind and may be called again and again, also by several threads at once: keys come from one
-counter. What a function writes is deterministic but for the order between threads.
+Each method writes one kind, and may be called repeatedly and from several threads, because keys come from one counter.
+The data is deterministic, except for the order between threads.
 """
 
 from __future__ import annotations
@@ -35,14 +35,14 @@ CREATE TABLE IF NOT EXISTS w.kinds (
 
 
 class Workload:
-    """Writes to one source. `create` comes first; `everything` does one round of all kinds."""
+    """A writer to one source. Call `create` first; `everything` writes one round of all kinds."""
 
     def __init__(self, source: Server) -> None:
         self.source = source
         self._ids = itertools.count(1)
 
     def at(self, source: Server) -> Workload:
-        """The same, written to another server from now on, which has what was written so far."""
+        """Return a workload that continues on another server, which must have everything written so far."""
         moved = Workload(source)
         moved._ids = self._ids
         return moved
@@ -53,16 +53,16 @@ class Workload:
 
     @property
     def has_tags(self) -> bool:
-        """Whether the source knows GTIDs with tags."""
+        """Whether the source supports tagged GTIDs."""
         return self._mysql and not self.source.binaries.version.startswith(("5.", "8.0."))
 
     def create(self) -> Workload:
-        """The schema and its tables."""
+        """Create the schema and its tables."""
         self.source.sql("CREATE DATABASE IF NOT EXISTS w", *_TABLES.split(";"))
         return self
 
     def kinds(self) -> dict[str, Callable[[], None]]:
-        """All kinds but huge blobs, by name, as far as the source's flavour has them."""
+        """Return the methods for all kinds that the source supports, by name. Huge blobs are not included."""
         common: tuple[Callable[[], None], ...] = (
             self.small,
             self.many_rows,
@@ -89,7 +89,7 @@ class Workload:
         return {function.__name__: function for function in (*common, *own)}
 
     def everything(self) -> None:
-        """One round of all kinds."""
+        """Write one round of all kinds."""
         for kind in self.kinds().values():
             kind()
 
@@ -100,14 +100,14 @@ class Workload:
         return next(self._ids)
 
     def small(self, count: int = 50) -> None:
-        """Transactions of one row, each committed by itself."""
+        """Write single-row transactions."""
         self._run(*(self._insert(self._id()) for _ in range(count)))
 
     def _insert(self, key: int) -> str:
         return f"INSERT INTO rows_ VALUES ({key}, {key % 97}, 'row {key} ä€😀', NOW(6))"
 
     def many_rows(self, rows: int = 5_000) -> None:
-        """One transaction of thousands of rows, in several statements."""
+        """Write one transaction of many rows, in several statements."""
         statements = []
         for batch in _batches(rows, 1_000):
             values = ", ".join(
@@ -117,7 +117,7 @@ class Workload:
         self._run("BEGIN", *statements, "COMMIT")
 
     def changes(self) -> None:
-        """Updates, deletes, a replace, a rolled back transaction, a transaction that changes nothing."""
+        """Update, delete and replace rows; roll back one transaction, and commit one that changes nothing."""
         first, second, third = self._id(), self._id(), self._id()
         self._run(
             self._insert(first),
@@ -135,7 +135,7 @@ class Workload:
         )
 
     def documents(self) -> None:
-        """JSON: inserts, an update, and (MySQL) updates logged as differences."""
+        """Insert and update JSON documents, on MySQL also with partial updates."""
         key = self._id()
         document = '{"a": [1, 2.5, null, true], "b": {"c": "ü"}, "d": "%s"}' % ("y" * 300)
         self._run(
@@ -150,7 +150,7 @@ class Workload:
             )
 
     def column_types(self) -> None:
-        """One row with every kind of column, one with NULLs only."""
+        """Insert one row with every column type, and one with only NULLs."""
         self._run(
             f"INSERT INTO kinds VALUES ({self._id()}, 1.5e300, -12345678901234567890.0123456789, 2024, '-12:34:56.789',"
             " NOW(), 'b', 'x,z', b'1010101010101', ST_GeomFromText('POLYGON((0 0,0 5,5 5,5 0,0 0))'), _utf8mb4'äöü',"
@@ -159,7 +159,7 @@ class Workload:
         )
 
     def blobs(self, sizes: tuple[int, ...] = (0, 1, 65_535, 1_000_000)) -> None:
-        """Blobs of exactly these many bytes, each in a transaction of its own."""
+        """Insert blobs of exactly these sizes, one per transaction."""
         self._run(*(self._blob(size) for size in sizes))
 
     def _blob(self, size: int) -> str:
@@ -167,7 +167,7 @@ class Workload:
         return f"INSERT INTO blobs VALUES ({self._id()}, LEFT(REPEAT(X'{pattern}', {size // 7 + 1}), {size}))"
 
     def event_sizes(self, sizes: tuple[int, ...]) -> None:
-        """Blobs whose row events, header and checksum included, have exactly these many bytes."""
+        """Insert blobs whose row events have exactly these sizes, including header and checksum."""
         trial = 1_000
         with closing(self.source.connect(database="w")) as connection, connection.cursor() as cursor:
             cursor.execute("SHOW BINARY LOGS")
@@ -179,7 +179,7 @@ class Workload:
         self.blobs(tuple(size - overhead for size in sizes))
 
     def plain(self) -> None:
-        """A table without transactions."""
+        """Write to a non-transactional table."""
         key = self._id()
         self._run(
             f"INSERT INTO plain VALUES ({key}, 'a'), ({self._id()}, 'b')",
@@ -188,7 +188,7 @@ class Workload:
         )
 
     def xa(self) -> None:
-        """XA transactions: two phases, one phase, rolled back, and one committed by another session after others."""
+        """Write XA transactions: two-phase, one-phase, rolled back, and one committed later by another session."""
         one, two, three, four = (f"'x{self._id()}'" for _ in range(4))  # a parallel applier needs distinct names
         branch = f"{one}, 'branch', 7"
         self._run(*self._xa_work(branch), f"XA PREPARE {branch}", f"XA COMMIT {branch}")
@@ -196,7 +196,7 @@ class Workload:
         self._run(*self._xa_work(three), f"XA PREPARE {three}", f"XA ROLLBACK {three}")
         self._run(*self._xa_work(four), f"XA PREPARE {four}")
         self.small(2)
-        # The session that prepared it is gone once the server has noticed; then any other may commit.
+        # Another session may commit once the server has noticed that the preparing one is gone.
         wait_until(lambda: self._xa_committed(four), 30, f"XA COMMIT of {four}")
 
     def _xa_work(self, name: str) -> tuple[str, str, str]:
@@ -212,7 +212,7 @@ class Workload:
         return True
 
     def ddl(self) -> None:
-        """Statements outside transactions, some of which look like transactions."""
+        """Run DDL statements, some of which contain BEGIN or COMMIT as text."""
         name = f"ddl_{self._id()}"
         # With GTIDs, MySQL 5 refuses CREATE TABLE ... SELECT.
         copy = "LIKE" if self.source.binaries.release.is_mysql_5 else "AS SELECT * FROM"
@@ -233,7 +233,7 @@ class Workload:
         )
 
     def savepoints(self) -> None:
-        """A transaction with savepoints, one of which is returned to."""
+        """Write a transaction that rolls back to a savepoint."""
         self._run(
             "BEGIN",
             self._insert(self._id()),
@@ -248,7 +248,7 @@ class Workload:
         )
 
     def routines(self) -> None:
-        """A procedure, a trigger, whose bodies hold BEGIN and COMMIT, and what they do."""
+        """Create and run a procedure and a trigger whose bodies contain BEGIN and COMMIT."""
         name = f"routine_{self._id()}"
         key = self._id()
         self._run(
@@ -262,7 +262,7 @@ class Workload:
         )
 
     def statements(self) -> None:
-        """Statement based logging, with the events that carry its context: INSERT_ID, RAND, user variables."""
+        """Write in statement format, with the context events for INSERT_ID, RAND and user variables."""
         name = f"statement_{self._id()}"
         self._run(
             f"CREATE TABLE {name} (id INT PRIMARY KEY AUTO_INCREMENT, r DOUBLE, v VARCHAR(20))",
@@ -274,7 +274,7 @@ class Workload:
         )
 
     def temporary_tables(self) -> None:
-        """A temporary table between other work."""
+        """Use a temporary table."""
         self._run(
             "CREATE TEMPORARY TABLE scratch (id BIGINT)",
             f"INSERT INTO scratch VALUES ({self._id()})",
@@ -283,11 +283,11 @@ class Workload:
         )
 
     def flush_logs(self) -> None:
-        """Go on in a new binary log."""
+        """Rotate the binlog."""
         self._run("FLUSH BINARY LOGS")
 
     def compressed(self) -> None:
-        """MySQL: transactions as one TRANSACTION_PAYLOAD event, small and large."""
+        """Write small and large transactions as TRANSACTION_PAYLOAD events (MySQL)."""
         self._run(
             "SET SESSION binlog_transaction_compression = ON",
             self._insert(self._id()),
@@ -299,12 +299,12 @@ class Workload:
         )
 
     def tagged(self) -> None:
-        """MySQL 8.3 and newer: GTIDs with tags."""
+        """Write transactions with tagged GTIDs (MySQL 8.3 and newer)."""
         for tag in ("blue", "a_tag_of_thirty_two_characters_xx"[:32], "blue"):
             self._run(f"SET gtid_next = 'AUTOMATIC:{tag}'", self._insert(self._id()), self._insert(self._id()))
 
     def foreign_gtids(self) -> None:
-        """MySQL: transactions of another server, with gaps between their numbers; one of them is empty."""
+        """Write transactions with another server's UUID and gaps in their numbers; one is empty (MySQL)."""
         uuid = "8a94f357-aab4-11df-86ab-c80aa9429562"
         for _ in range(5):
             key = self._id()
@@ -312,7 +312,7 @@ class Workload:
         self._run(f"SET gtid_next = '{uuid}:{self._id()}'", "BEGIN", "COMMIT")
 
     def compressed_events(self) -> None:
-        """MariaDB: compressed query and row events."""
+        """Write compressed query and row events (MariaDB)."""
         self._run("SET GLOBAL log_bin_compress = ON")
         self._run(
             self._blob(100_000), f"CREATE TABLE compressed_{self._id()} (id INT, t VARCHAR(10) COMMENT '{'c' * 900}')"
@@ -320,7 +320,7 @@ class Workload:
         self._run("SET GLOBAL log_bin_compress = OFF")
 
     def domains(self) -> None:
-        """MariaDB: several domains and server ids, and a jump in the sequence numbers."""
+        """Write in several domains and with several server ids, with a jump in the sequence numbers (MariaDB)."""
         self._run(
             "SET SESSION gtid_domain_id = 7",
             self._insert(self._id()),
@@ -332,16 +332,16 @@ class Workload:
         )
 
     def numbered(self, domain: int, server: int, number: int) -> None:
-        """MariaDB: a transaction with a GTID of the session's choice, which may be lower than earlier ones."""
+        """Write a transaction with this GTID, which may be lower than earlier ones (MariaDB)."""
         as_who = f"SET SESSION gtid_domain_id = {domain}, server_id = {server}, gtid_seq_no = {number}"
         self._run(as_who, f"INSERT INTO plain VALUES ({self._id()}, 'out of order')")
 
     def mixed_engines(self) -> None:
-        """MariaDB: tables with and without transactions in one transaction, which is rolled back."""
+        """Roll back a transaction that changed both transactional and non-transactional tables (MariaDB)."""
         self._run("BEGIN", self._insert(self._id()), f"INSERT INTO plain VALUES ({self._id()}, 'stays')", "ROLLBACK")
 
     def random_transactions(self, seed: int, count: int) -> None:
-        """Transactions of very different sizes, for tests that interrupt the stream anywhere."""
+        """Write transactions of very different sizes, for tests that interrupt the stream anywhere."""
         random = Random(seed)
         for _ in range(count):
             rows = random.choice((1, 1, 2, 20, 300))
@@ -354,7 +354,7 @@ class Workload:
 
     @contextmanager
     def in_background(self) -> Iterator[None]:
-        """Small and larger transactions all the while, on sessions that reconnect when the source goes away."""
+        """Write transactions continuously inside the context, and reconnect if the source goes down."""
         connection: Connection[Cursor] | None = None
 
         def write() -> None:
@@ -369,7 +369,7 @@ class Workload:
             except (pymysql.err.OperationalError, pymysql.err.InterfaceError):
                 connection = None
 
-        with repeating(write, 0.005):  # a steady load that leaves the processors to what is tested
+        with repeating(write, 0.005):  # a steady load that leaves CPU time for the code under test
             yield
 
 

@@ -1,12 +1,12 @@
-"""Carries IP packets between network namespaces: ``python -m support.sites.router NAME=NAMESPACE=ADDRESS...``, root
-only.
+"""Routes IP packets between network namespaces, with delay, loss and rate limits. Needs root.
 
-In each namespace it makes a TUN device (the kernel's Documentation/networking/tuntap.rst) named ``line``: what is sent
-there comes to this program, and arrives in the namespace that has the target's address when its time has come. Linux
-has a queueing discipline for that, netem, but not every kernel is built with it.
+Usage: ``python -m support.sites.router NAME=NAMESPACE=ADDRESS...``
 
-It reads orders from its standard input, one JSON object in a line, and answers each with ``ok`` once it is in effect:
-``{"from": NAME, "to": NAME, "line": {...}}`` with the fields of `Line`.
+It creates a TUN device named ``line`` in each namespace (see the kernel's Documentation/networking/tuntap.rst), and
+delivers each packet to the target's namespace when it is due. netem does the same, but not every kernel has it.
+
+It reads commands from stdin, one JSON object per line, and prints ``ok`` once each is in effect: ``{"from": NAME, "to":
+NAME, "line": {...}}``, with the fields of `Line`.
 """
 
 from __future__ import annotations
@@ -33,14 +33,14 @@ _MTU = 1500
 
 @dataclass(slots=True)
 class Line:
-    """One direction between two sites.
+    """The properties of one direction between two sites.
 
-    :param delay: seconds that a packet is under way
-    :param jitter: up to so many seconds more, by chance; packets keep their order
-    :param loss: the share of packets that is lost
-    :param rate: bytes in a second, 0 for any number
-    :param queue: seconds' worth of packets that wait for the line at that rate, beyond which they are lost
-    :param cut: nothing arrives
+    :param delay: the one-way delay in seconds
+    :param jitter: the largest random extra delay in seconds; packets keep their order
+    :param loss: the fraction of packets that are dropped
+    :param rate: bytes per second, 0 for no limit
+    :param queue: the queue length in seconds at that rate, beyond which packets are dropped
+    :param cut: whether all packets are dropped
     """
 
     delay: float = 0.0
@@ -53,7 +53,7 @@ class Line:
 
 @dataclass(slots=True)
 class _Way:
-    """A line, and what is on it: when it is free again, and when the last packet arrives."""
+    """The state of one direction: when it is `free` for the next packet, and when the `last` packet arrives."""
 
     target: int
     line: Line = field(default_factory=Line)
@@ -62,7 +62,7 @@ class _Way:
 
 
 class Router:
-    """All of it. `run` ends with the standard input."""
+    """The router between all sites."""
 
     def __init__(self, sites: dict[str, tuple[str, str]]) -> None:
         """`sites`: namespace and address by name."""
@@ -82,7 +82,7 @@ class Router:
         self._number = 0
 
     def run(self) -> None:
-        """Carry until there are no more orders."""
+        """Route packets until stdin closes."""
         poll = select.epoll()
         for device in self._devices.values():
             poll.register(device, select.EPOLLIN)
@@ -106,14 +106,14 @@ class Router:
         print("ok", flush=True)
 
     def _take(self, device: int) -> None:
-        for _ in range(64):  # then look at the others
+        for _ in range(64):  # then serve the other devices
             try:
                 packet = os.read(device, _MTU + 100)
             except BlockingIOError:
                 return
             way = self._by_address.get((device, packet[16:20])) if packet[0] >> 4 == 4 else None
             if way is None:
-                continue  # of a protocol, or for an address, that is nobody's here
+                continue  # not IPv4, or not for a site
             line, now = way.line, time.monotonic()
             if line.cut or (line.loss and self._dice.random() < line.loss):
                 continue
@@ -136,11 +136,11 @@ class Router:
                 try:
                     os.write(way.target, packet)
                 except OSError:
-                    continue  # the device is down: its site is being taken apart
+                    continue  # the device is down, because its site is being removed
 
 
 def _device(namespace: str) -> int:
-    """A TUN device in a namespace. The file stays good in the namespace that this process lives in."""
+    """Create a TUN device in a namespace. The returned descriptor stays valid in this process's own namespace."""
     libc = ctypes.CDLL(None, use_errno=True)
     with Path("/proc/self/ns/net").open() as home, Path("/run/netns", namespace).open() as there:
         _enter(libc, there.fileno())
@@ -159,7 +159,6 @@ def _enter(libc: ctypes.CDLL, namespace: int) -> None:
 
 
 def main() -> None:
-    """The command line."""
     sites = {}
     for argument in sys.argv[1:]:
         name, namespace, address = argument.split("=")

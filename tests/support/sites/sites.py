@@ -1,8 +1,8 @@
-"""Network namespaces, the lines between them, and the way in for whoever runs the test.
+"""Creates network namespaces, the links between them, and a direct link from each to the test.
 
-A site has an address on the lines (``198.18.n.s``, of the block that RFC 2544 sets aside for such tests) and a veth
-pair of its own to the namespace that the test lives in, without delay: by it the test and its replicas reach the site,
-and the site reaches the source. So a test can cut a node off from its peers and nothing else.
+A site has an address on the simulated links (``198.18.n.s``, from the block that RFC 2544 reserves for tests). It also
+has a veth pair without delay to the test's namespace, which connects it to the source, the replicas and the test. So a
+test can partition a node from its peers and from nothing else.
 """
 
 from __future__ import annotations
@@ -29,14 +29,11 @@ _TRIES = 100
 
 
 class NamespacesNotAllowedError(Exception):
-    """This user may not make network namespaces."""
+    """This user may not create network namespaces."""
 
 
 class Sites:
-    """A context manager: namespaces are there while it is open. All lines are open and without delay at first.
-
-    :param names: of the sites
-    """
+    """A context manager that creates one namespace per name. Initially all links are up and have no delay."""
 
     def __init__(self, names: Iterable[str]) -> None:
         self._names = list(names)
@@ -45,9 +42,9 @@ class Sites:
         self._lines: dict[tuple[str, str], Line] = {}
         self._router: subprocess.Popen[str]
         self.places: dict[str, Place] = {}
-        """Where a node of each site runs."""
+        """The placement of a node at each site."""
         self.source_address = ""
-        """What the source has to listen on, to be reached from all sites."""
+        """The address that the source must listen on to be reachable from all sites."""
 
     def __enter__(self) -> Self:
         if os.geteuid() != 0:
@@ -65,20 +62,20 @@ class Sites:
     ) -> None:
         self._undo.close()
 
-    # What a test does
+    # Faults
 
     def line(self, source: str, target: str, line: Line, *, both: bool = True) -> None:
-        """What the line is like from now on, one way or both."""
+        """Set the properties of the link between two sites, by default in both directions."""
         for one, other in ((source, target), (target, source))[: 1 + both]:
             self._lines[one, other] = line
             self._order(one, other, line)
 
     def cut(self, source: str, target: str) -> None:
-        """No packet of `source` arrives at `target`, and nobody is told."""
+        """Silently drop all packets from `source` to `target`."""
         self._order(source, target, Line(cut=True))
 
     def part(self, *groups: Iterable[str]) -> None:
-        """No packet of one group arrives at another."""
+        """Drop all packets between the groups."""
         parted = [set(group) for group in groups]
         for group in parted:
             for other in parted:
@@ -88,7 +85,7 @@ class Sites:
                             self.cut(source, target)
 
     def heal(self) -> None:
-        """All lines are as `line` has made them."""
+        """Undo all cuts, and restore the properties set with `line`."""
         for pair in self._pairs():
             self._order(*pair, self._lines.get(pair, Line()))
 
@@ -109,7 +106,7 @@ class Sites:
         if said != expected:
             raise RuntimeError(f"the router says {said!r} instead of {expected!r} (code {self._router.poll()})")
 
-    # How it is built
+    # Setup
 
     def _build(self) -> None:
         number = self._claim()
@@ -143,7 +140,7 @@ class Sites:
             _ip("-n", namespace, "link", "set", DEVICE, "up")
 
     def _claim(self) -> int:
-        """A number that nobody else uses: its first namespace could be made."""
+        """Claim an unused network number by creating its first namespace."""
         for _ in range(_TRIES):
             number = random.randrange(_NETWORKS)
             namespace = _namespace(number, 0)
@@ -175,7 +172,7 @@ class Sites:
 
 
 def _namespace(number: int, at: int) -> str:
-    """By place, not by name: so whoever comes with other names finds the first one taken, and the number with it."""
+    """Name a namespace by its index, not its site, so that runs with other site names collide on the first one."""
     return f"kingbus-{number}-{at}"
 
 

@@ -1,17 +1,17 @@
-"""Threads that stumble, to find out what depends on who comes first: `make test-stumbling`.
+"""Pauses threads at random, to expose races: `make test-stumbling`.
 
-Python imports a module of this name when it starts, in the tests as well as in every node, worker and operator that
-they start, if PYTHONPATH has this folder. What it does is up to KINGBUS_STUMBLING:
+If this directory is in PYTHONPATH, Python imports this module at startup: in the tests, and in every node, worker and
+operator that they start. KINGBUS_STUMBLING chooses the mode:
 
 ``others``
-    Every thread but the one that runs the tests stops for a moment now and then, just after it has received, sent,
-    waited, synced or told another one something, perhaps with a lock held, and once in a while for two seconds; half of
-    the threads begin late. Tests that look too early fail.
+    Every thread except the one that runs the tests sometimes pauses after a receive, send, wait, sync or notify,
+    possibly with a lock held, and rarely for two seconds. Half of the threads start late. Tests that check too early
+    fail.
 ``tests``
-    The thread that runs the tests stops at random lines of theirs. Tests that look too late fail.
+    The thread that runs the tests pauses at random lines of test code. Tests that check too late fail.
 
-A test may fail for the figure that it measures, or because a pause is longer than the deadline that it sets; all else
-is a defect of the test or of what it tests.
+A test may fail because it measures a time, or because a pause exceeds its deadline. Any other failure is a bug in the
+test or in the product.
 """
 
 from __future__ import annotations
@@ -42,16 +42,16 @@ TESTS = str(Path(__file__).resolve().parents[2]) + os.sep
 
 
 def runs_tests() -> bool:
-    """Whether this process is `python -m pytest`, or one of its workers, which execnet starts with code to read more.
+    """Return whether this process is `python -m pytest` or one of its execnet workers.
 
-    A node has "pytest" in its arguments as well: it lives in a folder of that name.
+    Searching the arguments for "pytest" is not enough, because a node's directory has that word in its path.
     """
     command = Path("/proc/self/cmdline").read_bytes().split(b"\0")
     return command[1:3] == [b"-m", b"pytest"] or any(b"eval(sys.stdin.readline" in part for part in command[1:4])
 
 
 class Others:
-    """All threads stumble but the main one of a process that runs tests."""
+    """Jitter for all threads, except the main thread of a process that runs tests."""
 
     def __init__(self) -> None:
         self._spared = threading.main_thread().ident if runs_tests() else None
@@ -60,7 +60,6 @@ class Others:
         os.register_at_fork(after_in_child=self._forked)
 
     def install(self) -> None:
-        """From now on."""
         for owner, names in WHERE.items():
             for name in names:
                 setattr(owner, name, self._stumbling(getattr(owner, name)))
@@ -98,9 +97,9 @@ class Others:
 
 
 class Tests:
-    """The main thread of a process that runs tests stumbles, in their lines and those of their helpers.
+    """Jitter for the main thread of a process that runs tests, in the lines of tests and their helpers.
 
-    It stands still for half of the time at most, so that property tests with their thousands of lines come to an end.
+    It pauses for at most half of the time, so that property tests still finish.
     """
 
     def __init__(self) -> None:
@@ -109,7 +108,6 @@ class Tests:
         self._stood = 0.0
 
     def install(self) -> None:
-        """From now on."""
         if runs_tests():
             sys.settrace(self._call)
 

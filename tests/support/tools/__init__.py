@@ -22,18 +22,16 @@ _CONDA_AS_OF = datetime(2026, 6, 1, tzinfo=UTC)
 
 
 class ToolMissing(Exception):
-    """A program is not here and cannot be got; the text says what to do."""
+    """A program is missing and cannot be fetched. The message says what to do."""
 
 
 def cache_folder(environ: Mapping[str, str] = os.environ) -> Path:
-    """Where such programs are kept: `$KINGBUS_CACHE/tools`, by default `~/.cache/kingbus/tools`."""
+    """Return the cache directory: `$KINGBUS_CACHE/tools`, by default `~/.cache/kingbus/tools`."""
     return Path(environ.get("KINGBUS_CACHE") or Path.home() / ".cache" / "kingbus").expanduser().resolve() / "tools"
 
 
 def unpacked(name: str, packages: Sequence[str], bare: Sequence[str] = ()) -> Path:
-    """A root directory with `packages` and all that they need, and `bare` alone: fetched once, never installed.
-    ToolMissing when that is impossible here.
-    """
+    """Return a root directory with `packages`, their dependencies and `bare`, cached on first use. Raises ToolMissing."""
     root = cache_folder() / f"{name}-{SUITE}"
     with locked(root.with_name(root.name + ".lock")):
         if not root.is_dir():

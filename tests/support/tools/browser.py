@@ -1,7 +1,6 @@
-"""Chromium without a window, from Debian's packages, told what to do by its DevTools protocol through two pipes.
+"""Headless Chromium from Debian's packages, controlled through the DevTools protocol on two pipes. Needs root.
 
-It is unpacked into the cache and started there with a root directory of its own, so that nothing is installed and its
-libraries need not be this machine's; root only.
+It runs in a chroot in the cache, so nothing is installed and it does not depend on this machine's libraries.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ class Page:
         self._session = str(self.call("Target.attachToTarget", targetId=target, flatten=True)["sessionId"])
 
     def call(self, method: str, **parameters: object) -> Mapping[str, object]:
-        """A command of the protocol, and its answer. AssertionError if it is refused."""
+        """Send a DevTools command and return its result. Raises AssertionError if it fails."""
         self._number += 1
         order: dict[str, object] = {"id": self._number, "method": method, "params": parameters}
         if self._session is not None:
@@ -63,20 +62,20 @@ class Page:
         self.call("Page.navigate", url=url)
 
     def ask(self, expression: str) -> object:
-        """The value of a JavaScript expression."""
+        """Return the value of a JavaScript expression."""
         result = self.call("Runtime.evaluate", expression=expression, returnByValue=True)["result"]
         assert isinstance(result, dict)
         return result.get("value")
 
     def text(self) -> str:
-        """What people read."""
+        """Return the visible text of the page."""
         return str(self.ask("document.body ? document.body.innerText : ''"))
 
     def wait_for(self, text: str, timeout: float = 60) -> None:
         wait_until(lambda: text in self.text(), timeout, f"the page to say {text!r}", found=self.text)
 
     def screen(self, width: int, height: int, *, dark: bool = False) -> None:
-        """How large it is, and whether its owner likes it dark."""
+        """Set the viewport size and the preferred colour scheme."""
         self.call(
             "Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=width < 600
         )
@@ -84,7 +83,7 @@ class Page:
         self.call("Emulation.setEmulatedMedia", features=[scheme])
 
     def picture(self) -> bytes:
-        """WebP, of all of the page."""
+        """Return a WebP screenshot of the whole page."""
         taken = self.call("Page.captureScreenshot", format="webp", quality=80, captureBeyondViewport=True)
         return base64.b64decode(str(taken["data"]))
 
@@ -96,7 +95,7 @@ def ensure() -> Path:
 
 @contextmanager
 def browser(log: Path) -> Iterator[Page]:
-    """A browser with one tab, as long as the context lasts."""
+    """Run a browser inside the context, and yield its only tab."""
     root = ensure()
     for folder in ("proc", "dev", "tmp"):
         (root / folder).mkdir(exist_ok=True)

@@ -17,7 +17,7 @@ def ensure() -> Path:
 
 @contextmanager
 def running(configuration: Path) -> Iterator[None]:
-    """A HAProxy with this configuration, as long as the context lasts."""
+    """Run HAProxy with this configuration inside the context."""
     root = ensure()
     loader = next(root.glob("usr/lib/*/ld-linux*.so.*"))
     command = (loader, "--library-path", loader.parent, root / "usr/sbin/haproxy", "-db", "-f", configuration)

@@ -19,12 +19,12 @@ def ensure() -> Path:
 
 
 def run(*arguments: str | Path) -> subprocess.CompletedProcess[str]:
-    """helm's answer; whether it succeeded is the caller's to ask."""
+    """Run helm. The caller checks the exit code."""
     return subprocess.run([ensure(), *arguments], capture_output=True, text=True, timeout=120, check=False)
 
 
 def template(chart: Path, *arguments: str) -> list[dict[str, object]]:
-    """The objects that a chart makes, tests included. AssertionError with helm's words when it refuses."""
+    """Return the objects that a chart renders, including its tests. Raises AssertionError with helm's error."""
     done = run("template", "kingbus", chart, "--namespace", "kingbus-system", *arguments)
     assert done.returncode == 0, done.stderr
     return [document for document in yaml.safe_load_all(done.stdout) if document]

@@ -34,7 +34,7 @@ class Programs:
 
 
 def ensure() -> Programs:
-    """The programs, fetched first if need be. ToolMissing when that is impossible here."""
+    """Return the programs, fetching them on first use. Raises ToolMissing."""
     folder = cache_folder() / f"prometheus-{SUITE}"
     programs = Programs(folder / "prometheus", folder / "promtool")
     with locked(folder.with_name(folder.name + ".lock")):
@@ -49,14 +49,14 @@ def ensure() -> Programs:
                 return Programs(Path(found[0]), Path(found[1]))
             raise ToolMissing(f"expected prometheus and promtool on PATH, or Debian's packages: {error}") from error
         folder.mkdir(exist_ok=True)
-        for program in (programs.prometheus, programs.promtool):  # promtool last: it says that all is there
+        for program in (programs.prometheus, programs.promtool):  # promtool last: it marks the cache as complete
             (root / "usr/bin" / program.name).replace(program)
         shutil.rmtree(root)
     return programs
 
 
 def promtool(*arguments: str, cwd: Path) -> str:
-    """What promtool says. AssertionError with all of it when it finds fault."""
+    """Run promtool and return its output. Raises AssertionError if it fails."""
     done = subprocess.run(
         [ensure().promtool, *arguments], cwd=cwd, capture_output=True, text=True, timeout=120, check=False
     )
@@ -86,7 +86,7 @@ class Prometheus:
             return False
 
     def query(self, expression: str) -> list[Sample]:
-        """The instant vector (or scalar) that an expression has now. AssertionError when it is not valid."""
+        """Run an instant query and return the vector or scalar. Raises AssertionError if it is invalid."""
         found = self._get("query", query=expression)
         assert isinstance(found, dict)
         if found["resultType"] == "scalar":
@@ -94,7 +94,7 @@ class Prometheus:
         return [Sample(item["metric"], float(item["value"][1])) for item in found["result"]]
 
     def label_values(self, label: str, selector: str) -> list[str]:
-        """The values of a label among the series that a selector matches."""
+        """Return the values of a label among the series that match a selector."""
         found = self._get(f"label/{label}/values", **{"match[]": selector})
         assert isinstance(found, list)
         return [str(value) for value in found]
@@ -112,7 +112,7 @@ class Prometheus:
 
 @contextmanager
 def running(folder: Path, jobs: Mapping[str, Sequence[str]], rules: Path) -> Iterator[Prometheus]:
-    """A Prometheus that scrapes the targets (`host:port`) of each job twice a second, and evaluates a rule file."""
+    """Run a Prometheus that scrapes each job's `host:port` targets twice a second, and evaluates a rule file."""
     folder.mkdir()
     configuration = {
         "global": {"scrape_interval": "500ms", "scrape_timeout": "500ms", "evaluation_interval": "1s"},

@@ -1,1 +1,0 @@
-"""The source is killed, frozen, partitioned or replaced under load, and no commit that a client saw succeed is lost."""

@@ -1,0 +1,33 @@
+"""Runs `kingbus source` against a node, and waits for the status of its source."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+from kingbus_node.demo.nodes.node_process import NodeProcess
+from kingbus_node.demo.waiting import wait_until
+
+
+def kingbus(node: NodeProcess, *arguments: str) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-m", "kingbus_node.cli", "source", *arguments]
+    command += ["--admin", f"http://127.0.0.1:{node.admin_port}"]
+    return subprocess.run(command, capture_output=True, text=True, timeout=240, check=False)
+
+
+def told(node: NodeProcess) -> dict[str, object]:
+    """Return the `source` part of the node's status."""
+    source = node.status()["source"]
+    assert isinstance(source, dict)
+    return source
+
+
+def wait_told(node: NodeProcess, **wanted: object) -> dict[str, object]:
+    """Wait until the node's source status has the `wanted` values, and return it."""
+    wait_until(
+        lambda: all(told(node)[key] == value for key, value in wanted.items()),
+        90,
+        f"the source to be {wanted}",
+        found=lambda: str(told(node)),
+    )
+    return told(node)
