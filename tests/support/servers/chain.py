@@ -92,7 +92,7 @@ class Chain:
         return any((text(event[2]), text(event[5])) == ("Binlog_checkpoint", file) for event in events)
 
     def wait_node(self, timeout: float = 90.0) -> None:
-        """Wait until the node has the source's executed set and binlog position. It stays there until the next write."""
+        """Wait until the node has the source's executed set and binlog position, which hold until the next write."""
         wait_until(self.is_quiet, timeout, f"{self.source!r} to write the checkpoint of its last file")
         target = executed(self.source)
         what = f"{self.node!r} to hold {target}"

@@ -31,7 +31,7 @@ def cache_folder(environ: Mapping[str, str] = os.environ) -> Path:
 
 
 def unpacked(name: str, packages: Sequence[str], bare: Sequence[str] = ()) -> Path:
-    """Return a root directory with `packages`, their dependencies and `bare`, cached on first use. Raises ToolMissing."""
+    """Return a cached root directory with `packages`, their dependencies and `bare`. Raises ToolMissing."""
     root = cache_folder() / f"{name}-{SUITE}"
     with locked(root.with_name(root.name + ".lock")):
         if not root.is_dir():
