@@ -20,11 +20,11 @@ from typing import Self
 from unittest.mock import patch
 
 from bench.figures import figure
-from kube.test_reconciling import secret
 from support.kube.api import changed, install_crd, plain
 from support.kube.binaries import ensure
 from support.kube.control_plane import control_plane, kubeconfig
 from support.kube.fake_controllers import FakeNodes, kubelet, statefulset_controller
+from support.kube.harness import secret
 from support.kube.operator_account import NAMESPACE, operator_account
 
 from kingbus_node.demo.ports import ReservedPort

@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 
 import pytest
-from kube.test_the_schema import CHANGES, CREATION
 from support.kube.api import changed, plain
+from support.kube.invalid_specs import CHANGES, CREATION
 
 from e2e.world import Refused, Stage, default_storage_class, kubectl
 from kingbus_operator.api.types import Json

@@ -12,9 +12,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from kube.test_the_deployed_operator import Running, account, installed, started
 from kubernetes.aio.client import Configuration
 from support.kube.api import Namespace, changed, plain
+from support.kube.deployed_operator import Running, started
 from support.kube.fake_controllers import delete_claim, delete_now, garbage_collector
 from support.kube.pods import NAME, Pods
 from support.servers.account import credentials
@@ -25,8 +25,6 @@ from kingbus_node.demo.servers.replication import Upstream, executed, replicate,
 from kingbus_node.demo.waiting import wait_until
 from kingbus_operator.api.types import Json
 from kingbus_operator.planning.observed import dig
-
-__all__ = ["account", "installed"]
 
 PATIENCE = 240.0
 

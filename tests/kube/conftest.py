@@ -8,9 +8,17 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from kubernetes.aio.client import Configuration
 from support.kube.api import Namespace, install_crd
 from support.kube.binaries import ensure
 from support.kube.control_plane import ControlPlane, control_plane
+from support.kube.deployed_operator import PATHS, SYSTEM, objects
+from support.kube.operator_account import until_operator
+from support.manifests import metadata
+
+from kingbus_operator.api.types import Json
+from kingbus_operator.kube.client import Api
+from kingbus_operator.planning.observed import dig
 
 _numbers = itertools.count(1)
 
@@ -31,3 +39,32 @@ def namespace(plane: ControlPlane) -> Iterator[Namespace]:
     asyncio.run(made.create())
     yield made
     asyncio.run(made.delete_clusters())
+
+
+@pytest.fixture(scope="module")
+def installed(plane: ControlPlane) -> Namespace:
+    """The operator's namespace with all that deploy/ puts there. Unknown fields are errors in server-side apply."""
+    system = Namespace(plane, SYSTEM)
+
+    async def install(api: Api) -> None:
+        for item in objects():
+            where = f"{PATHS[str(item['kind'])].format(SYSTEM)}/{metadata(item)['name']}"
+            query = {"fieldManager": "kubectl", "fieldValidation": "Strict", "force": "true"}
+            await api._call("PATCH", where, query, item, "application/apply-patch+yaml")
+
+    system.run(install)
+    return system
+
+
+@pytest.fixture(scope="module")
+def account(installed: Namespace) -> Configuration:
+    """The ServiceAccount of the operator, by a token as the kubelet would give it."""
+
+    async def token(api: Api) -> str:
+        where = f"/api/v1/namespaces/{SYSTEM}/serviceaccounts/kingbus-operator/token"
+        request: Json = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}}
+        return str(dig(await api._call("POST", where, body=request), "status", "token"))
+
+    credentials = installed.plane.as_token(installed.run(token))
+    asyncio.run(until_operator(credentials))
+    return credentials

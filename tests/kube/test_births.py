@@ -6,9 +6,9 @@ import asyncio
 import re
 
 import pytest
-from kube.test_reconciling import Scene, scene
 from support.kube.api import Namespace, plain
 from support.kube.fake_controllers import delete_claim, garbage_collector, set_phase
+from support.kube.harness import Scene, scene
 
 from kingbus_operator.api.types import Json
 from kingbus_operator.planning.observed import dig

@@ -6,9 +6,9 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from kube.test_the_deployed_operator import account, installed, operator_container, started
 from kubernetes.aio.client import Configuration
 from support.kube.api import Namespace, plain
+from support.kube.deployed_operator import operator_container, started
 
 from kingbus_node.demo.waiting import wait_until
 from kingbus_operator.api.quantity import quantity
@@ -16,8 +16,6 @@ from kingbus_operator.api.types import Json
 from kingbus_operator.kube import client
 from kingbus_operator.kube.client import Api
 from kingbus_operator.planning.observed import dig
-
-__all__ = ["account", "installed"]
 
 
 def test_services_of_others_take_no_memory(account: Configuration, namespace: Namespace, tmp_path: Path) -> None:

@@ -6,8 +6,8 @@ import asyncio
 from datetime import timedelta
 
 import pytest
-from kube.test_reconciling import Scene, scene, secret
 from support.kube.api import Namespace, eventually
+from support.kube.harness import Scene, scene, secret
 
 from kingbus_operator.api.types import Json
 from kingbus_operator.kube.client import ApiError

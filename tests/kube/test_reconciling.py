@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import base64
-from collections.abc import AsyncIterator, Callable, Coroutine
-from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
-from datetime import UTC, datetime, timedelta
+from collections.abc import Coroutine
+from datetime import timedelta
 from functools import partial
 from typing import Any
 
 import pytest
 from support.kube.api import Namespace, changed, eventually, plain, until_allowed
-from support.kube.fake_controllers import FakeNodes, kubelet, statefulset_controller
+from support.kube.harness import HEALTHY, PARTS, Scene, scene, secret
 from support.kube.operator_account import operator_account
 
 from kingbus_operator.api.crd import definition
@@ -23,122 +20,11 @@ from kingbus_operator.build.common import MANAGER
 from kingbus_operator.kube.client import Api, ApiError
 from kingbus_operator.kube.resources import RESOURCES, path
 from kingbus_operator.planning.observed import dig
-from kingbus_operator.shell.metrics import Metrics
 from kingbus_operator.shell.observe import values
-from kingbus_operator.shell.reconcile import Fenced, Reconciler, Settings
+from kingbus_operator.shell.reconcile import Fenced
 
-PARTS = [
-    ("ServiceAccount", "orders"),
-    ("Role", "orders"),
-    ("RoleBinding", "orders"),
-    ("NetworkPolicy", "orders"),
-    ("PodDisruptionBudget", "orders"),
-    ("StatefulSet", "orders"),
-    ("Service", "orders"),
-    ("Service", "orders-nodes"),
-    ("Service", "orders-replicas"),
-    ("Secret", "orders-ca"),
-    ("Secret", "orders-tls"),
-    ("Secret", "orders-admin"),
-    ("ConfigMap", "orders-config"),
-]
-
-HEALTHY: Json = {"currentHealthy": 3, "desiredHealthy": 2, "expectedPods": 3, "observedGeneration": 1}
 WRONG: Json = {"requests": {"cpu": "2"}, "limits": {"cpu": "1"}}
 """Resources that only the API server's check of the StatefulSet finds to be wrong."""
-
-
-@dataclass(slots=True)
-class Scene:
-    """A cluster, those who act on it, and a clock that tests move."""
-
-    namespace: Namespace
-    admin: Api
-    operator: Callable[[str], Reconciler]
-    """One whose release brings this image."""
-    reconciler: Reconciler
-    nodes: FakeNodes
-    name: str = "orders"
-    now: datetime = field(default_factory=lambda: datetime.now(UTC))
-    acting: bool = True
-
-    async def round(self) -> None:
-        """One round of the operator."""
-        await self.reconciler.reconcile(self.namespace.name, self.name)
-
-    async def settle(self, rounds: int = 12) -> None:
-        """Let operator, controller and kubelet take turns, until two turns in a row have changed nothing."""
-        seen = []
-        for _ in range(rounds):
-            seen.append(await self._state())
-            if seen[-3:] == seen[-1:] * 3:
-                break
-            await self.round()
-            await statefulset_controller(self.admin, self.namespace.name, self.name)
-            await kubelet(self.admin, self.namespace.name, self.name, self.nodes)
-        await self.round()
-
-    async def _state(self):
-        """Return a value that changes with every write to the API server, order to a node, or change of members."""
-        listed = await self.admin._call("GET", f"/api/v1/namespaces/{self.namespace.name}/configmaps", {"limit": "1"})
-        rafts = [(raft.leader, raft.term, raft.awaited, repr(raft.members)) for raft in self.nodes.rafts.clusters]
-        return listed["metadata"]["resourceVersion"], len(self.nodes.orders), rafts
-
-    async def get(self, kind: str, name: str) -> Json:
-        found = await self.admin.get(kind, self.namespace.name, name)
-        assert found is not None, (kind, name)
-        return found
-
-    async def status(self) -> Json:
-        status = (await self.get("BinlogCluster", self.name))["status"]
-        assert isinstance(status, dict)
-        return status
-
-    async def condition(self, kind: str) -> Json:
-        conditions = (await self.status())["conditions"]
-        assert isinstance(conditions, list)
-        found: Json = next(one for one in conditions if one["type"] == kind)
-        return found
-
-    async def versions(self) -> dict[tuple[str, str], object]:
-        """What changes whenever somebody writes."""
-        found = {}
-        for kind in ("BinlogCluster", "Pod", *dict.fromkeys(kind for kind, _ in PARTS)):
-            for body in await self.admin.list(kind, self.namespace.name):
-                found[kind, str(dig(body, "metadata", "name"))] = dig(body, "metadata", "resourceVersion")
-        return found
-
-    async def events(self) -> list[str]:
-        found = await self.admin.list("Event", self.namespace.name)
-        return [f"{dig(event, 'reason')}: {dig(event, 'message')}" for event in found]
-
-
-@asynccontextmanager
-async def scene(
-    namespace: Namespace, replicas: int = 3, *, secrets: bool = True, body: Json | None = None
-) -> AsyncIterator[Scene]:
-    """A BinlogCluster of which nothing is there yet."""
-    async with Api(namespace.plane.admin) as admin, Api(await operator_account(namespace.plane)) as api:
-        nodes = FakeNodes()
-        made: Scene
-
-        def operator(image: str) -> Reconciler:
-            settings = Settings(image, "operator-1")
-            return Reconciler(api, nodes, settings, Metrics(), lambda: made.acting, lambda: made.now)
-
-        made = Scene(namespace, admin, operator, operator("kingbus:1"), nodes)
-        if secrets:
-            await secret(admin, namespace.name, "orders-source", username="repl", password="pw")
-            await secret(admin, namespace.name, "orders-replicas", replica="pw")
-        await admin.create(namespace.here(body or plain(replicas=replicas)))
-        yield made
-
-
-async def secret(admin: Api, namespace: str, name: str, **content: str) -> None:
-    """Makes a Secret."""
-    data = {key: base64.b64encode(value.encode()).decode() for key, value in content.items()}
-    metadata: Json = {"name": name, "namespace": namespace}
-    await admin.apply({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data}, manager="a-person")
 
 
 def test_everything_is_made_and_then_nothing_is_written_any_more(namespace: Namespace) -> None:

@@ -8,9 +8,10 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from kube.test_reconciling import scene
-from kube.test_the_leader_service import reign
 from support.kube.api import changed, plain, until_allowed
+from support.kube.harness import scene
+from unit.leader.played import PlayedReign
+from unit.source.harness import MemoryLog
 
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.kube.api import ServiceApi
@@ -71,7 +72,7 @@ class Leader:
         """Return the service of a new leader, which remembers nothing."""
         self._term += 1
         service = SourceService(self.slices, "orders-source", self._where)
-        service.lead(reign(self._term))
+        service.lead(PlayedReign(MemoryLog(), self._term))
         return closing(service)
 
     def routes(self, source, dns):

@@ -6,143 +6,26 @@ process with the arguments and the environment of its Deployment, as its own Ser
 
 from __future__ import annotations
 
-import asyncio
 import os
 import re
 import socket
-import subprocess
-import sys
-import urllib.error
-import urllib.request
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 
 import pytest
-import yaml
 from kubernetes.aio.client import Configuration
 from support.kube.api import Namespace, plain
-from support.kube.control_plane import ControlPlane, kubeconfig
-from support.kube.operator_account import until_operator
-from support.manifests import containers, find, mapping, mappings, metadata, pod_spec
-from support.paths import ROOT
+from support.kube.deployed_operator import KUSTOMIZE, SYSTEM, Running, operator_container, started
+from support.manifests import mapping, mappings
 
-from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.waiting import wait_until
 from kingbus_operator.api.types import Json
 from kingbus_operator.kube.client import Api, ApiError
 from kingbus_operator.planning.observed import dig
 
-KUSTOMIZE = ROOT / "deploy" / "kustomize"
 MONITORING = KUSTOMIZE.parent / "monitoring"
-SYSTEM = "kingbus-system"
-PATHS = {
-    "Namespace": "/api/v1/namespaces",
-    "ServiceAccount": "/api/v1/namespaces/{}/serviceaccounts",
-    "Service": "/api/v1/namespaces/{}/services",
-    "Deployment": "/apis/apps/v1/namespaces/{}/deployments",
-    "PodDisruptionBudget": "/apis/policy/v1/namespaces/{}/poddisruptionbudgets",
-    "Role": "/apis/rbac.authorization.k8s.io/v1/namespaces/{}/roles",
-    "RoleBinding": "/apis/rbac.authorization.k8s.io/v1/namespaces/{}/rolebindings",
-    "ClusterRole": "/apis/rbac.authorization.k8s.io/v1/clusterroles",
-    "ClusterRoleBinding": "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings",
-    "ValidatingAdmissionPolicy": "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies",
-    "ValidatingAdmissionPolicyBinding": "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicybindings",
-}
-
-
-def objects() -> list[Json]:
-    files = [KUSTOMIZE / "namespace.yaml", KUSTOMIZE / "operator.yaml"]
-    return [item for file in files for item in yaml.safe_load_all(file.read_text()) if item]
-
-
-def operator_container() -> Json:
-    (container,) = containers(pod_spec(find(objects(), "Deployment", "kingbus-operator")))
-    return container
-
-
-@pytest.fixture(scope="module")
-def installed(plane: ControlPlane) -> Namespace:
-    """The operator's namespace with all that deploy/ puts there. Unknown fields are errors in server-side apply."""
-    system = Namespace(plane, SYSTEM)
-
-    async def install(api: Api) -> None:
-        for item in objects():
-            where = f"{PATHS[str(item['kind'])].format(SYSTEM)}/{metadata(item)['name']}"
-            query = {"fieldManager": "kubectl", "fieldValidation": "Strict", "force": "true"}
-            await api._call("PATCH", where, query, item, "application/apply-patch+yaml")
-
-    system.run(install)
-    return system
-
-
-@pytest.fixture(scope="module")
-def account(installed: Namespace) -> Configuration:
-    """The ServiceAccount of the operator, by a token as the kubelet would give it."""
-
-    async def token(api: Api) -> str:
-        where = f"/api/v1/namespaces/{SYSTEM}/serviceaccounts/kingbus-operator/token"
-        request: Json = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}}
-        return str(dig(await api._call("POST", where, body=request), "status", "token"))
-
-    credentials = installed.plane.as_token(installed.run(token))
-    asyncio.run(until_operator(credentials))
-    return credentials
-
-
-@dataclass(frozen=True, slots=True)
-class Running:
-    """The operator's process."""
-
-    process: subprocess.Popen[bytes]
-    port: int
-    log: Path
-
-    def text(self, path: str) -> str:
-        """What it answers."""
-        with urllib.request.urlopen(f"http://127.0.0.1:{self.port}{path}", timeout=5) as answer:
-            return str(answer.read().decode())
-
-    def status(self, path: str) -> int:
-        """What a probe gets; 0 when nobody answers."""
-        try:
-            with urllib.request.urlopen(f"http://127.0.0.1:{self.port}{path}", timeout=5) as answer:
-                return int(answer.status)
-        except urllib.error.HTTPError as error:
-            return error.code
-        except OSError:
-            assert self.process.poll() is None, self.log.read_text()
-            return 0
-
-
-@contextmanager
-def started(account: Configuration, folder: Path) -> Iterator[Running]:
-    """Started as the Deployment starts it, but for the port and the way to the API server."""
-    port, log = ReservedPort(), folder / "operator.log"
-    folder.mkdir(exist_ok=True)
-    (folder / "kubeconfig").write_text(kubeconfig(account))
-    container = operator_container()
-    given = {str(item["name"]): str(item["value"]) for item in mappings(container["env"]) if "value" in item}
-    environment = {name: value for name, value in os.environ.items() if not name.startswith(("KINGBUS_", "KUBE"))}
-    environment |= given | {
-        "POD_NAME": "operator-0",
-        "POD_NAMESPACE": SYSTEM,
-        "KUBECONFIG": str(folder / "kubeconfig"),
-    }
-    environment["KINGBUS_OPERATOR_PORT"] = str(port.number)
-    arguments = container["args"]
-    assert isinstance(arguments, list)
-    assert container["command"] == ["kingbus-operator"]
-    command = [sys.executable, "-m", "kingbus_operator.main", *arguments]
-    with log.open("wb") as output:
-        process = subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
-    try:
-        yield Running(process, port.number, log)
-    finally:
-        process.kill()
-        process.wait()
 
 
 @pytest.fixture

@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from kube.test_reconciling import scene
 from support.kube.api import Namespace, until_allowed
+from support.kube.harness import scene
 from unit.leader.played import PlayedReign
 from unit.source.harness import MemoryLog
 

@@ -6,9 +6,9 @@ import asyncio
 from datetime import timedelta
 
 import pytest
-from kube.test_reconciling import Scene, scene
 from support.kube.api import Namespace, changed, plain
 from support.kube.fake_controllers import set_phase
+from support.kube.harness import Scene, scene
 
 from kingbus_operator.api.types import Json
 from kingbus_operator.planning.observed import dig

@@ -6,9 +6,9 @@ import asyncio
 import contextlib
 from datetime import timedelta
 
-from kube.test_reconciling import HEALTHY, Scene, scene
 from support.kube.api import Namespace, changed, eventually, plain
 from support.kube.fake_controllers import delete_now, kubelet, set_phase, statefulset_controller
+from support.kube.harness import HEALTHY, Scene, scene
 
 from kingbus_operator.api.types import Json
 from kingbus_operator.kube.client import ApiError

@@ -14,9 +14,9 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from unit.archive.buckets import KEY, parcels_in, stored, writer_of
 from unit.store.samples import examples, executed, started, write
-from unit.store.stories import check_block, plans, told
-from unit.store.test_reader import within
+from unit.store.stories import check_block, plans, told, within
 
 from kingbus_node.archive import uploader
 from kingbus_node.archive.bucket import Bucket
@@ -30,28 +30,6 @@ from kingbus_node.config import ArchiveSettings, Encryption
 from kingbus_node.store.errors import LaterError
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.watermark import Watermark
-
-KEY = bytes(range(32))
-
-
-def parcels_in(folder: Path, *parts: Part, keys: Keys | None = None) -> Parcels:
-    folder.mkdir(exist_ok=True)
-    bucket = Bucket(ArchiveSettings(url=f"file://{folder}"))
-    return Parcels(bucket, keys or Keys([KEY]), parts or [Part("a", 1)])
-
-
-def writer_of(directory: Path, parcels: Parcels) -> Writer:
-    watermark = Watermark.open(directory)
-    return Writer(directory, watermark, parcels, Moments(watermark), 0)
-
-
-def stored(directory: Path, parcels: Parcels) -> int:
-    """Archive a whole log and return its last entry."""
-    writer = writer_of(directory, parcels)
-    while writer.step():
-        pass
-    assert writer.stored is not None
-    return writer.stored
 
 
 @contextmanager

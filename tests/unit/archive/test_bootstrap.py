@@ -11,7 +11,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
-from unit.archive.test_archive import parcels_in, stored, writer_of
+from unit.archive.buckets import parcels_in, stored, writer_of
 from unit.store.samples import NOOP, executed, started, write
 
 from kingbus_node.admin.bodies import Birth

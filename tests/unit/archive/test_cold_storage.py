@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import closing
 
 import pytest
-from unit.archive.test_restore import MINUTE, archived, expected, served
+from unit.archive.histories import MINUTE, archived, expected, served
 
 from kingbus_node.archive.bucket import Bucket, ColdObjectError
 from kingbus_node.archive.timeline import file_start, oldest_file_object

@@ -6,7 +6,7 @@ import time
 from contextlib import closing
 
 import pytest
-from unit.leader.test_keeper import Node
+from unit.leader.retention_node import Node
 
 from kingbus_node.raft.errors import ChangeRefusedError
 from kingbus_node.retention.policy import RetentionPolicy

@@ -11,13 +11,12 @@ from pathlib import Path
 
 import pytest
 import yaml
-from click.testing import CliRunner, Result
 from support.saved_files import in_every_encoding
 from unit.admin.fakes import FakeNode
 from unit.admin.test_admin_http import serving
 from unit.admin.test_certificates_are_followed import write_certificate
+from unit.cli.runner import kingbus
 
-from kingbus_node.cli import main
 from kingbus_node.cli.client import _urls
 from kingbus_node.cli.output import seconds, size
 from kingbus_node.cluster.transport import certificates
@@ -109,10 +108,6 @@ def admin() -> Iterator[Admin]:
     admin.server.shutdown()
     thread.join()
     admin.server.server_close()
-
-
-def kingbus(*arguments: str, **environment: str) -> Result:
-    return CliRunner(env=environment).invoke(main, arguments)
 
 
 def test_status_as_json_and_yaml_is_the_answer_of_the_node(admin: Admin) -> None:

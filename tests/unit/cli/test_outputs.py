@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
@@ -14,6 +14,7 @@ from click.testing import CliRunner
 from support import golden
 from unit.admin.fakes import AWAY, REPLICA, STATUS, FakeNode, FakeOrders
 from unit.admin.test_admin_http import serving
+from unit.cli.runner import run
 
 from kingbus_node.admin.views import Copying, Found, Member, Replica
 from kingbus_node.cli import main
@@ -58,16 +59,6 @@ def url(orders: FakeOrders) -> Iterator[str]:
     """A node whose fellow members have no address at which they could be asked."""
     with serving(FakeNode(NOW, left=LEFT), orders=orders) as server:
         yield f"http://{server.address}"
-
-
-def run(url: str, *arguments: str, terminal: bool = False, columns: str = "110") -> tuple[int, str, str]:
-    environment: Mapping[str, str] = {
-        "KINGBUS_ADMIN": url,
-        "COLUMNS": columns,
-        **({"FORCE_COLOR": "1", "TERM": "xterm", "TTY_COMPATIBLE": "1"} if terminal else {}),
-    }
-    result = CliRunner(env=environment).invoke(main, arguments)
-    return result.exit_code, result.stdout, result.stderr
 
 
 COMMANDS = {

@@ -8,7 +8,7 @@ import pytest
 from unit.admin.fakes import STATUS, FakeNode
 from unit.admin.test_admin_http import serving
 from unit.admin.test_any_node_answers import trio
-from unit.cli.test_outputs import run
+from unit.cli.runner import run
 
 from kingbus_node.cli.status import report
 from kingbus_node.failover.protection import WAS_PROTECTED, Protection

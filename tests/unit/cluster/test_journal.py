@@ -14,9 +14,8 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from unit.store.kills import ends_before_kill
+from unit.store.kills import abandon, ends_before_kill
 from unit.store.samples import CANCEL, NOOP, Source, executed, write
-from unit.store.test_recovery import abandon
 
 from kingbus_node.cluster import syncer as syncers
 from kingbus_node.cluster.journal import (

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 from unit.leader.played import PlayedReign
+from unit.leader.retention_node import Alone, Node
 from unit.store.samples import UUID, Source, append, executed, started, write
 
 from kingbus_node.binlog.gtid import GtidSet
@@ -30,68 +31,6 @@ from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.segment import list_segments
 from kingbus_node.store.space import DiskSpace
-
-
-class Alone:
-    """A single-node cluster that commits proposals at once."""
-
-    is_leader = True
-
-    def __init__(self, log: Log) -> None:
-        self.log = log
-        self.committed = threading.Event()
-
-    def reign(self) -> PlayedReign:
-        return PlayedReign(self)
-
-    @property
-    def commit_index(self) -> int:
-        return self.log.commit_index
-
-    @property
-    def last_index(self) -> int:
-        return self.log.last_index
-
-    def propose(self, entries: Sequence[Entry]) -> int:
-        return write(self.log, *entries)
-
-    def wait_committed(self, index: int, _deadline: float) -> bool:
-        self.committed.set()
-        return index <= self.log.commit_index
-
-
-class Node:
-    """A log of ten binlog files with ten transactions and about one segment each, and its retention controller."""
-
-    def __init__(self, directory: Path) -> None:
-        self.directory = directory
-        self.log, self.source = started(directory, segment_bytes=4096, transactions=10)
-        for _ in range(9):
-            write(self.log, self.source.end_of_file(), self.source.file())
-            write(self.log, *(self.source.transaction() for _ in range(10)))
-        self.cluster: Any = Alone(self.log)
-        self.floors: list[int] = []
-        self.source_clock: Callable[[], float | None] = time.time
-
-    def keeper(self, policy: RetentionPolicy, interval: float = 0.01, **more: Any) -> RetentionKeeper:
-        return RetentionKeeper(
-            self.log,
-            self.cluster,
-            policy,
-            source_clock=lambda: self.source_clock(),
-            replica_floors=lambda: self.floors,
-            interval=interval,
-            **more,
-        )
-
-    def files(self) -> list[str]:
-        return [file.name for file in LogReader(self.directory).files()]
-
-    def start_of(self, file_id: int) -> int:
-        return LogReader(self.directory).file(file_id).start_index
-
-    def close(self) -> None:
-        self.log.close()
 
 
 @pytest.fixture

@@ -7,8 +7,8 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from unit.store.kills import no_space
 from unit.store.samples import started, write
-from unit.store.test_recovery import no_space
 
 from kingbus_node.retention.planner import PurgePlan, Purger
 from kingbus_node.store import catalogue as catalogue_module

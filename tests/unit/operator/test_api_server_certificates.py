@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from kubernetes.aio.client import Configuration
 from support.kube.control_plane import kubeconfig
-from unit.operator.test_the_api_client import Answer
+from unit.operator.fake_api import Answer
 
 from kingbus_node.kube.api import ApiError as NodeApiError
 from kingbus_node.kube.api import ServiceApi

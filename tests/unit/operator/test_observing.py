@@ -2,53 +2,17 @@
 
 from __future__ import annotations
 
-import asyncio
-import base64
 from collections.abc import Mapping
 from dataclasses import replace
-from datetime import UTC, datetime
 
 import pytest
-from kubernetes.aio.client import Configuration
+from unit.operator.fake_api import NOW, look, secret
 from unit.operator.world import NAME, desired
 
-from kingbus_operator.api.types import Archive, Cluster, Json
+from kingbus_operator.api.types import Archive, Json
 from kingbus_operator.build.certificates import host_names, renewed
 from kingbus_operator.build.common import Names, selector
-from kingbus_operator.kube.client import Api
-from kingbus_operator.kube.nodes import HttpNodes
-from kingbus_operator.shell.observe import Sight, observe, pod_view
-
-NOW = datetime(2026, 1, 1, tzinfo=UTC)
-
-
-class Objects(Api):
-    """An API server that has these objects."""
-
-    def __init__(self, held: Mapping[tuple[str, str], Json]) -> None:
-        super().__init__(Configuration("http://nowhere"))
-        self.held = held
-
-    async def get(self, kind: str, namespace: str | None, name: str) -> Json | None:  # noqa: ARG002
-        return self.held.get((kind, name))
-
-    async def list(
-        self,
-        kind: str,
-        namespace: str | None,  # noqa: ARG002
-        selector: Mapping[str, str] | None = None,  # noqa: ARG002
-        prefix: str = "",
-    ) -> list[Json]:
-        return [body for (held, name), body in self.held.items() if held == kind and name.startswith(prefix)]
-
-
-def look(held: Mapping[tuple[str, str], Json], cluster: Cluster | None = None) -> Sight:
-    return asyncio.run(observe(Objects(held), HttpNodes(), cluster or desired().cluster, frozenset(), NOW))
-
-
-def secret(texts: Mapping[str, str]) -> Json:
-    data = {key: base64.b64encode(text.encode()).decode() for key, text in texts.items()}
-    return {"metadata": {"ownerReferences": [{"kind": "BinlogCluster", "uid": desired().cluster.uid}]}, "data": data}
+from kingbus_operator.shell.observe import pod_view
 
 
 def test_a_deleted_secret_of_the_pods_is_made_again_by_the_same_ca() -> None:

@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 import yaml
 from support.paths import ROOT
-from unit.operator.test_observing import look, secret
-from unit.operator.test_the_builders import inputs, made
+from unit.operator.builders import inputs, made
+from unit.operator.fake_api import look, secret
 from unit.operator.world import desired
 
 from kingbus_node.serve.users import load_users

@@ -6,7 +6,7 @@ import asyncio
 from dataclasses import replace
 
 import pytest
-from unit.operator.test_the_status import condition, told
+from unit.operator.statuses import condition, told
 from unit.operator.world import World, desired
 
 from kingbus_operator.api.types import Source

@@ -9,41 +9,20 @@ import json
 import threading
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from http.server import BaseHTTPRequestHandler, HTTPServer
+from http.server import HTTPServer
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 from kubernetes.aio.client import Configuration
 from kubernetes.aio.config import incluster_config
+from unit.operator.fake_api import Answer, Asked
 
 from kingbus_operator.api.types import Json
 from kingbus_operator.kube import client
 from kingbus_operator.kube.client import Api, ApiError, LoginError, login
 
 SECRET = "a-secret-token"
-Asked = list[tuple[str, str | None]]
-"""Paths, and what came as Authorization."""
-
-
-class Answer(BaseHTTPRequestHandler):
-    """The same to everybody."""
-
-    status: int
-    headers_sent: dict[str, str]
-    body: bytes
-    asked: Asked
-
-    def do_GET(self) -> None:
-        self.asked.append((self.path, self.headers["Authorization"]))
-        self.send_response(self.status)
-        for name, value in {"Content-Length": str(len(self.body)), **self.headers_sent}.items():
-            self.send_header(name, value)
-        self.end_headers()
-        self.wfile.write(self.body)
-
-    def log_message(self, format: str, *args: object) -> None:  # noqa: A002
-        pass
 
 
 @contextmanager

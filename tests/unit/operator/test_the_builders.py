@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import yaml
 from support.paths import ROOT
-from unit.operator.world import desired
+from unit.operator.builders import inputs, made
 
 from kingbus_node.config import Config, parse
 from kingbus_node.serve.sql.privileges import Privilege
@@ -23,25 +23,6 @@ from kingbus_operator.build.statefulset import pod_template, template_version
 from kingbus_operator.kube.resources import OPTIONAL
 from kingbus_operator.planning.difference import differences, stamped
 from kingbus_operator.planning.observed import dig
-
-
-def inputs(**changes: object) -> Inputs:
-    wanted = desired(replicas=3)
-    spec = wanted.cluster.spec
-    body = spec.model_dump(by_alias=True, exclude_none=True, mode="json")
-    for path, value in changes.items():
-        *sections, last = path.split("__")
-        section = body
-        for name in sections:
-            section = section.setdefault(name, {})
-        section[last] = value
-    cluster = replace(wanted.cluster, spec=type(spec).model_validate(body))
-    return Inputs(cluster, "kingbus:1", cluster.spec.replicas, wanted.certificates, "token")
-
-
-def made(given: Inputs, kind: str, name: str = "orders") -> Json:
-    """One of the objects."""
-    return next(m for m in objects(given) if m["kind"] == kind and dig(m, "metadata", "name") == name)
 
 
 def node_config(given: Inputs, pod: str = "orders-1") -> Config:

@@ -6,6 +6,7 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 import pytest
+from unit.operator.statuses import LATER, NOW, condition, told
 from unit.operator.world import World, desired, name, running
 
 from kingbus_operator.api.status import Status
@@ -13,24 +14,11 @@ from kingbus_operator.api.types import Archive, Json
 from kingbus_operator.kube.nodes import node_view
 from kingbus_operator.planning.actions import Problem
 from kingbus_operator.planning.observed import ArchiveView, NodeView, Observed, PodView, SourceView
-from kingbus_operator.planning.plan import Plan, plan
+from kingbus_operator.planning.plan import Plan
 from kingbus_operator.planning.status import failing, notes, restless, status
 from kingbus_operator.shell.observe import pod_view
 
-NOW, LATER = "2026-01-01T00:00:00Z", "2026-01-01T00:05:00Z"
 AT = datetime(2026, 1, 1, tzinfo=UTC)
-
-
-def told(world: World, observed: Observed | None = None, present: Json | None = None, now: str = NOW) -> Json:
-    seen = observed or world.observed()
-    return status(world.wanted, seen, plan(world.wanted, seen), present or {}, now)
-
-
-def condition(found: Json, kind: str) -> Json:
-    conditions = found["conditions"]
-    assert isinstance(conditions, list)
-    result: Json = next(one for one in conditions if one["type"] == kind)
-    return result
 
 
 def with_source(world: World, source: SourceView) -> Observed:

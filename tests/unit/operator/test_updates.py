@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, cast
 
 import pytest
-from unit.operator.test_the_builders import inputs
+from unit.operator.builders import inputs
 from unit.operator.world import World, desired, running
 
 from kingbus_operator.api.types import Json, Spec

@@ -13,15 +13,14 @@ from pathlib import Path
 
 import pytest
 from support.binlogs.captured import MARIADB, events
-from support.binlogs.make import UUID, Maker
-from unit.serve.dumps import CAPABLE, CRC32, SECONDS, SERVER_ID, Client, Served, at, beyond, placed
+from unit.serve.dumps import CAPABLE, CRC32, SECONDS, Client, Served, at, beyond, placed
+from unit.serve.growing_log import MAKER, Growing, uuid
 from unit.store.samples import append
 
 from kingbus_node.binlog.constants import EventType, Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.serve.channel import Channel, DisconnectedError, PeerTimeoutError
-from kingbus_node.serve.dump.artificial import Artificial
 from kingbus_node.serve.dump.live import LiveLoop
 from kingbus_node.serve.dump.registry import (
     StopReason,
@@ -35,52 +34,7 @@ from kingbus_node.wire.commands import DumpFlag
 from kingbus_node.wire.errors import ErrorCode, MySQLError
 
 _T = EventType
-MAKER = Maker()
 EOF = b"\xfe\0\0\x02\0"
-
-
-class Growing:
-    """A log that grows by transactions and files."""
-
-    def __init__(self, served: Served) -> None:
-        self.served = served
-        self.number = 0
-        self.files = 0
-        self.position = 4
-        self.file()
-
-    def file(self) -> list[bytes]:
-        """Begin the next file."""
-        if self.files:
-            self.append([MAKER.event(_T.ROTATE, bytes(8) + b"next")])
-        self.files += 1
-        head = placed([MAKER.format_description(), MAKER.event(_T.PREVIOUS_GTIDS, bytes(8))])
-        self.served.importer.events(self.name, head)
-        self.position = 4 + sum(map(len, head))
-        self.served.registry.wake_all()
-        return head
-
-    @property
-    def name(self) -> str:
-        return f"binlog.{self.files:06}"
-
-    def transaction(self) -> list[bytes]:
-        """Append one."""
-        self.number += 1
-        return self.append([MAKER.gtid(self.number), MAKER.query(b"DROP TABLE t")])
-
-    def append(self, more: list[bytes]) -> list[bytes]:
-        made = placed(more, self.position)
-        self.position += sum(map(len, made))
-        self.served.importer.more(made)
-        self.served.registry.wake_all()
-        return made
-
-    def heartbeat(self, version: int = 1) -> bytes:
-        return Artificial(SERVER_ID, version, True, self.name).heartbeat(self.position)
-
-    def rotate(self) -> bytes:
-        return Artificial(SERVER_ID, 1, True, self.name).rotate(4)
 
 
 @pytest.fixture
@@ -133,10 +87,6 @@ def test_another_cluster_is_sent_away_when_the_data_comes_another_way(log: Growi
         error = cluster.ended()
         assert isinstance(error, MySQLError)
         assert error.code == ErrorCode.SERVER_SHUTDOWN
-
-
-def uuid(first: int, last: int) -> str:
-    return f"{UUID[:4].hex()}-{UUID[4:6].hex()}-{UUID[6:8].hex()}-{UUID[8:10].hex()}-{UUID[10:].hex()}:{first}-{last}"
 
 
 def test_without_a_period_there_are_no_heartbeats(log: Growing) -> None:

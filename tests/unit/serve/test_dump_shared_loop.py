@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from support.binlogs.make import UUID, Maker
 from unit.serve.dumps import CAPABLE, CRC32, SECONDS, Client, Served, at, beyond, placed
-from unit.serve.test_dump_live import MAKER, Growing, uuid
+from unit.serve.growing_log import MAKER, Growing, uuid
 from unit.store.samples import append
 
 from kingbus_node.binlog.constants import EventType, Flavor

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from unit.serve.test_sql import Connection
+from unit.serve.sql_client import Connection
 
 from kingbus_node.serve.memory import Memory, Share
 from kingbus_node.wire import limits

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 
 import pytest
-from unit.serve.test_sql import Connection
+from unit.serve.sql_client import Connection
 
 from kingbus_node.serve.sql.variable_tables import DEFAULTS, OWN
 from kingbus_node.store.source_variables import NODE_VARIABLES, SourceVariables

@@ -11,10 +11,9 @@ from decimal import Decimal
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from unit.serve.fakes import CLUSTER_UUID, SOURCE_UUID, FakeNeighbours, FakeView
+from unit.serve.fakes import CLUSTER_UUID, SOURCE_UUID
+from unit.serve.sql_client import Connection
 
-from kingbus_node.serve.session_state import SessionFacts
-from kingbus_node.serve.sql.executor import SqlSession
 from kingbus_node.serve.sql.show import like
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.wire.errors import ErrorCode, MalformedError, MySQLError
@@ -31,47 +30,6 @@ WORDS = (
     "VARIABLES BINARY LOGS LOG STATUS REPLICA SLAVE ; AS FROM LIMIT DEFAULT NAMES utf8 version() /* */ /*! `q` %"
     " GRANTS FOR CURRENT_USER"
 )
-
-
-class Connection:
-    """A session whose answers are easy to look at."""
-
-    def __init__(self, *, mariadb: bool = False) -> None:
-        self.facts = SessionFacts(42, host="127.0.0.1", port=5, user="repl")
-        self.neighbours = FakeNeighbours()
-        self.view = FakeView.of_mariadb() if mariadb else FakeView()
-        self.sql = SqlSession(self.facts, self.view, self.neighbours)
-
-    def ok(self, statement: str) -> None:
-        assert isinstance(self.sql.execute(statement.encode()), Ok), statement
-
-    def result(self, statement: str) -> ResultSet:
-        answer = self.sql.execute(statement.encode())
-        assert isinstance(answer, ResultSet), statement
-        return ResultSet(answer.columns, [tuple(row) for row in answer.rows])
-
-    def rows(self, statement: str) -> list[tuple[str | None, ...]]:
-        return [
-            tuple(None if value is None else value.decode() for value in row) for row in self.result(statement).rows
-        ]
-
-    def pairs(self, statement: str) -> dict[str | None, str | None]:
-        return {row[0]: row[1] for row in self.rows(statement)}
-
-    def row(self, statement: str) -> tuple[str | None, ...]:
-        (row,) = self.rows(statement)
-        return row
-
-    def names(self, statement: str) -> list[str]:
-        return [column.name.decode() for column in self.result(statement).columns]
-
-    def types(self, statement: str) -> list[int]:
-        return [column.type for column in self.result(statement).columns]
-
-    def error(self, statement: str) -> MySQLError:
-        with pytest.raises(MySQLError) as caught:
-            self.sql.execute(statement.encode())
-        return caught.value
 
 
 @pytest.fixture

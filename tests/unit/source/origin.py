@@ -406,3 +406,17 @@ def frame_with_prefix(event: bytes, wants_ack: bool) -> bytes:
         at += len(piece)
         if len(piece) < 0xFFFFFF:
             return bytes(out)
+
+
+def small(flavor: Flavor, *, checksum: bool = True, legacy_positions: bool = True) -> Origin:
+    origin = Origin(flavor, checksum=checksum, legacy_positions=legacy_positions)
+    origin.write(b"one")
+    origin.write(b"two", b"three")
+    origin.rotate()
+    origin.write(b"four")
+    return origin
+
+
+def by(portion: int) -> Iterator[int]:
+    while True:
+        yield portion

@@ -8,8 +8,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 from unit.source.harness import FLAVORS, SEMI_SYNC, Harness, assert_holds
-from unit.source.origin import Origin
-from unit.source.test_resume import by, small
+from unit.source.origin import Origin, by, small
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.source import framing

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from unit.source.harness import FLAVORS, SEMI_SYNC, Harness, assert_holds
-from unit.source.origin import OTHER_UUID, Origin
+from unit.source.origin import OTHER_UUID, Origin, by, small
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
@@ -29,15 +29,6 @@ KINDS = pytest.mark.parametrize(
     [(Flavor.MYSQL, True), (Flavor.MARIADB, True), (Flavor.MARIADB, False)],
     ids=["mysql", "mariadb-10.11", "mariadb-11.8"],
 )
-
-
-def small(flavor: Flavor, *, checksum: bool = True, legacy_positions: bool = True) -> Origin:
-    origin = Origin(flavor, checksum=checksum, legacy_positions=legacy_positions)
-    origin.write(b"one")
-    origin.write(b"two", b"three")
-    origin.rotate()
-    origin.write(b"four")
-    return origin
 
 
 @FLAVORS
@@ -786,8 +777,3 @@ def test_any_story_of_writes_rotations_crashes_and_cuts_ends_well(
             {"rotate": origin.rotate, "restart": origin.restart, "crash": origin.new_file}[step]()
     assert isinstance(harness.session(origin), Disconnected)
     assert_holds(harness, origin)
-
-
-def by(portion: int) -> Iterator[int]:
-    while True:
-        yield portion

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import errno
 import os
 from collections.abc import Callable
 
 import pytest
+
+from kingbus_node.store.log import Log
 
 _CALLS = ("pwritev", "fdatasync", "fsync", "ftruncate", "open", "unlink", "rename")
 
@@ -41,3 +44,13 @@ def ends_before_kill(
         except _KilledError:
             return False
     return True
+
+
+def abandon(log: Log) -> None:
+    """Drop a log as a process crash would, without syncing it or writing the mark."""
+    log._closed = True
+    log._lock_file.close()
+
+
+def no_space(*_: object) -> int:
+    raise OSError(errno.ENOSPC, "No space left on device")

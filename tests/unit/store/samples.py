@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Sequence
+import tempfile
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 
 import numpy as np
@@ -11,8 +13,19 @@ from hypothesis import settings
 
 from kingbus_node.binlog.constants import Buffer
 from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.store.entry import CONTINUATION, WHOLE, Entry, Flag, Kind, Meta, SourceFile, parse, prepare
+from kingbus_node.store.entry import (
+    CONTINUATION,
+    WHOLE,
+    Entry,
+    Flag,
+    Kind,
+    Meta,
+    SourceFile,
+    parse,
+    prepare,
+)
 from kingbus_node.store.log import Log
+from kingbus_node.store.reader import LogReader
 
 UUID = "11111111-2222-3333-4444-555555555555"
 MAX_PACKET = 0xFFFFFF
@@ -138,3 +151,17 @@ def executed(last: int) -> str:
 def examples(share: int) -> settings:
     """Return settings with fewer examples, for property tests that build a whole log per example."""
     return settings(max_examples=max(1, settings().max_examples // share))
+
+
+@contextmanager
+def scratch() -> Iterator[Path]:
+    """Yield a new directory for each example of a property test."""
+    with tempfile.TemporaryDirectory() as name:
+        yield Path(name)
+
+
+def served(directory: Path) -> bytes:
+    cursor, data = LogReader(directory).cursor(LogReader(directory)._watermark.first_index), bytearray()
+    while (block := cursor.read(1 << 20)) is not None:
+        data += block.data
+    return bytes(data)

@@ -12,6 +12,8 @@ from pathlib import Path
 from hypothesis import strategies as st
 from unit.store.samples import CANCEL, NOOP, Source, write
 
+from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.store.cursor import Block
 from kingbus_node.store.entry import Entry
 from kingbus_node.store.log import Log
@@ -107,3 +109,8 @@ def check_block(block: Block) -> None:
         at += 4 + int.from_bytes(data[at : at + 3], "little")
     if block.complete:
         assert at == len(data)
+
+
+def within(have: GtidSet, before: ExecutedSet) -> bool:
+    assert isinstance(before, GtidSet)
+    return have >= before

@@ -8,8 +8,8 @@ import os
 from pathlib import Path
 
 import pytest
+from unit.store.kills import abandon
 from unit.store.samples import Source, append, executed, started, write
-from unit.store.test_recovery import abandon
 
 from kingbus_node.store.errors import CorruptLogError
 from kingbus_node.store.log import Log

@@ -12,9 +12,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from unit.store.samples import MAX_PACKET, NOOP, UUID, append, examples, executed, started, write
-from unit.store.stories import check_block, plans, told
+from unit.store.stories import check_block, plans, told, within
 
-from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.store import cursor as cursor_module
 from kingbus_node.store import log as log_module
@@ -32,11 +31,6 @@ from kingbus_node.store.errors import (
 from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.segment import list_segments, log_path
-
-
-def within(have: GtidSet, before: ExecutedSet) -> bool:
-    assert isinstance(before, GtidSet)
-    return have >= before
 
 
 @pytest.mark.fuzz

@@ -7,11 +7,9 @@ import multiprocessing
 import os
 import shutil
 import signal
-import tempfile
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from functools import partial
 from multiprocessing.connection import Connection
 from pathlib import Path
@@ -19,8 +17,8 @@ from pathlib import Path
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from unit.store.kills import ends_before_kill
-from unit.store.samples import CANCEL, NOOP, Source, append, examples, executed, started, write
+from unit.store.kills import abandon, ends_before_kill, no_space
+from unit.store.samples import CANCEL, NOOP, Source, append, examples, executed, scratch, served, started, write
 
 from kingbus_node.retention.planner import Purger
 from kingbus_node.store import active as active_module
@@ -37,32 +35,12 @@ from kingbus_node.store.reader import LogReader
 from kingbus_node.store.segment import index_path, list_segments, log_path
 
 
-@contextmanager
-def scratch() -> Iterator[Path]:
-    """Yield a new directory for each example of a property test."""
-    with tempfile.TemporaryDirectory() as name:
-        yield Path(name)
-
-
-def abandon(log: Log) -> None:
-    """Drop a log as a process crash would, without syncing it or writing the mark."""
-    log._closed = True
-    log._lock_file.close()
-
-
 def boundaries(log: Log) -> list[int]:
     """Return the end offsets of the newest segment's header block and entries."""
     segment = log._segments.open(log._segments.newest)
     ends = [segment.header().data_start]
     ends += [located.end for located, _ in log._segments.entries(segment.first_index, log.last_index)]
     return ends
-
-
-def served(directory: Path) -> bytes:
-    cursor, data = LogReader(directory).cursor(LogReader(directory)._watermark.first_index), bytearray()
-    while (block := cursor.read(1 << 20)) is not None:
-        data += block.data
-    return bytes(data)
 
 
 @pytest.mark.fuzz
@@ -306,10 +284,6 @@ def test_leftovers_of_a_crash_are_removed(tmp_path: Path) -> None:
     (tmp_path / "00000000000000000003.idx").write_bytes(b"")
     Log.open(tmp_path).close()
     assert sorted(path.name for path in tmp_path.iterdir() if "0003" in path.name) == []
-
-
-def no_space(*_: object) -> int:
-    raise OSError(errno.ENOSPC, "No space left on device")
 
 
 def quota(*_: object) -> None:

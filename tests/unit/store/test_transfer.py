@@ -9,9 +9,20 @@ from pathlib import Path
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from unit.store.kills import ends_before_kill
-from unit.store.samples import CANCEL, NOOP, Source, append, append_bytes, examples, executed, started, write
-from unit.store.test_recovery import abandon, no_space, scratch, served
+from unit.store.kills import abandon, ends_before_kill, no_space
+from unit.store.samples import (
+    CANCEL,
+    NOOP,
+    Source,
+    append,
+    append_bytes,
+    examples,
+    executed,
+    scratch,
+    served,
+    started,
+    write,
+)
 
 from kingbus_node.store import catalogue as catalogue_module
 from kingbus_node.store.durable import HardState

@@ -1,0 +1,101 @@
+"""The operator as deploy/kustomize installs it, run as a local process."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import urllib.error
+import urllib.request
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import yaml
+from kubernetes.aio.client import Configuration
+
+from kingbus_node.demo.ports import ReservedPort
+from kingbus_operator.api.types import Json
+from support.kube.control_plane import kubeconfig
+from support.manifests import containers, find, mappings, pod_spec
+from support.paths import ROOT
+
+KUSTOMIZE = ROOT / "deploy" / "kustomize"
+SYSTEM = "kingbus-system"
+PATHS = {
+    "Namespace": "/api/v1/namespaces",
+    "ServiceAccount": "/api/v1/namespaces/{}/serviceaccounts",
+    "Service": "/api/v1/namespaces/{}/services",
+    "Deployment": "/apis/apps/v1/namespaces/{}/deployments",
+    "PodDisruptionBudget": "/apis/policy/v1/namespaces/{}/poddisruptionbudgets",
+    "Role": "/apis/rbac.authorization.k8s.io/v1/namespaces/{}/roles",
+    "RoleBinding": "/apis/rbac.authorization.k8s.io/v1/namespaces/{}/rolebindings",
+    "ClusterRole": "/apis/rbac.authorization.k8s.io/v1/clusterroles",
+    "ClusterRoleBinding": "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings",
+    "ValidatingAdmissionPolicy": "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies",
+    "ValidatingAdmissionPolicyBinding": "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicybindings",
+}
+
+
+def objects() -> list[Json]:
+    files = [KUSTOMIZE / "namespace.yaml", KUSTOMIZE / "operator.yaml"]
+    return [item for file in files for item in yaml.safe_load_all(file.read_text()) if item]
+
+
+def operator_container() -> Json:
+    (container,) = containers(pod_spec(find(objects(), "Deployment", "kingbus-operator")))
+    return container
+
+
+@dataclass(frozen=True, slots=True)
+class Running:
+    """The operator's process."""
+
+    process: subprocess.Popen[bytes]
+    port: int
+    log: Path
+
+    def text(self, path: str) -> str:
+        """What it answers."""
+        with urllib.request.urlopen(f"http://127.0.0.1:{self.port}{path}", timeout=5) as answer:
+            return str(answer.read().decode())
+
+    def status(self, path: str) -> int:
+        """What a probe gets; 0 when nobody answers."""
+        try:
+            with urllib.request.urlopen(f"http://127.0.0.1:{self.port}{path}", timeout=5) as answer:
+                return int(answer.status)
+        except urllib.error.HTTPError as error:
+            return error.code
+        except OSError:
+            assert self.process.poll() is None, self.log.read_text()
+            return 0
+
+
+@contextmanager
+def started(account: Configuration, folder: Path) -> Iterator[Running]:
+    """Started as the Deployment starts it, but for the port and the way to the API server."""
+    port, log = ReservedPort(), folder / "operator.log"
+    folder.mkdir(exist_ok=True)
+    (folder / "kubeconfig").write_text(kubeconfig(account))
+    container = operator_container()
+    given = {str(item["name"]): str(item["value"]) for item in mappings(container["env"]) if "value" in item}
+    environment = {name: value for name, value in os.environ.items() if not name.startswith(("KINGBUS_", "KUBE"))}
+    environment |= given | {
+        "POD_NAME": "operator-0",
+        "POD_NAMESPACE": SYSTEM,
+        "KUBECONFIG": str(folder / "kubeconfig"),
+    }
+    environment["KINGBUS_OPERATOR_PORT"] = str(port.number)
+    arguments = container["args"]
+    assert isinstance(arguments, list)
+    assert container["command"] == ["kingbus-operator"]
+    command = [sys.executable, "-m", "kingbus_operator.main", *arguments]
+    with log.open("wb") as output:
+        process = subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
+    try:
+        yield Running(process, port.number, log)
+    finally:
+        process.kill()
+        process.wait()

@@ -1,0 +1,34 @@
+"""Archives in a local directory."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from kingbus_node.archive.bucket import Bucket
+from kingbus_node.archive.catalog import Parcels, Part
+from kingbus_node.archive.format import Keys
+from kingbus_node.archive.uploader import Moments, Writer
+from kingbus_node.config import ArchiveSettings
+from kingbus_node.store.watermark import Watermark
+
+KEY = bytes(range(32))
+
+
+def parcels_in(folder: Path, *parts: Part, keys: Keys | None = None) -> Parcels:
+    folder.mkdir(exist_ok=True)
+    bucket = Bucket(ArchiveSettings(url=f"file://{folder}"))
+    return Parcels(bucket, keys or Keys([KEY]), parts or [Part("a", 1)])
+
+
+def writer_of(directory: Path, parcels: Parcels) -> Writer:
+    watermark = Watermark.open(directory)
+    return Writer(directory, watermark, parcels, Moments(watermark), 0)
+
+
+def stored(directory: Path, parcels: Parcels) -> int:
+    """Archive a whole log and return its last entry."""
+    writer = writer_of(directory, parcels)
+    while writer.step():
+        pass
+    assert writer.stored is not None
+    return writer.stored

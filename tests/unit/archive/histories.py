@@ -1,0 +1,213 @@
+"""Archived logs of real events with known GTIDs and commit times, for restore tests."""
+
+from __future__ import annotations
+
+import shutil
+import struct
+import tempfile
+import uuid
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import numpy as np
+from unit.store.samples import CANCEL, NOOP, write
+
+from kingbus_node.archive.bucket import Bucket
+from kingbus_node.archive.catalog import Parcels, Part
+from kingbus_node.archive.format import Keys
+from kingbus_node.archive.uploader import Moments, Writer
+from kingbus_node.binlog.build import make_event, packetize
+from kingbus_node.binlog.constants import EventType, Flavor
+from kingbus_node.binlog.scan import Events
+from kingbus_node.binlog.transactions import TransactionTracker
+from kingbus_node.config import ArchiveSettings
+from kingbus_node.restore.select_archive import parcels_of
+from kingbus_node.restore.server import Restore
+from kingbus_node.restore.target import Until
+from kingbus_node.store.entry import WHOLE, Entry, Flag, Kind, Meta, SourceFile
+from kingbus_node.store.log import Log
+from kingbus_node.store.watermark import Watermark
+
+WHO = uuid.UUID("3091a0af-e696-11f1-9062-02fc00000001")
+BEGIN = 1_790_000_000_000_000
+MINUTE = 60_000_000
+
+
+@dataclass
+class Source:
+    """A builder of entries from real events. It records each transaction's GTID and time, in log order."""
+
+    flavor: Flavor
+    begin: int = BEGIN
+    file_id: int = 0
+    position: int = 4
+    told: list[tuple[str, int]] = field(default_factory=list)
+    tracker: TransactionTracker = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.tracker = TransactionTracker(self.flavor)
+
+    @property
+    def now(self) -> int:
+        return self.begin + len(self.told) * MINUTE
+
+    def event(self, kind: EventType, body: bytes) -> bytes:
+        size = 19 + len(body) + 4
+        self.position += size
+        made = make_event(
+            kind, body, server_id=1, checksum=True, timestamp=self.now // 1_000_000, log_pos=self.position, flags=0
+        )
+        return bytes(made)
+
+    def entry(self, events: list[bytes], flags: int, start: int, file: SourceFile | None = None) -> Entry:
+        payload, packets = bytearray(), []
+        for event in events:
+            packets.append(len(payload))
+            payload += packetize(event)
+        table = np.array(packets, np.uint32)
+        found = self.tracker.feed(bytes(payload), Events.gather(bytes(payload), table))
+        meta = Meta(found.delta(0, len(found)) if len(found) else b"", file)
+        stamp = self.now // 1_000_000
+        return Entry(Kind.DATA, flags, self.file_id, stamp, start, self.position, meta, table, bytes(payload),
+                     len(events), len(found))  # fmt: skip
+
+    def file(self) -> Entry:
+        self.file_id, self.position = self.file_id + 1, 4
+        version = b"10.11.18-MariaDB" if self.flavor is Flavor.MARIADB else b"9.7.4"
+        body = struct.pack("<H50sIB", 4, version, self.now // 1_000_000, 19) + bytes(42) + b"\1"
+        name = f"binlog.{self.file_id:06}"
+        return self.entry([self.event(EventType.FORMAT_DESCRIPTION, body)], WHOLE | Flag.FILE_START, 4,
+                          SourceFile(name, name))  # fmt: skip
+
+    def transaction(self) -> list[bytes]:
+        number, at = len(self.told) + 1, self.now
+        query = struct.pack("<IIBHH", 1, 0, 0, 0, 0) + b"\0"
+        if self.flavor is Flavor.MARIADB:
+            begin = self.event(EventType.MARIADB_GTID, struct.pack("<QIB", number, 0, 0) + bytes(6))
+            events = [begin, self.event(EventType.QUERY, query + b"INSERT x")]
+            self.told.append((f"0-1-{number}", at))
+        else:
+            gtid = struct.pack("<B16sqBqq", 1, WHO.bytes, number, 2, 0, 1) + at.to_bytes(7, "little") + b"\x50"
+            events = [self.event(EventType.GTID, gtid), self.event(EventType.QUERY, query + b"BEGIN")]
+            self.told.append((f"{WHO}:{number}", at))
+        return [*events, self.event(EventType.XID, struct.pack("<Q", number))]
+
+    def batch(self, count: int) -> Entry:
+        start = self.position
+        return self.entry([event for _ in range(count) for event in self.transaction()], WHOLE, start)
+
+    def long(self, *, cancelled: bool) -> Iterator[Entry]:
+        """Build a transaction of two entries, which may be left unfinished."""
+        start, told = self.position, list(self.told)
+        first, query, end = self.transaction()
+        middle = start + len(first) + len(query)
+        behind, self.position = self.position, middle
+        yield self.entry([first, query], Flag.FIRST, start)
+        if cancelled:
+            self.tracker.reset()
+            self.position, self.told = start, told
+            yield CANCEL
+        else:
+            self.position = behind
+            yield self.entry([end], Flag.LAST, middle)
+
+
+class _Known(Moments):
+    """The arrival times of a test's transactions."""
+
+    def __init__(self, watermark: Watermark, noted: list[tuple[int, int]]) -> None:
+        super().__init__(watermark)
+        self._noted.clear()
+        self._noted.extend(noted)
+
+
+@contextmanager
+def archived(flavor: Flavor, plan: list[str]) -> Iterator[tuple[ArchiveSettings, Source, Path]]:
+    folder = Path(tempfile.mkdtemp())
+    (folder / "bucket").mkdir()
+    log, source = Log.open(folder / "log"), Source(flavor)
+    parcels = Parcels(Bucket(settings := ArchiveSettings(url=f"file://{folder}/bucket")), Keys(), [Part("a", 1)])
+    noted: list[tuple[int, int]] = []
+    write(log, Entry(Kind.STATE, meta=Meta(json={"flavor": flavor.value})), source.file())
+    watermark = Watermark.open(folder / "log")
+
+    def put(*entries: Entry) -> None:
+        at = source.now - MINUTE  # of the last transaction
+        noted.append((write(log, *entries), at // 1000))
+
+    for what in plan:
+        match what:
+            case "one":
+                put(source.batch(1))
+            case "three":
+                for _ in range(3 if flavor is Flavor.MARIADB else 0):  # MariaDB's commit times are per entry
+                    put(source.batch(1))
+                if flavor is Flavor.MYSQL:
+                    put(source.batch(3))
+            case "long":
+                put(*source.long(cancelled=False))
+            case "slow":
+                first, last = source.long(cancelled=False)
+                noted.append((write(log, first), (source.now - 2 * MINUTE) // 1000))
+                put(last)
+            case "cancelled":
+                put(*source.long(cancelled=True))
+            case "file":
+                write(log, source.file())
+            case "unnoted" | "slow clock":
+                index, at = noted.pop()
+                noted.append((index, 0 if what == "unnoted" else at - 86_400_000))
+            case "late":  # the cluster was a day behind its source
+                index, at = noted.pop()
+                noted.append((index, at + 86_400_000))
+            case "anew":  # from the first transaction on
+                anew = Meta(json={"anew": source.file_id + 1, "purged": expected(source, 1)})
+                noted.append((write(log, Entry(Kind.STATE, meta=anew), source.file()), source.now // 1000))
+                source.begin += len(source.told) * MINUTE
+                del source.told[1:]
+            case "gap":  # accepted long after what follows it was committed
+                gap = f"{uuid.UUID(int=1)}:1"
+                accepted = Meta(json={"accepted_purged": {str(source.file_id + 1): gap}})
+                noted.append((write(log, Entry(Kind.STATE, meta=accepted), source.file()), source.now // 1000 + 10**7))
+            case "errant":  # another source, which has an old transaction of its own
+                write(log, Entry(Kind.STATE, meta=Meta(json={"source": {"since_file": source.file_id + 1}})))
+                file, begin, at = source.file(), source.begin, source.now
+                source.begin -= 1000 * MINUTE
+                noted.append((write(log, file, source.batch(1)), at // 1000))
+                source.begin = begin
+            case "force":
+                forced = Meta(json={"source": {}, "source_settings": {"accept_missing": source.told[-1][0]}})
+                noted.append((write(log, Entry(Kind.STATE, meta=forced), source.file()), source.now // 1000 - 20_000))
+            case "quiet":
+                write(log, NOOP)
+            case "elected":  # long after the last transaction
+                noted.append((write(log, NOOP), source.now // 1000 + 10**7))
+            case "store":
+                writer = Writer(folder / "log", watermark, parcels, _Known(watermark, noted), 0)
+                while writer.step():
+                    pass
+    writer = Writer(folder / "log", watermark, parcels, _Known(watermark, noted), 0)
+    while writer.step():
+        pass
+    log.close()
+    try:
+        yield settings, source, folder
+    finally:
+        shutil.rmtree(folder)
+
+
+def served(settings: ArchiveSettings, folder: Path, until: Until) -> str:
+    """Return the transactions that a restored server ends up with."""
+    found = Restore(parcels_of(settings), folder / "restore", 1 << 30, until)
+    try:
+        return str(found.state.executed)
+    finally:
+        found.close()
+
+
+def expected(source: Source, count: int) -> str:
+    if source.flavor is Flavor.MARIADB:
+        return f"0-1-{count}" if count else ""
+    return f"{WHO}:1-{count}" if count > 1 else f"{WHO}:1" * count

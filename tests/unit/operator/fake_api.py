@@ -1,0 +1,72 @@
+"""Fake Kubernetes API servers."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+from collections.abc import Mapping
+from datetime import UTC, datetime
+from http.server import BaseHTTPRequestHandler
+
+from kubernetes.aio.client import Configuration
+from unit.operator.world import desired
+
+from kingbus_operator.api.types import Cluster, Json
+from kingbus_operator.kube.client import Api
+from kingbus_operator.kube.nodes import HttpNodes
+from kingbus_operator.shell.observe import Sight, observe
+
+NOW = datetime(2026, 1, 1, tzinfo=UTC)
+
+
+class Objects(Api):
+    """An API server that has these objects."""
+
+    def __init__(self, held: Mapping[tuple[str, str], Json]) -> None:
+        super().__init__(Configuration("http://nowhere"))
+        self.held = held
+
+    async def get(self, kind: str, namespace: str | None, name: str) -> Json | None:  # noqa: ARG002
+        return self.held.get((kind, name))
+
+    async def list(
+        self,
+        kind: str,
+        namespace: str | None,  # noqa: ARG002
+        selector: Mapping[str, str] | None = None,  # noqa: ARG002
+        prefix: str = "",
+    ) -> list[Json]:
+        return [body for (held, name), body in self.held.items() if held == kind and name.startswith(prefix)]
+
+
+def look(held: Mapping[tuple[str, str], Json], cluster: Cluster | None = None) -> Sight:
+    return asyncio.run(observe(Objects(held), HttpNodes(), cluster or desired().cluster, frozenset(), NOW))
+
+
+def secret(texts: Mapping[str, str]) -> Json:
+    data = {key: base64.b64encode(text.encode()).decode() for key, text in texts.items()}
+    return {"metadata": {"ownerReferences": [{"kind": "BinlogCluster", "uid": desired().cluster.uid}]}, "data": data}
+
+
+Asked = list[tuple[str, str | None]]
+"""Paths, and what came as Authorization."""
+
+
+class Answer(BaseHTTPRequestHandler):
+    """The same to everybody."""
+
+    status: int
+    headers_sent: dict[str, str]
+    body: bytes
+    asked: Asked
+
+    def do_GET(self) -> None:
+        self.asked.append((self.path, self.headers["Authorization"]))
+        self.send_response(self.status)
+        for name, value in {"Content-Length": str(len(self.body)), **self.headers_sent}.items():
+            self.send_header(name, value)
+        self.end_headers()
+        self.wfile.write(self.body)
+
+    def log_message(self, format: str, *args: object) -> None:  # noqa: A002
+        pass

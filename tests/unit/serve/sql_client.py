@@ -1,0 +1,52 @@
+"""A client of the SQL layer that needs no socket."""
+
+from __future__ import annotations
+
+import pytest
+from unit.serve.fakes import FakeNeighbours, FakeView
+
+from kingbus_node.serve.session_state import SessionFacts
+from kingbus_node.serve.sql.executor import SqlSession
+from kingbus_node.wire.errors import MySQLError
+from kingbus_node.wire.resultset import Ok, ResultSet
+
+
+class Connection:
+    """A session whose answers are easy to look at."""
+
+    def __init__(self, *, mariadb: bool = False) -> None:
+        self.facts = SessionFacts(42, host="127.0.0.1", port=5, user="repl")
+        self.neighbours = FakeNeighbours()
+        self.view = FakeView.of_mariadb() if mariadb else FakeView()
+        self.sql = SqlSession(self.facts, self.view, self.neighbours)
+
+    def ok(self, statement: str) -> None:
+        assert isinstance(self.sql.execute(statement.encode()), Ok), statement
+
+    def result(self, statement: str) -> ResultSet:
+        answer = self.sql.execute(statement.encode())
+        assert isinstance(answer, ResultSet), statement
+        return ResultSet(answer.columns, [tuple(row) for row in answer.rows])
+
+    def rows(self, statement: str) -> list[tuple[str | None, ...]]:
+        return [
+            tuple(None if value is None else value.decode() for value in row) for row in self.result(statement).rows
+        ]
+
+    def pairs(self, statement: str) -> dict[str | None, str | None]:
+        return {row[0]: row[1] for row in self.rows(statement)}
+
+    def row(self, statement: str) -> tuple[str | None, ...]:
+        (row,) = self.rows(statement)
+        return row
+
+    def names(self, statement: str) -> list[str]:
+        return [column.name.decode() for column in self.result(statement).columns]
+
+    def types(self, statement: str) -> list[int]:
+        return [column.type for column in self.result(statement).columns]
+
+    def error(self, statement: str) -> MySQLError:
+        with pytest.raises(MySQLError) as caught:
+            self.sql.execute(statement.encode())
+        return caught.value
