@@ -1,7 +1,7 @@
-"""`make bench-operator`: many clusters on a real API server, and one operator as it is deployed.
+"""`make bench-operator`: one deployed operator with many clusters on a real API server.
 
-Measured is how soon it has made them all, and what it takes when nothing happens. Controllers and kubelets are played
-from here; nodes by a table in the operator's own process, so that what their TLS takes is not in the figures.
+Measures the time to create all clusters, and the operator's CPU and memory when idle. Controllers and kubelets are
+simulated here. Nodes are fakes inside the operator's process, so the figures leave out the cost of TLS to them.
 """
 
 from __future__ import annotations
@@ -35,13 +35,13 @@ from kingbus_operator.main import main
 from kingbus_operator.planning.observed import dig
 
 _EACH = 10
-"""Clusters of a namespace."""
+"""Clusters per namespace."""
 _PATIENCE = 1800.0
 _TICKS = os.sysconf("SC_CLK_TCK")
 
 
 class Crowd:
-    """The nodes of all clusters, in the place of `HttpNodes`: each runs as soon as somebody speaks to it."""
+    """A replacement for `HttpNodes` that fakes the nodes of all clusters. Each starts on its first request."""
 
     def __init__(self) -> None:
         self._clusters: defaultdict[str, FakeNodes] = defaultdict(FakeNodes)
@@ -75,7 +75,7 @@ async def _all(works: Iterable[Awaitable[object]]) -> None:
 
 
 async def _make(api: Api, where: dict[str, str]) -> None:
-    """`where`: the namespaces of all clusters, by name."""
+    """Create the clusters. `where` maps their names to their namespaces."""
 
     async def one(name: str, namespace: str) -> None:
         await secret(api, namespace, "orders-source", username="repl", password="pw")
@@ -88,7 +88,7 @@ async def _make(api: Api, where: dict[str, str]) -> None:
 
 
 async def _play(api: Api, where: dict[str, str]) -> None:
-    """One round of all controllers and kubelets."""
+    """Run one round of all controllers and kubelets."""
 
     async def one(name: str, namespace: str) -> None:
         try:
@@ -104,7 +104,7 @@ async def _play(api: Api, where: dict[str, str]) -> None:
 async def _until(
     api: Api, phases: set[str], where: dict[str, str], between: Callable[[dict[str, str]], Awaitable[object]]
 ) -> float:
-    """Seconds until all clusters are in one of these phases; TimeoutError. `between` is given those that are not."""
+    """Return the seconds until all clusters are in one of `phases`. Each poll calls `between` with the others."""
     began = time.monotonic()
     while True:
         found = {
@@ -120,7 +120,7 @@ async def _until(
 
 
 def _usage(process: int) -> tuple[float, int]:
-    """Seconds of processor time since its start, and MiB resident."""
+    """Return a process's CPU seconds and resident MiB."""
     fields = Path(f"/proc/{process}/stat").read_text().rpartition(") ")[2].split()
     return (int(fields[11]) + int(fields[12])) / _TICKS, int(fields[21]) * os.sysconf("SC_PAGE_SIZE") >> 20
 

@@ -1,4 +1,7 @@
-"""One release of the chart for all tests; for each test a namespace with a source, a replica and a cluster in it."""
+"""Fixtures: one release of the chart for all tests, and a namespace with a source for each test.
+
+The tests may run in any order: a test that changes the release or a Kubernetes node must restore it.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ from support.servers.fixtures import Pool
 from e2e.world import Machine, Refused, Release, Stage, environment, kubectl
 
 collect_ignore_glob = [] if os.environ.get("KINGBUS_E2E") else ["test_*.py"]
-"""They need a Kubernetes; `make e2e` finds or makes one."""
+"""The tests need a Kubernetes cluster; `make e2e` finds or creates one."""
 
 _numbers = itertools.count(1)
 _STAGES = pytest.StashKey[list[Stage]]()
@@ -21,19 +24,19 @@ _STAGES = pytest.StashKey[list[Stage]]()
 
 @pytest.fixture(scope="session")
 def image() -> str:
-    """The image, as the nodes know it."""
+    """The image's name on the Kubernetes nodes."""
     return environment("E2E_IMAGE")
 
 
 @pytest.fixture(scope="session")
 def next_image() -> str:
-    """The same under another name."""
+    """The same image under another name."""
     return environment("E2E_IMAGE_NEXT")
 
 
 @pytest.fixture(scope="session")
 def mirror(request: pytest.FixtureRequest, image: str) -> Iterator[str]:
-    """The image as pods get it: platform.yaml gives it a third name, where this Kubernetes knows such policies."""
+    """The image name that pods get: platform.yaml rewrites it, if this Kubernetes has mutating admission policies."""
     name = os.environ.get("E2E_IMAGE_MIRROR", image)
     text = (Path(__file__).parent / "platform.yaml").read_text().replace("IMAGE", image).replace("MIRROR", name)
     try:
@@ -53,14 +56,14 @@ def mirror(request: pytest.FixtureRequest, image: str) -> Iterator[str]:
 
 @pytest.fixture(scope="session")
 def release(image: str, mirror: str) -> Iterator[Release]:
-    """The installed operator. It stays when KINGBUS_E2E_KEEP=1, so that the next run begins sooner."""
+    """The installed operator. KINGBUS_E2E_KEEP=1 leaves it installed, so that the next run starts faster."""
     del mirror
     yield from _installed(Release(), image)
 
 
 @pytest.fixture(scope="session")
 def neighbour(release: Release, next_image: str) -> Iterator[Release]:
-    """Somebody else's release, with another image, for clusters of the class `other` in all namespaces."""
+    """A second release with another image, which manages clusters of the class `other` in all namespaces."""
     del release
     options = ("--set", "operatorClass=other", "--set", "replicas=1")
     yield from _installed(Release("other", "other-kingbus-operator", "kingbus-other", options), next_image)
@@ -75,7 +78,7 @@ def _installed(made: Release, image: str) -> Iterator[Release]:
 
 @pytest.fixture
 def stage(request: pytest.FixtureRequest, neighbour: Release, pool: Pool) -> Iterator[Stage]:
-    """A namespace with Secrets in it, and a source. There is no cluster yet."""
+    """A namespace with Secrets and a source, but no cluster yet."""
     del neighbour
     made = Stage(f"e2e-{os.getpid()}-{next(_numbers)}", pool)
     stages = request.config.stash.setdefault(_STAGES, [])
@@ -90,7 +93,7 @@ def stage(request: pytest.FixtureRequest, neighbour: Release, pool: Pool) -> Ite
 
 @pytest.fixture
 def running(stage: Stage) -> Stage:
-    """A cluster of three that runs, and a replica that follows it by the name of the leader Service."""
+    """A running cluster of three nodes, and a replica that connects through the leader Service."""
     stage.apply(stage.manifest())
     stage.wait_settled(3)
     stage.replica()
@@ -106,7 +109,7 @@ def machine() -> Machine:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """What Kubernetes says is a part of the report of a test that failed."""
+    """Add the namespace's objects, events and logs to the report of a failed test."""
     report = yield
     if report.failed:
         for stage in item.config.stash.get(_STAGES, []):

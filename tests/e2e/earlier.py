@@ -1,4 +1,4 @@
-"""The release before this one, from the history of this repository: what people upgrade from."""
+"""The previous release, taken from the git history, for upgrade tests."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ CHART = "deploy/helm/kingbus"
 
 
 def sources() -> Path | None:
-    """A folder with its files, kept in the cache. None without the history that has them."""
+    """Return a cached directory with its files, or None if the history lacks its commit."""
     folder = cache_folder() / f"kingbus-{COMMIT[:12]}"
     if not folder.is_dir():
         done = subprocess.run(["git", "-C", ROOT, "archive", COMMIT], capture_output=True, check=False)

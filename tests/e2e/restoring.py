@@ -29,7 +29,7 @@ def manifest(name):
 
 
 def run_restore_pod(stage: Stage, until: str) -> None:
-    """Apply pod.yaml with this image and this end."""
+    """Apply pod.yaml with the test's image and this restore target."""
     pod = manifest("pod")
     (container,) = pod["spec"]["containers"]
     container["image"] = environment("E2E_IMAGE")

@@ -1,19 +1,19 @@
-"""`make e2e`: finds or makes a Kubernetes, and runs the tests on it.
+"""`make e2e`: finds or creates a Kubernetes cluster, and runs the tests on it.
 
-    python -m e2e.run test [pytest's arguments]      a cluster for these tests, or the one that `up` keeps
-    python -m e2e.run up | down                      a cluster that stays
-    python -m e2e.run kubectl [arguments]            kubectl, as administrator of that cluster
+    python -m e2e.run test [pytest's arguments]      use the cluster from `up`, or a temporary one
+    python -m e2e.run up | down                      create or remove a cluster that later runs reuse
+    python -m e2e.run kubectl [arguments]            run kubectl as that cluster's administrator
 
-Which Kubernetes:
+The cluster is the first of these:
 
-1. with E2E_USE_KUBECONFIG=1 the one of KUBECONFIG. E2E_IMAGE and E2E_IMAGE_NEXT name the image, under two names, such
-   that its nodes can pull it; E2E_IMAGE_MIRROR may be a third, which a policy then puts in the place of the first.
-   This machine must be on its nodes' network: Services' addresses lead into the cluster, and pods reach this machine
-   at E2E_ADDRESS. Tests that stop processes need to be on the machine that runs the nodes;
-2. where Docker answers and there is a `kind`, one made by that;
-3. otherwise one made of `e2e.local`, as root. What that is made of is built on first use and kept.
+1. With E2E_USE_KUBECONFIG=1, the one in KUBECONFIG. E2E_IMAGE and E2E_IMAGE_NEXT are two names under which its nodes
+   can pull the image. E2E_IMAGE_MIRROR is an optional third, which an admission policy substitutes for the first.
+   This machine must be on the nodes' network: it must reach Service addresses, and pods must reach it at
+   E2E_ADDRESS. Tests that stop processes must run on the machine that hosts the nodes.
+2. If Docker responds and `kind` is installed, a kind cluster.
+3. An `e2e.local` cluster (root only). Its programs are built on first use and cached.
 
-The tests run in the network of the first node. There they reach Services by name, and pods reach their MySQL servers.
+The tests run in the first node's network namespace, where they reach Services by name and pods reach their servers.
 """
 
 from __future__ import annotations
@@ -38,9 +38,9 @@ from e2e.local.cluster import Cluster, folder
 from e2e.local.node import CONTROL_PLANE, NodeFailed
 
 NEXT = f"{NAME}-next"
-"""Another name of the same image: what a rolling change of images changes to."""
+"""A second name of the same image, for rolling updates."""
 MIRROR = f"{NAME}-mirror"
-"""A third one, which a policy puts in the place of the first."""
+"""A third name, which an admission policy substitutes for the first."""
 
 KIND = "kingbus-e2e"
 _NETWORK = """
@@ -51,7 +51,7 @@ exec "$@"
 
 
 class Unusable(Exception):
-    """There is no Kubernetes to be had; the text says what to do."""
+    """No Kubernetes cluster is available. The message says what to do."""
 
 
 def _local() -> Cluster:
@@ -65,7 +65,7 @@ def _kind() -> bool:
 
 
 def up() -> None:
-    """Makes a cluster."""
+    """Create a cluster."""
     if _kind():
         _kind_up()
         return
@@ -84,7 +84,7 @@ def up() -> None:
 
 
 def down() -> None:
-    """Removes it."""
+    """Remove the cluster."""
     if _kind():
         subprocess.run(["kind", "delete", "cluster", "--name", KIND], check=True)
     else:
@@ -108,7 +108,7 @@ def _kind_up() -> None:
 
 
 def test(arguments: Sequence[str]) -> int:
-    """Runs the tests. A cluster that is there is used and stays; one that has to be made ends with them."""
+    """Run the tests on the existing cluster, or on a temporary one."""
     fetch_all()  # the tests run in the cluster's network, from where nothing can be downloaded
     if os.environ.get("E2E_USE_KUBECONFIG") == "1":
         missing = [name for name in ("KUBECONFIG", "E2E_IMAGE", "E2E_IMAGE_NEXT") if not os.environ.get(name)]
@@ -170,7 +170,7 @@ def _kind_test(arguments: Sequence[str]) -> int:
 
 
 def _pytest(network: Sequence[str], more: dict[str, str], arguments: Sequence[str]) -> int:
-    """Runs pytest in a network, where the cluster's own DNS answers."""
+    """Run pytest in a network namespace, with the cluster's DNS server as the resolver."""
     environment = {**os.environ, **more}
     tests = str(ROOT / "tests" / "e2e")
     paths = [] if any(argument.startswith("tests/e2e/") for argument in arguments) else [tests]
@@ -191,7 +191,7 @@ def _pytest(network: Sequence[str], more: dict[str, str], arguments: Sequence[st
 
 
 def kubectl(arguments: Sequence[str]) -> int:
-    """For people."""
+    """Run kubectl on the local cluster, for debugging."""
     first = _local().nodes[0]
     config = _local().kubeconfig
     command = ["nsenter", f"--net=/proc/{first.first}/ns/net", "kubectl", f"--kubeconfig={config}", *arguments]
@@ -199,7 +199,7 @@ def kubectl(arguments: Sequence[str]) -> int:
 
 
 def main() -> int:
-    """The command line."""
+    """Run the command line."""
     verb, *arguments = sys.argv[1:] or ["test"]
     try:
         if verb == "up":

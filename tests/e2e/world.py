@@ -1,4 +1,4 @@
-"""What the tests do: kubectl, a release of the chart, a cluster with a real source and replicas around it."""
+"""Helpers for the end-to-end tests: kubectl, a release of the chart, and a cluster with a source and replicas."""
 
 from __future__ import annotations
 
@@ -40,18 +40,18 @@ READER, PASSWORD = "reader", "reading"
 T = TypeVar("T")
 
 PATIENCE = 240.0
-"""For what may take as long as a busy machine likes. What is promised in seconds is measured, not waited for."""
+"""Generous, for busy machines. Tests measure promised durations separately."""
 
 STRICT = {"pod-security.kubernetes.io/enforce": "restricted", "platform": "strict"}
-"""Labels of namespaces: only pods are let in that fit the restricted Pod Security Standard, and platform.yaml holds."""
+"""Namespace labels that enforce the restricted Pod Security Standard and the policies of platform.yaml."""
 
 
 class Refused(Exception):
-    """kubectl failed; the text is what it said."""
+    """A kubectl failure, with its output as the message."""
 
 
 def kubectl(*arguments: str, text: str | None = None, timeout: float = 180.0) -> str:
-    """What kubectl printed. Refused."""
+    """Run kubectl and return its output. Raises `Refused`."""
     done = subprocess.run(
         ["kubectl", *arguments], input=text, capture_output=True, text=True, timeout=timeout, check=False
     )
@@ -61,19 +61,19 @@ def kubectl(*arguments: str, text: str | None = None, timeout: float = 180.0) ->
 
 
 def namespace(name: str) -> None:
-    """Makes a namespace as strict as others have them."""
+    """Create a namespace with the labels of `STRICT`."""
     metadata = {"name": name, "labels": STRICT}
     kubectl("apply", "-f", "-", text=json.dumps({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata}))
 
 
 def delete_namespace(name: str) -> None:
-    """And all that is in it, without waiting for its pods to end in peace."""
+    """Delete a namespace, without a grace period for its pods."""
     kubectl("delete", "pods", "--all", "-n", name, "--grace-period=0", "--force", "--wait=false")
     kubectl("delete", "namespace", name, "--ignore-not-found", "--wait=false")
 
 
 def readme_manifest() -> Json:
-    """The manifest that people are told to apply."""
+    """Return the BinlogCluster manifest of docs/kubernetes.md."""
     for block in re.findall(r"```yaml\n(.*?)```", DOCUMENT.read_text(), re.DOTALL):
         found = yaml.safe_load(block)
         if isinstance(found, dict) and found.get("kind") == "BinlogCluster":
@@ -112,7 +112,7 @@ class Release:
         return items("pods", self.where, "app.kubernetes.io/component=operator")
 
     def leader(self) -> str:
-        """The pod that holds the Lease."""
+        """Return the pod that holds the Lease."""
         lease = json.loads(kubectl("get", "lease", "kingbus-operator", "-n", self.where, "-o", "json"))
         return str(dig(lease, "spec", "holderIdentity")).partition("_")[0]
 
@@ -120,7 +120,7 @@ class Release:
         return kubectl("get", "pod", pod, "-n", self.where, "-o", "jsonpath={.spec.nodeName}")
 
     def scale(self, replicas: int) -> None:
-        """0: there is no operator until somebody scales it up again."""
+        """Scale the operator's Deployment and wait for the result."""
         kubectl("scale", "deployment", self.deployment, "-n", self.where, f"--replicas={replicas}")
         if replicas == 0:
             wait_until(lambda: not self.pods(), PATIENCE, "the operator to be gone", interval=0.3)
@@ -134,13 +134,13 @@ class Release:
 
 
 def items(kind: str, where: str, selector: str = "") -> list[Json]:
-    """The objects of a kind in a namespace."""
+    """Return the objects of a kind in a namespace."""
     found = json.loads(kubectl("get", kind, "-n", where, "-l", selector, "-o", "json"))["items"]
     return list(found)
 
 
 def default_storage_class() -> str:
-    """Its name."""
+    """Return the name of the default StorageClass."""
     for found in json.loads(kubectl("get", "storageclass", "-o", "json"))["items"]:
         if dig(found, "metadata", "annotations", "storageclass.kubernetes.io/is-default-class") == "true":
             return str(dig(found, "metadata", "name"))
@@ -148,7 +148,7 @@ def default_storage_class() -> str:
 
 
 def told(*arguments: str) -> str:
-    """For reports: what kubectl says, or why it says nothing."""
+    """Return kubectl's output or error under a heading, for failure reports."""
     try:
         return f"--- kubectl {' '.join(arguments)}\n{kubectl(*arguments)}\n"
     except (Refused, subprocess.TimeoutExpired) as error:
@@ -180,7 +180,7 @@ class Stage:
         delete_namespace(self.where)
 
     def allow(self, pods: int) -> None:
-        """A quota for these and no more, as the operator makes them; without requests none is let in."""
+        """Set a quota for exactly this many node pods. It rejects pods without resource requests."""
         requests = {"requests.cpu": f"{pods * 100}m", "requests.memory": f"{pods * 256}Mi"}
         hard = {"pods": pods, "persistentvolumeclaims": pods, **requests}
         limit = {"type": "Container", "default": {"memory": "1Gi"}, "defaultRequest": {"memory": "1Gi"}}
@@ -189,11 +189,11 @@ class Stage:
             self.apply({"apiVersion": "v1", "kind": kind, "metadata": metadata, "spec": spec})
 
     def server(self, port: int | None = None) -> Server:
-        """Another server, that pods can reach."""
+        """Start another server that pods can reach."""
         return self.pool.server("mysql-8.4", {"bind-address": "*", "replica-net-timeout": 6}, port)
 
     def _name_source(self) -> None:
-        """Pods find the source as `mysql-0.mysql`, as they would find a pod of a StatefulSet `mysql`."""
+        """Publish the source as `mysql-0.mysql`, like a pod of a StatefulSet `mysql`."""
         ports = [{"name": "mysql", "port": self.source.port}]
         metadata = {"name": "mysql", "namespace": self.where}
         labels = {"kubernetes.io/service-name": "mysql"}
@@ -212,25 +212,25 @@ class Stage:
     # Manifests
 
     def manifest(self, replicas: int | None = None) -> Json:
-        """The documented manifest, in this namespace."""
+        """Return the documented manifest, in this namespace."""
         body = changed(readme_manifest(), "metadata.namespace", self.where)
         return body if replicas is None else changed(body, "spec.replicas", replicas)
 
     def apply(self, body: Json) -> None:
-        """As a person does."""
+        """Run `kubectl apply`."""
         kubectl("apply", "-f", "-", text=json.dumps(body))
 
     def patch(self, **spec: object) -> None:
-        """Changes fields of the spec."""
+        """Change fields of the spec."""
         kubectl("patch", "blc", self.name, "-n", self.where, "--type=merge", "-p", json.dumps({"spec": spec}))
 
     def secret(self, name: str, **values: str) -> None:
-        """Makes or replaces a Secret."""
+        """Create or replace a Secret."""
         metadata = {"name": name, "namespace": self.where}
         body = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": values}
         kubectl("apply", "-f", "-", text=json.dumps(body))
 
-    # What there is
+    # Current state
 
     def get(self, kind: str, name: str) -> Json:
         found: Json = json.loads(kubectl("get", kind, name, "-n", self.where, "-o", "json"))
@@ -255,28 +255,28 @@ class Stage:
         return sorted(str(dig(pod, "metadata", "name")) for pod in self.pods())
 
     def images(self) -> set[str]:
-        """What the pods run."""
+        """Return the pods' images."""
         return {str(dig(pod, "spec", "containers", 0, "image")) for pod in self.pods()}
 
     def served(self) -> str | None:
-        """The pod that the leader Service selects."""
+        """Return the pod that the leader Service selects."""
         found = dig(self.get("service", self.name), "spec", "selector", "statefulset.kubernetes.io/pod-name")
         return None if found is None else str(found)
 
     def elected(self, term: int) -> datetime:
-        """When the leader of a term was elected, by its own log."""
+        """Return when the leader of a term logged its election."""
         return self._said(
             lambda entry: str(entry["message"]).endswith(f" became leader in term {term}"),
             f"became leader in term {term}",
         )
 
     def named(self, term: int) -> datetime:
-        """When that leader knew that the leader Service names it."""
+        """Return when the leader of a term logged that the leader Service selects it."""
         message = "the leader Service now selects this pod"
         return self._said(lambda entry: entry["message"] == message and entry.get("term") == term, f"{message}, {term}")
 
     def _said(self, is_it: Callable[[Json], bool], what: str) -> datetime:
-        """When a pod said so. It may do that a moment after others see what it speaks of."""
+        """Wait for a matching log line, which may appear after the event's effects, and return its time."""
 
         def found() -> datetime | None:
             for pod in self.pod_names():
@@ -290,15 +290,15 @@ class Stage:
         return self.wait(found, f"a pod to say: {what}")
 
     def term(self) -> int:
-        """The term of the leader that the leader Service names."""
+        """Return the term in the leader Service's annotation."""
         return int(str(dig(self.get("service", self.name), "metadata", "annotations", "kingbus.io/term")))
 
     def kingbus(self, pod: str, *arguments: str) -> str:
-        """What the command line says in a pod."""
+        """Run `kingbus` in a pod and return its output."""
         return kubectl("exec", pod, "-n", self.where, "--", "kingbus", *arguments)
 
     def members(self, pod: str) -> list[str]:
-        """The members of the cluster by name, as a pod knows them."""
+        """Return the member names that a pod reports."""
         return sorted(str(member["name"]) for member in json.loads(self.kingbus(pod, "members", "list", "-o", "json")))
 
     def log(self, pod: str, *options: str) -> str:
@@ -311,35 +311,35 @@ class Stage:
         return str(dig(self.get("pod", pod), "spec", "nodeName"))
 
     def restarts(self) -> dict[str, int]:
-        """Of each pod, by its identity: another pod of the same name is another entry."""
+        """Return the restart count of each pod, by UID."""
         return {
             str(dig(pod, "metadata", "uid")): number(dig(pod, "status", "containerStatuses", 0, "restartCount"))
             for pod in self.pods()
         }
 
     def dumps(self) -> dict[int, str]:
-        """Who reads the source's binary log: the numbers of the connections, and their users."""
+        """Return the user of each binlog dump on the source, by connection id."""
         rows = self.source.table("SHOW PROCESSLIST")
         return {int(str(row["Id"])): str(row["User"]) for row in rows if str(row["Command"]).startswith("Binlog Dump")}
 
     def drop_dumps(self) -> None:
-        """Cuts them off."""
+        """Kill the binlog dumps on the source."""
         for connection in self.dumps():
             self.source.sql(f"KILL {connection}")
 
     def allowed_disruptions(self) -> int:
-        """How many pods may be evicted now, by the disruption controller, which counts ready pods a moment later."""
+        """Return how many pods may be evicted. The disruption controller counts ready pods with a delay."""
         return number(dig(self.get("pdb", self.name), "status", "disruptionsAllowed"))
 
     def evict(self, pod: str) -> None:
-        """As a drain does. Refused."""
+        """Evict a pod as a drain does. Raises `Refused`."""
         metadata = {"name": pod, "namespace": self.where}
         body = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": metadata}
         where = f"/api/v1/namespaces/{self.where}/pods/{pod}/eviction"
         kubectl("create", "--raw", where, "-f", "-", text=json.dumps(body))
 
     def story(self) -> str:
-        """For when something does not come."""
+        """Return the objects, events and logs for a failure report."""
         parts = [told("get", "blc,pods,pvc,svc", "-n", self.where, "-o", "wide")]
         parts.append(told("describe", "blc", "-n", self.where))
         parts.append(told("get", "events", "-n", self.where, "--sort-by=.lastTimestamp"))
@@ -350,7 +350,7 @@ class Stage:
     # Waiting
 
     def leader(self, replicas: int) -> str | None:
-        """The leader's pod, when the operator says of the present spec that all is as it should be."""
+        """Return the leader's pod if the operator reports the current spec as fully reconciled."""
         body = self.cluster()
         state, generation = body.get("status"), dig(body, "metadata", "generation")
         if not isinstance(state, dict) or state.get("observedGeneration") != generation:
@@ -363,15 +363,15 @@ class Stage:
         return leader if self.served() == leader else None
 
     def wait_settled(self, replicas: int) -> str:
-        """The leader's pod, which the leader Service names."""
+        """Wait until the cluster is reconciled and the leader Service selects the leader. Return its pod."""
         return self.wait(lambda: self.leader(replicas), f"{replicas} pods to run as the spec says")
 
     def all_ready(self, replicas: int) -> None:
-        """Waits until Kubernetes says so of every pod; without the operator too."""
+        """Wait until this many pods are ready. Does not need the operator."""
         self.wait(lambda: self.ready() == replicas, f"{replicas} ready pods")
 
     def ready(self) -> int:
-        """How many pods are ready."""
+        """Return the number of ready pods."""
         return sum(_is_ready(pod) for pod in self.pods())
 
     def wait(self, condition: Callable[[], T | None], what: str) -> T:
@@ -380,7 +380,7 @@ class Stage:
     # Replicas
 
     def replica(self, service: str | None = None) -> Server:
-        """A server that follows a Service by its name, with TLS, as documented."""
+        """Start a replica that connects to a Service by name, with TLS, as documented."""
         made = self.server()
         host = f"{service or self.name}.{self.where}"
         upstream = Upstream(3306, READER, PASSWORD)
@@ -389,7 +389,7 @@ class Stage:
         return made
 
     def catch_up(self) -> None:
-        """Every replica gets what the source has by now; under load too."""
+        """Wait until every replica has the source's current transactions. Works under load."""
         self.workload.small()
         for replica in self.replicas:
             try:
@@ -399,7 +399,7 @@ class Stage:
                 raise
 
     def converges(self) -> None:
-        """Every replica gets everything, once, and holds what the source holds. The source must be at rest."""
+        """Assert that every replica gets the source's rows and GTIDs. The source must be idle."""
         self.catch_up()
         for replica in self.replicas:
             assert differences(self.source, replica) == []
@@ -408,10 +408,10 @@ class Stage:
 
     @contextmanager
     def counting(self) -> Iterator[Count]:
-        """Counts pods all the while that have not been taken away; one that was made anew counts once it was ready."""
+        """Track the lowest number of pods that are not terminating. A new pod counts once it has been ready."""
         count = Count()
 
-        # Ready by now, not ready now: on a busy machine a probe may come too late.
+        # Count pods that were ever ready, because a probe may time out on a busy machine.
         been_ready: set[str] = set()
 
         def look() -> None:
@@ -426,7 +426,7 @@ class Stage:
 
     @contextmanager
     def load(self) -> Iterator[Watch]:
-        """Transactions all the while; no replica may stop with an error meanwhile, and all converge afterwards."""
+        """Run transactions in the background. Assert that no replica stops with an error, and that all converge."""
         watch = Watch(self.replicas)
         before = executed(self.source)
         with self.workload.in_background(), repeating(watch.look, 0.1):
@@ -437,7 +437,7 @@ class Stage:
 
 
 def connected(replica: Server) -> list[datetime]:
-    """When a replica reached its source, by its own log."""
+    """Return the times at which a replica logged a connection to its source."""
     lines = [line for line in replica.error_log.read_text().splitlines() if "connected to source" in line]
     return [datetime.fromisoformat(line.split(" ", 1)[0].replace("Z", "+00:00")) for line in lines]
 
@@ -451,7 +451,7 @@ class Count:
 
 @dataclass(slots=True)
 class Watch:
-    """Looks at replicas all the time."""
+    """A collector of replication errors."""
 
     replicas: list[Server]
     errors: list[str] = field(default_factory=list)
@@ -471,10 +471,10 @@ def _is_ready(pod: Json) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Machine:
-    """The processes of pods, as the machine sees them that runs the nodes."""
+    """The processes of pods, seen from the host that runs the Kubernetes nodes."""
 
     def processes(self, pod: Json) -> list[int]:
-        """Of a pod's containers, oldest first; the one that only holds the pod's namespaces is left out."""
+        """Return the PIDs in a pod's containers, oldest first, without the pause container."""
         found = self._processes(pod)
         assert found, f"no process of pod {dig(pod, 'metadata', 'uid')} is on this machine"
         return found
@@ -497,7 +497,7 @@ class Machine:
 
     @contextmanager
     def without_api_server(self) -> Iterator[None]:
-        """No API server: here it is killed and refuses connections, elsewhere it hangs."""
+        """Kill the API server of a local cluster, or pause any other, for the duration of the context."""
         if environment("KINGBUS_E2E") == "local":
             cluster = local()
             cluster.stop_apiserver()
@@ -521,31 +521,31 @@ class Machine:
                 os.kill(pid, signal.SIGCONT)
 
     def runs(self, pod: Json) -> bool:
-        """Whether a container of the pod has a process."""
+        """Return whether a container of the pod has a process."""
         return bool(self._processes(pod))
 
     def signal(self, pod: Json, number: int) -> None:
-        """Sends a signal to all processes of a pod; some of them may end with the first."""
+        """Send a signal to all processes of a pod. Some may exit with the first."""
         for pid in self.processes(pod):
             with suppress(ProcessLookupError):
                 os.kill(pid, number)
 
 
 def local() -> Cluster:
-    """The cluster, when it is one of `e2e.local`."""
+    """Return the `e2e.local` cluster on which the tests run."""
     program = shutil.which("kube-apiserver")
     assert program is not None, "the programs are on the PATH that `e2e.run` sets"
     return Cluster(folder(), Path(program).parent)
 
 
 def environment(name: str, variables: Mapping[str, str] = os.environ) -> str:
-    """A variable that `e2e.run` sets."""
+    """Return a variable that `e2e.run` sets."""
     assert name in variables, f"{name} is not set: run these tests by `make e2e`"
     return variables[name]
 
 
 def seconds(what: Callable[[], object]) -> float:
-    """How long something took."""
+    """Return how long a call takes."""
     began = time.monotonic()
     what()
     return time.monotonic() - began

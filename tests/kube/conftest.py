@@ -1,4 +1,4 @@
-"""One API server for all tests here, with our CRD in it; a namespace of its own for each test."""
+"""Fixtures: one API server with the CRD for all operator tests, and a namespace for each test."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def namespace(plane: ControlPlane) -> Iterator[Namespace]:
 
 @pytest.fixture(scope="module")
 def installed(plane: ControlPlane) -> Namespace:
-    """The operator's namespace with all that deploy/ puts there. Unknown fields are errors in server-side apply."""
+    """The operator's namespace with the manifests of deploy/kustomize applied. Unknown fields are errors."""
     system = Namespace(plane, SYSTEM)
 
     async def install(api: Api) -> None:
@@ -58,7 +58,7 @@ def installed(plane: ControlPlane) -> Namespace:
 
 @pytest.fixture(scope="module")
 def account(installed: Namespace) -> Configuration:
-    """The ServiceAccount of the operator, by a token as the kubelet would give it."""
+    """The credentials of the operator's ServiceAccount, with a token like the one that the kubelet mounts."""
 
     async def token(api: Api) -> str:
         where = f"/api/v1/namespaces/{SYSTEM}/serviceaccounts/kingbus-operator/token"

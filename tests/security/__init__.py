@@ -1,1 +1,1 @@
-"""Programs that speak a protocol properly, and mean harm."""
+"""Tests of Kingbus against misbehaving sources, clients, peers and API servers, which are fakes on loopback."""

@@ -1,6 +1,6 @@
-"""An API server that keeps objects as a real one does, as far as an operator notices, and lies when it is told to.
+"""A fake Kubernetes API server that stores objects and can send faulty responses.
 
-Server-side apply is a merge here, and nobody is refused anything. For what the real one does see `tests/kube`.
+Server-side apply is a plain merge, and there is no authorization. `tests/kube` uses a real API server.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _NONSENSE = (
 
 @dataclass
 class Place:
-    """Where a request goes: a kind's objects, one of them, or a subresource of it."""
+    """The target of a request: a collection, an object or a subresource."""
 
     kind: str
     namespace: str
@@ -42,9 +42,9 @@ class Place:
 
 
 class ApiServer:
-    """On a free port of loopback; a context manager.
+    """The fake server on a free loopback port, as a context manager.
 
-    `lying`: the part of all answers that are lies. `deleted`: what was deleted, as it was.
+    `lying`: the fraction of responses that are faulty. `deleted`: the last state of each deleted object.
     """
 
     def __init__(self, seed: int = 0) -> None:
@@ -98,7 +98,7 @@ class ApiServer:
             self._changed.notify_all()
 
     def since(self, version: int, kind: str, namespace: str) -> list[tuple[int, str, Json]]:
-        """What has happened to objects of a kind behind a version; waits a moment for it."""
+        """Return the events for a kind after a resourceVersion, waiting briefly if there are none."""
         with self._changed:
             for _ in range(2):
                 found = [one for one in self._history if one[0] > version and one[2]["kind"] == kind]
@@ -109,7 +109,7 @@ class ApiServer:
             return []
 
     def any_old(self, kind: str) -> Json:
-        """How an object of this kind once was; an empty one if there was none."""
+        """Return a random past version of an object of this kind, or an empty object."""
         with self._changed:
             old = [body for _, _, body in self._history if body["kind"] == kind]
             return self.random.choice(old) if old else {"kind": kind, "metadata": {}}
@@ -128,7 +128,7 @@ class _Server(ThreadingHTTPServer):
 class _Handler(BaseHTTPRequestHandler):
     server: _Server
 
-    def log_message(self, format: str, *args: object) -> None:  # noqa: A002 - its name there
+    def log_message(self, format: str, *args: object) -> None:  # noqa: A002 - the base class's name
         pass
 
     def _handle(self) -> None:
@@ -143,7 +143,7 @@ class _Handler(BaseHTTPRequestHandler):
         content = self.rfile.read(int(self.headers.get("Content-Length") or 0))
         query = {name: values[0] for name, values in parse_qs(url.query).items()}
         place = _place(url.path)
-        watching = "kopf" in self.headers.get("User-Agent", "")  # it takes seconds to begin anew after each lie
+        watching = "kopf" in self.headers.get("User-Agent", "")  # kopf takes seconds to restart after each fault
         lies = api.random.random() < api.lying * (0.1 if watching else 1.0)
         api.lies += lies
         if place is not None and query.get("watch"):
@@ -154,7 +154,7 @@ class _Handler(BaseHTTPRequestHandler):
             self._say(200, _discovery(url.path))
         else:
             status, answer = self._carry_out(place, json.loads(content) if content else {}, query)
-            self._lie() if lies else self._say(status, answer)  # it was done, and the answer says otherwise
+            self._lie() if lies else self._say(status, answer)  # applied, but reported wrongly
 
     def _say(self, status: int, answer: object) -> None:
         self._send(status, json.dumps(answer).encode())
@@ -254,7 +254,7 @@ def _place(path: str) -> Place | None:
 
 
 def _discovery(path: str) -> Json:
-    """What there is, for those who ask before they watch."""
+    """Return the API discovery document, which clients read before they watch."""
     verbs = ["get", "list", "watch", "create", "update", "patch", "delete"]
     kinds = [{"name": p, "singularName": "", "kind": k, "namespaced": True, "verbs": verbs} for p, k in _KINDS.items()]
     version = path.removeprefix("/apis/").removeprefix("/api/")

@@ -1,4 +1,4 @@
-"""Secrets that are known by their look, and the forms in which they could come out."""
+"""Recognizable secrets, and the encodings in which they could leak."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 LONGEST = 200
-"""Bytes of the longest form: so much of a big file has to be looked at again with its next piece."""
+"""The length of the longest encoding. Chunks of a large file overlap by this many bytes."""
 _PIECE = 1 << 20
 
 
 def password_forms(password: str) -> dict[str, bytes]:
-    """What a password may look like: itself, encoded, and the hashes that log in as well as it does."""
+    """Return a password's plain and encoded forms, and the hashes that are enough to log in."""
     clear = password.encode()
     sha1, sha256 = hashlib.sha1(clear).digest(), hashlib.sha256(clear).digest()
     raw = {
@@ -28,7 +28,7 @@ def password_forms(password: str) -> dict[str, bytes]:
 
 
 def key_forms(pem: Path) -> dict[str, bytes]:
-    """A private key: the lines of its PEM that no other key has, and their bytes."""
+    """Return the forms of a private key: a PEM line that is unique to it, and some of its bytes."""
     lines = pem.read_text().splitlines()[1:-1]
     inside = base64.b64decode("".join(lines))
     return {"a line of PEM": lines[1].encode(), **dict(_encoded({"its middle": inside[36:68]}))}
@@ -39,7 +39,7 @@ def _encoded(raw: dict[str, bytes]) -> Iterator[tuple[str, bytes]]:
         yield name, value
         yield f"{name}, hex", value.hex().encode()
         yield f"{name}, HEX", value.hex().upper().encode()
-        for shift in range(3):  # as it looks behind other bytes, without the characters that depend on neighbours
+        for shift in range(3):  # at each alignment, without the characters that depend on adjacent bytes
             yield f"{name}, base64 from {shift}", base64.b64encode(bytes(shift) + value)[4 if shift else 0 : -4]
 
 
@@ -52,19 +52,19 @@ class Canaries:
         self.looked_at = 0
 
     def password(self, name: str) -> str:
-        """A new one."""
+        """Create and register a password."""
         password = f"canary-{name}-{hashlib.md5(name.encode()).hexdigest()[:12]}"
         self.secrets[name] = password_forms(password)
         return password
 
     def look(self, where: str, data: bytes) -> None:
-        """Remember what is in `data`."""
+        """Record the secrets that occur in `data`."""
         self.looked_at += len(data)
         for name, forms in self.secrets.items():
             self.found |= {f"{name} ({form}) in {where}" for form, look in forms.items() if look in data}
 
     def look_into(self, file: Path) -> None:
-        """The same for a file, however big."""
+        """Record the secrets that occur in a file of any size."""
         with file.open("rb") as content:
             before = b""
             while piece := content.read(_PIECE):

@@ -1,4 +1,4 @@
-"""A source that logs us in and then lies: a real server, and somebody on the way to it who forges what it says."""
+"""A proxy in front of a real source that replaces its responses with faulty ones."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _AGREES_ON_SEMI_SYNC = b"SET @rpl_semi_sync"
 
 
 class Moment(Enum):
-    """When he begins to lie: from then on nothing reaches the node but what he says."""
+    """The protocol phase at which a fault starts. From then on the node receives only forged data."""
 
     GREETING = "greeting"
     ANSWER = "answer to a SELECT"
@@ -30,10 +30,10 @@ _MOMENTS = {_QUERY: Moment.ANSWER, 0x12: Moment.DUMP, 0x1E: Moment.DUMP}
 
 @dataclass(frozen=True, slots=True)
 class Lie:
-    """`play` tells it; he hangs up when it returns.
+    """A fault. `play` injects it, and the connection closes when that returns.
 
-    `noticed`: what the node's status says of it (a regular expression, '' for whatever it says); None for what a source
-    may say, and does no harm.
+    `noticed`: a regular expression for the error in the node's status ('' for any error), or None if the behavior is
+    valid and harmless.
     """
 
     name: str
@@ -43,7 +43,7 @@ class Lie:
 
 
 class Stage:
-    """One connection on which a lie is told."""
+    """One connection on which a fault is injected."""
 
     def __init__(
         self, node: socket.socket, server: socket.socket, *, sequence: int, semi_sync: bool, known: int
@@ -51,15 +51,15 @@ class Stage:
         self.known = known
         self.semi_sync = semi_sync
         self.head = b""
-        """The FORMAT_DESCRIPTION that came last."""
+        """The latest FORMAT_DESCRIPTION event."""
         self.wanted = False
-        """Whether the source wants the latest of `events` acknowledged."""
+        """Whether the source requested an acknowledgement for the latest event."""
         self._node = node
         self._server = server
         self._sequence = sequence
 
     def events(self) -> Iterator[bytes]:
-        """What the server really sends in its dump; EOFError when it ends it."""
+        """Yield the events of the server's real dump. Raises EOFError at its end."""
         while True:
             payload = b""
             while True:
@@ -76,7 +76,7 @@ class Stage:
             yield event
 
     def new_events(self) -> Iterator[bytes]:
-        """Those of `events` that the node does not have. What comes before and between is told as it is."""
+        """Yield the events that the node does not have yet, and forward the others unchanged."""
         for event in self.events():
             flags, log_pos = int.from_bytes(event[17:19], "little"), int.from_bytes(event[13:17], "little")
             if event[4] in _HEADS or flags & EventFlag.ARTIFICIAL or log_pos <= self.known:
@@ -85,18 +85,18 @@ class Stage:
                 yield event
 
     def tell(self, event: bytes, *, wanted: bool | None = None) -> None:
-        """An event, as the server would send it. `wanted`: whether to acknowledge it, if not as `events` said."""
+        """Send an event as the server would. `wanted` overrides the server's request for an acknowledgement."""
         self.raw(self.framed(event, wanted=wanted))
 
     def framed(self, event: bytes, *, wanted: bool | None = None) -> bytes:
-        """The packets of an event."""
+        """Return the packets of an event."""
         wants = self.wanted if wanted is None else wanted
         payload = b"\0" + (bytes((0xEF, wants)) if self.semi_sync else b"") + event
         parts = range(0, len(payload) + 1, MAX_PACKET)
         return b"".join(self._packet(payload[at : at + MAX_PACKET]) for at in parts)
 
     def packet(self, payload: bytes) -> None:
-        """A packet with anything in it."""
+        """Send a packet with any payload."""
         self.raw(self._packet(payload))
 
     def _packet(self, payload: bytes) -> bytes:
@@ -105,19 +105,19 @@ class Stage:
         return head + payload
 
     def wait(self) -> None:
-        """Until the node hangs up."""
+        """Wait until the node disconnects."""
         while self._node.recv(4096):
             pass
 
     def raw(self, data: bytes) -> None:
-        """Anything at all."""
+        """Send raw bytes."""
         self._node.sendall(data)
 
 
 class Forger:
-    """Listens on `port` of loopback before the server on `target`; a context manager.
+    """The proxy, as a context manager. It listens on the loopback `port` and forwards to the port `target`.
 
-    `told`: how many times the lie was begun.
+    `told`: how many times the current fault was started.
     """
 
     def __init__(self, target: int) -> None:
@@ -142,12 +142,12 @@ class Forger:
         self.hang_up()
 
     def hang_up(self) -> None:
-        """End all connections."""
+        """Close all connections."""
         for connection in tuple(self._open):
             _shut(connection)
 
     def play(self, lie: Lie | None, known: int = 0) -> None:
-        """Tell this one from now on; None: the truth. `known`: up to where the node has the source's last file."""
+        """Inject this fault from now on, or none. `known`: the node's position in the source's last file."""
         self._lie, self._known, self.told = lie, known, 0
         self.hang_up()
 
@@ -164,13 +164,13 @@ class Forger:
         self._open |= {node, server}
         with contextlib.suppress(OSError, EOFError), node, server:
             try:
-                if lie is self._lie:  # else it came a moment before the others were hung up
+                if lie is self._lie:  # otherwise the fault changed just after this connection was accepted
                     self._speak(node, server, lie)
             finally:
                 self._open -= {node, server}
 
     def _speak(self, node: socket.socket, server: socket.socket, lie: Lie | None) -> None:
-        """Pass on packets in both directions, until it is time for the lie."""
+        """Forward packets in both directions until the fault's phase begins."""
         if lie is not None and lie.moment is Moment.GREETING:
             self._tell(lie, Stage(node, server, sequence=0, semi_sync=False, known=self._known))
         semi_sync = False
@@ -196,7 +196,7 @@ class Forger:
 
 
 def read_packet(connection: socket.socket) -> tuple[bytes, bytes]:
-    """Header and payload; EOFError at the end."""
+    """Return a packet's header and payload. Raises EOFError."""
     head = _exactly(connection, 4)
     return head, _exactly(connection, int.from_bytes(head[:3], "little"))
 

@@ -1,4 +1,4 @@
-"""What a source may say that is not so. The words that the node has for each are part of it: they are for people."""
+"""Faults of a source, each with the error message that the node must report for it."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ Change = Callable[[bytes], Iterable[bytes]]
 
 
 def sealed(event: bytes | bytearray) -> bytes:
-    """With the checksum that belongs to it: a liar can do that."""
+    """Return the event with a correct checksum."""
     return with_checksum(bytes(event[:-4]))
 
 
@@ -30,7 +30,7 @@ def field(event: bytes, where: slice, value: int) -> bytes:
 
 
 def instead(change: Change, *kinds: int) -> Callable[[Stage], None]:
-    """In place of each new event, of one of `kinds` if any are given, what `change` makes of it."""
+    """Replace each new event with the result of `change`; only events of `kinds`, if any are given."""
 
     def play(stage: Stage) -> None:
         for event in stage.new_events():
@@ -41,7 +41,7 @@ def instead(change: Change, *kinds: int) -> Callable[[Stage], None]:
 
 
 def of_size(event: bytes, value: int) -> bytes:
-    """The same event at its place, as if it had so many bytes."""
+    """Return the event with its size and end position set as if it had `value` bytes."""
     begin = int.from_bytes(event[_LOG_POS], "little") - len(event)
     return field(field(event, _SIZE, value), _LOG_POS, (begin + value) % (1 << 32))
 
@@ -51,26 +51,26 @@ def size(value: int) -> Callable[[Stage], None]:
 
 
 def endless_event(stage: Stage) -> None:
-    """An event whose packets do not end, whatever its size field says."""
+    """Send an event whose packets never end, despite its size field."""
     begin = b"\0" + b"\xef\0" * stage.semi_sync + of_size(next(stage.new_events()), 100)
     stage.packet(begin + bytes(MAX_PACKET - len(begin)))
     endless_packet(stage)
 
 
 def big_event(stage: Stage) -> None:
-    """An event of 50 MB, and its checksum is wrong."""
+    """Send an event of 50 MB with a wrong checksum."""
     event = next(stage.new_events())
     stage.tell(of_size(event, 50_000_000) + bytes(50_000_000 - len(event)))
     stage.wait()
 
 
 def short_event(event: bytes) -> Iterable[bytes]:
-    """The header alone."""
+    """Yield the event without its body."""
     yield sealed(of_size(event, HEADER_LENGTH + 4)[:HEADER_LENGTH] + bytes(4))
 
 
 def twice(stage: Stage) -> None:
-    """Each transaction comes again, as if it followed."""
+    """Repeat each transaction."""
     told: list[bytes] = []
     for event in stage.new_events():
         stage.tell(event)
@@ -81,7 +81,7 @@ def twice(stage: Stage) -> None:
 
 
 def file_named(name: str) -> Callable[[Stage], None]:
-    """In place of what is new another file begins, with a name that no file has."""
+    """Rotate to a file of this name instead of sending new events."""
 
     def play(stage: Stage) -> None:
         next(stage.new_events())
@@ -110,7 +110,7 @@ def version(name: bytes) -> Change:
 
 
 def body(data: bytes) -> Change:
-    """The same kind of event, at the same place, with something else in it."""
+    """Fill an event's body with `data`, keeping its type and position."""
 
     def change(event: bytes) -> Iterable[bytes]:
         room = len(event) - HEADER_LENGTH - 4
@@ -120,7 +120,7 @@ def body(data: bytes) -> Change:
 
 
 def heartbeat(name: str, position: int) -> Callable[[Stage], None]:
-    """Before each new event: a file that is not ours is here or there."""
+    """Send a heartbeat for this file and position before each new event."""
     beat = heartbeat_event(name, position, server_id=_SERVER_ID, version=1, checksum=True)
     return instead(lambda event: [beat, event])
 
@@ -131,7 +131,7 @@ def acknowledge_everything(stage: Stage) -> None:
 
 
 def noise(seed: int) -> Lie:
-    """Bytes that are changed, left out or repeated, somewhere in what is new."""
+    """Return a fault that changes, drops or repeats random bytes of the new events."""
 
     def play(stage: Stage) -> None:
         chance = random.Random(seed)
@@ -145,13 +145,13 @@ def noise(seed: int) -> Lie:
 
 
 def silence(stage: Stage) -> None:
-    """He speaks for a moment, and then never again."""
+    """Send one event and then nothing."""
     stage.tell(next(stage.new_events()))
     stage.wait()
 
 
 def one_by_one(stage: Stage) -> None:
-    """An event of which a byte comes each second."""
+    """Send an event at one byte per second."""
     for byte in stage.framed(next(stage.new_events())):
         stage.raw(bytes((byte,)))
         time.sleep(1)

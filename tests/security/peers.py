@@ -1,6 +1,6 @@
-"""A peer that speaks the protocol as nodes do, and lies: "I lead in term 99, and here is another source".
+"""A fake Raft peer that claims to lead in term 99 and proposes another source.
 
-What it says is what proofs of a time said that led clusters so, and got the source's password.
+A node that accepted it would send the replication password to that source.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _PATIENCE = 60.0
 
 
 def credentials(files: TlsFiles | None) -> ssl.SSLContext:
-    """TLS as a liar does it: he believes whoever answers, and shows a certificate, or none."""
+    """Return a TLS context that verifies nothing and presents the given certificate, if any."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
@@ -37,7 +37,7 @@ def credentials(files: TlsFiles | None) -> ssl.SSLContext:
 
 
 class Liar:
-    """A link to a node, made in the name of `address`. OSError or RaftError when the node does not let him in."""
+    """A link to a node, claiming to be from `address`. Raises OSError or RaftError if the node rejects it."""
 
     def __init__(self, node: str, address: str, tls: ssl.SSLContext | None) -> None:
         self._reader = FrameReader(1 << 16)
@@ -63,10 +63,10 @@ class Liar:
         return connection
 
     def rule(self, source: str) -> None:
-        """Leads the node in a term of his own, and has it commit another source."""
+        """Act as the node's leader in a new term, and make it commit another source."""
         self._say(Append(TERM, 1, 0, 0, 0))
         last = self._answer().received
-        self._say(Append(TERM, 2, last + 1000, TERM, 0))  # where does your log end, and with which term?
+        self._say(Append(TERM, 2, last + 1000, TERM, 0))  # the rejection reveals the node's last index and term
         while not (end := self._answer()).rejected:
             pass
         body: dict[str, object] = {"source_settings": {"endpoints": [source]}}

@@ -1,4 +1,4 @@
-"""Somebody who answers in a source's place, and wants the password of the account that logs in."""
+"""A fake source that tries to obtain the password of the account that logs in."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _DENIED = b"\xff\x15\x04#28000Access denied for a reason of mine"
 
 
 class Ask(Enum):
-    """How he asks for the password: the plugin in his greeting, and the one that he switches to."""
+    """An authentication exchange: the plugin in the greeting, and the one that the server switches to."""
 
     CACHING = "caching_sha2_password", ""
     SHA256 = "sha256_password", ""
@@ -45,10 +45,11 @@ def _own_key() -> rsa.RSAPrivateKey:
 
 
 class Thief:
-    """Listens on a free port of loopback; a context manager. `tls`: his certificate, or the folder for one of his own
-    making; he offers TLS then.
+    """The fake source on a free loopback port, as a context manager.
 
-    `shows`: the public key that he says is his, if not his own. `heard`: what he was told, decrypted if he can.
+    `tls`: a certificate, or a directory in which to create one. With either, the server offers TLS.
+    `shows`: the public key to present instead of its own.
+    `heard`: the packets that it received, decrypted where possible.
     """
 
     def __init__(self, ask: Ask, tls: Path | TlsFiles | None = None, shows: bytes | None = None) -> None:
@@ -106,7 +107,7 @@ class Thief:
             answer = line.read()
         self._listen(answer)
         plugin = then or first
-        if plugin.encode() not in answer:  # the client has begun with another one
+        if plugin.encode() not in answer:  # the client started with another plugin
             line.write(auth_switch(plugin, SCRAMBLE))
             answer = self._listen(line.read())
         if plugin == "caching_sha2_password":

@@ -1,4 +1,4 @@
-"""Clients at a node's MySQL port that know the protocol and mean harm."""
+"""Misbehaving clients for a node's MySQL port."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _SERVER_ID = 4_000_000_000
 
 
 class Visitor:
-    """Opens connections, and keeps them until he goes. A context manager."""
+    """A client that keeps its connections open until the context ends."""
 
     def __init__(self, port: int, seed: int = 0) -> None:
         self.port = port
@@ -41,13 +41,13 @@ class Visitor:
         self._held.close()
 
     def knock(self) -> socket.socket:
-        """A connection on which nobody has said anything."""
+        """Open a connection and send nothing."""
         sock = self._held.enter_context(socket.create_connection(("127.0.0.1", self.port), timeout=30))
         sock.settimeout(1)
         return sock
 
     def log_in(self, user: str = REPLICATION_USER) -> socket.socket:
-        """The socket of a connection that has logged in; a new one when the node has no room for it."""
+        """Log in and return the socket, retrying while the node is at its connection limit."""
         while True:
             with contextlib.suppress(pymysql.err.OperationalError):
                 connection = connect(self.port, user=user, password=REPLICATION_PASSWORD)
@@ -61,21 +61,21 @@ class Visitor:
 
 
 def say(sock: socket.socket, payload: bytes, sequence: int = 0, *, length: int | None = None) -> None:
-    """A packet, or as much of it as the node takes. `length`: what its header says, if not the truth."""
+    """Send a packet, or as much of it as the node accepts. `length` overrides the length in its header."""
     head = (len(payload) if length is None else length).to_bytes(3, "little") + bytes((sequence,))
     with contextlib.suppress(OSError):
         sock.sendall(head + payload)
 
 
 def hear(sock: socket.socket) -> bytes:
-    """What comes within a second, up to 64 KiB; nothing when the node has hung up."""
+    """Return up to 64 KiB that arrive within a second, or nothing if the node has disconnected."""
     with contextlib.suppress(OSError):
         return sock.recv(1 << 16)
     return b""
 
 
 def says_nothing(visitor: Visitor) -> None:
-    """More connections than a node has."""
+    """Open more idle connections than the node allows."""
     for _ in range(1500):
         visitor.knock()
 
@@ -97,7 +97,7 @@ def garbage_instead_of_a_login(visitor: Visitor) -> None:
 
 
 def giant_packets(visitor: Visitor) -> None:
-    """A login, and a statement, of packets that do not end."""
+    """Send a login and a statement whose packets never end."""
     stranger, user = visitor.knock(), visitor.log_in()
     for sock, begin, sequence in ((stranger, b"", 1), (user, _QUERY, 0)):
         for number in range(8):
@@ -105,7 +105,7 @@ def giant_packets(visitor: Visitor) -> None:
 
 
 def commands_that_are_cut(visitor: Visitor) -> None:
-    """Each command there is, with too little behind it, or anything."""
+    """Send every command code with truncated or random arguments."""
     for user in (NOBODY, REPLICATION_USER):
         sock = visitor.log_in(user)
         for command in range(256):
@@ -115,7 +115,7 @@ def commands_that_are_cut(visitor: Visitor) -> None:
 
 
 def gtid_sets(visitor: Visitor) -> None:
-    """One of 100 MB, and such as no server has."""
+    """Send a GTID set of 100 MB, and invalid ones."""
     sock = visitor.log_in()
     huge = gtid_command(struct.pack("<Q", 1) + bytes(16) + struct.pack("<Q", 6_000_000) + bytes(100_000_000))
     for at in range(0, len(huge), MAX_PACKET):
@@ -136,7 +136,7 @@ def gtid_sets(visitor: Visitor) -> None:
 
 
 def lengths_of_dumps(visitor: Visitor) -> None:
-    """A dump command whose fields tell of more than there is."""
+    """Send dump commands whose length fields exceed the data."""
     for size in (0, 1, 511, 1 << 20, (1 << 32) - 1):
         for command in (
             struct.pack("<BHII", COM_BINLOG_DUMP_GTID, 0, _SERVER_ID, size) + bytes(30),
@@ -149,7 +149,7 @@ def lengths_of_dumps(visitor: Visitor) -> None:
 
 
 def takes_nothing(visitor: Visitor) -> None:
-    """Asks for everything, again and again, and reads none of it."""
+    """Request dumps and results repeatedly, and read nothing."""
     for number in range(30):
         sock = visitor.log_in()
         if number % 2:
@@ -160,7 +160,7 @@ def takes_nothing(visitor: Visitor) -> None:
 
 
 def false_acknowledgements(visitor: Visitor) -> None:
-    """A semi-sync replica that has got what there is not."""
+    """Acknowledge positions that do not exist, as a semi-sync replica."""
     sock = visitor.log_in()
     for name in ("@rpl_semi_sync_replica", "@rpl_semi_sync_slave"):
         say(sock, _QUERY + f"SET {name} = 1".encode())
@@ -183,7 +183,7 @@ def wrong_sequence_numbers(visitor: Visitor) -> None:
 
 
 def reads_without_a_right(visitor: Visitor) -> None:
-    """Who may do nothing gets no byte of a binlog."""
+    """Assert that a user without privileges can read no binlog data."""
     for command in (
         file_command(""),
         gtid_command(bytes(8)),

@@ -1,4 +1,4 @@
-"""Reading Kubernetes manifests in tests: finding objects, what the restricted Pod Security Standard says of a pod."""
+"""Helpers that find objects in Kubernetes manifests and check the restricted Pod Security Standard."""
 
 from __future__ import annotations
 
@@ -8,19 +8,19 @@ Object = dict[str, object]
 
 
 def mapping(value: object) -> Object:
-    """The value, which must be a mapping."""
+    """Assert that the value is a mapping, and return it."""
     assert isinstance(value, dict), value
     return value
 
 
 def mappings(value: object) -> list[Object]:
-    """The value, which must be a list of mappings; nothing is an empty list."""
+    """Return the value as a list of mappings. None is an empty list."""
     assert value is None or isinstance(value, list), value
     return [mapping(item) for item in value or []]
 
 
 def strings(value: object) -> list[str]:
-    """The value, which must be a list; nothing is an empty list."""
+    """Return the value as a list of strings. None is an empty list."""
     assert value is None or isinstance(value, list), value
     return [str(item) for item in value or []]
 
@@ -30,14 +30,14 @@ def metadata(item: Object) -> Object:
 
 
 def find(objects: Iterable[Object], kind: str, name: str) -> Object:
-    """The one object of that kind and name."""
+    """Return the only object of this kind and name."""
     found = [item for item in objects if item["kind"] == kind and metadata(item)["name"] == name]
     assert len(found) == 1, (kind, name, [(item["kind"], metadata(item)["name"]) for item in objects])
     return found[0]
 
 
 def pod_spec(item: Object) -> Object:
-    """The pod's spec in a Pod, or in anything with a template."""
+    """Return the pod spec of a Pod, or of any object with a pod template."""
     spec = mapping(item["spec"])
     return spec if item["kind"] == "Pod" else mapping(mapping(spec["template"])["spec"])
 
@@ -47,7 +47,7 @@ def containers(spec: Object) -> list[Object]:
 
 
 def grants(rules: Iterable[Object]) -> set[tuple[str, str, str]]:
-    """(group, resource, verb) of all rules that are not restricted to names."""
+    """Return (group, resource, verb) for all rules that have no resourceNames."""
     return {
         (group, resource, verb)
         for rule in rules
@@ -59,7 +59,7 @@ def grants(rules: Iterable[Object]) -> set[tuple[str, str, str]]:
 
 
 def violations(spec: Object) -> Iterator[str]:
-    """What keeps a pod from the restricted Pod Security Standard, and from a read-only root file system."""
+    """Yield a pod's violations of the restricted Pod Security Standard, and any writable root file system."""
     whole = mapping(spec.get("securityContext", {}))
     for field in ("hostNetwork", "hostPID", "hostIPC"):
         if spec.get(field):

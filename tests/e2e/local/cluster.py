@@ -1,4 +1,4 @@
-"""The cluster: two nodes that reach one another, a control plane on the first, DNS, volumes, images."""
+"""The local cluster: two connected nodes, a control plane on the first, DNS, volumes and images."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from kingbus_node.demo.waiting import wait_until
 SERVER = f"https://{CONTROL_PLANE}:6443"
 STORAGE_CLASS = "directories"
 VOLUMES = 120
-"""Directories that become volumes. One is used once; a run of all tests takes less than half of them."""
+"""The number of directories that become volumes. Each is used once; a full run needs fewer than half."""
 
 _DNS = "10.96.0.10"
 _COREFILE = """\
@@ -41,7 +41,7 @@ cluster.local:53 {
 
 @dataclass(frozen=True, slots=True)
 class Cluster:
-    """A cluster in one folder. Its name is the name of its cgroup too."""
+    """A cluster in one directory, whose name is also the name of its cgroup."""
 
     folder: Path
     bin: Path
@@ -59,7 +59,7 @@ class Cluster:
         return all(node.running for node in self.nodes)
 
     def up(self, archives: Sequence[Path], names: Sequence[str]) -> None:
-        """Starts it, after what is left of an earlier one is gone, with images. The first name gets the others, too."""
+        """Remove any previous cluster, start a new one, import the images, and tag the first name with the others."""
         self.down()
         began = time.monotonic()
         self.folder.mkdir(parents=True)
@@ -86,7 +86,7 @@ class Cluster:
         _say(f"two nodes are ready after {time.monotonic() - began:.0f} s")
 
     def down(self) -> None:
-        """Ends it, and removes what it has left: by what is written in its folder, whoever started it."""
+        """Stop the cluster and clean up, using the state in its directory. Works from any process."""
         for node in self.nodes:
             node.kill()
         for node in self.nodes:
@@ -94,7 +94,7 @@ class Cluster:
         shutil.rmtree(self.folder, ignore_errors=True)
 
     def restart_node(self, node: Node) -> None:
-        """A node whose power is back: its disks are what they were."""
+        """Power-cycle a node. Its disks are kept."""
         node.kill()
         node.enter()
         if node.number == 1:
@@ -118,17 +118,17 @@ class Cluster:
             authority.kubeconfig(node.name, SERVER, f"system:node:{node.name}", "system:nodes", hosts)
 
     def _link(self) -> None:
-        """A cable from the second node into a switch that the first one has; each knows the way to the other's pods.
+        """Connect the second node to a bridge on the first, and route each node to the other's pods.
 
-        The first one's address is the switch's, so that it stays when the second one's power is cut.
+        The first node's address is on the bridge, so that it survives a power-off of the second.
         """
         first, second = self.nodes
         if "eth0" not in first.run("ip", "-brief", "link"):
             first.run("ip", "link", "add", "eth0", "type", "bridge")
             self._address(first, second)
-        # An earlier cable goes a moment after its node.
+        # The previous veth pair disappears shortly after its node.
         wait_until(lambda: "cable" not in first.run("ip", "-brief", "link"), 30, "an earlier cable to be gone")
-        # In the first node's network alone: the second one's process has its number on the machine, not in the first.
+        # Enter only the network namespace: the second node's PID is valid on the host, not in the first node.
         inside = ["nsenter", f"--target={first.first}", "--net", "ip", "link", "add", "cable", "type", "veth"]
         _run(*inside, "peer", "name", "eth0", "netns", str(second.first))
         first.run("ip", "link", "set", "cable", "master", "eth0", "up")
@@ -137,7 +137,7 @@ class Cluster:
     def _address(self, node: Node, other: Node) -> None:
         node.run("ip", "address", "add", f"{node.address}/24", "dev", "eth0")
         node.run("ip", "link", "set", "eth0", "up")
-        # Whoever looks for the machine's own address looks for the default route.
+        # Programs find the host's own address through the default route.
         node.run("ip", "route", "add", "default", "dev", "eth0")
         node.run("ip", "route", "add", other.pods, "via", other.address)
 
@@ -166,13 +166,13 @@ class Cluster:
                     f"--root-ca-file={pki / 'ca.crt'}",
                     "--use-service-account-credentials",
                     "--service-cluster-ip-range=10.96.0.0/16",
-                    # A node that is gone is noticed in seconds, so that tests need not wait for minutes.
+                    # Detect a lost node in seconds instead of minutes.
                     "--node-monitor-grace-period=12s",
                 ]
             first.start(name, self.bin / name, *options)
 
     def start_apiserver(self) -> None:
-        """Starts it, and waits until it is ready."""
+        """Start the API server and wait until it is ready."""
         pki, first = self.folder / "pki", self.nodes[0]
         first.start(
             "kube-apiserver",
@@ -207,7 +207,7 @@ class Cluster:
         wait_until(ready, 180, "the API server", interval=0.2, found=lambda: first.log("kube-apiserver"))
 
     def stop_apiserver(self) -> None:
-        """kill -9: clients are refused from now on."""
+        """Kill the API server with SIGKILL."""
         self.nodes[0].end("kube-apiserver")
 
     def kubectl(self, *arguments: str, text: str | None = None) -> str:
@@ -229,7 +229,7 @@ class Cluster:
         )  # fmt: skip
 
     def _start_dns(self) -> None:
-        """CoreDNS on the first node, as a process; the Service `kube-dns` leads to it."""
+        """Start CoreDNS as a process on the first node, behind the Service `kube-dns`."""
         first = self.nodes[0]
         corefile = first.folder / "Corefile"
         corefile.write_text(_COREFILE % {"address": CONTROL_PLANE, "kubeconfig": self.kubeconfig})
@@ -249,7 +249,7 @@ class Cluster:
         self._apply([{**service, "spec": {"clusterIP": _DNS, "ports": ports}}, endpoints])
 
     def _make_volumes(self) -> None:
-        """The default storage class, and volumes of it: local ones, which every node reaches as a disk in a network."""
+        """Create the default storage class, and local volumes that every node can reach, like network disks."""
         default = {"storageclass.kubernetes.io/is-default-class": "true"}
         objects: list[dict[str, object]] = [
             {
@@ -284,7 +284,7 @@ _DNS_PORTS = (("dns", "UDP"), ("dns-tcp", "TCP"))
 
 
 def folder() -> Path:
-    """Where the cluster is: `KINGBUS_E2E_FOLDER`. Another folder is another cluster."""
+    """Return the cluster's directory, `KINGBUS_E2E_FOLDER`. Each directory is a separate cluster."""
     return Path(os.environ.get("KINGBUS_E2E_FOLDER") or "/var/tmp/kingbus-e2e").resolve()
 
 

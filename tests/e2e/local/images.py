@@ -13,7 +13,7 @@ _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 
 
 def write_archive(file: Path, name: str, program: Path) -> None:
-    """Writes the image `name`, in which there is nothing but `program`, to a file."""
+    """Write an archive of the image `name`, which contains only `program`."""
     layer = io.BytesIO()
     with tarfile.open(fileobj=layer, mode="w") as tar:
         _add(tar, program.name, program.read_bytes(), 0o755)

@@ -1,4 +1,4 @@
-"""The first process of a node's PID namespace: reaps what is left to it. When it ends, all of the node ends."""
+"""The init process of a node's PID namespace. It reaps orphans; when it exits, all of the node's processes die."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import signal
 
 
 def main() -> None:
-    """Runs for ever."""
+    """Reap children forever."""
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGCHLD})
     while True:
         with contextlib.suppress(ChildProcessError):

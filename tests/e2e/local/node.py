@@ -22,7 +22,7 @@ CONTROL_PLANE = "10.99.0.1"
 
 _ROOT = Path("/sys/fs/cgroup")
 
-# What a kubelet would set on the machine. It finds these values here and leaves the machine's alone.
+# The kubelet would set these on the host. Files with these values are mounted over them, so it changes nothing.
 _SYSCTLS = {
     "vm/overcommit_memory": "1",
     "vm/panic_on_oom": "0",
@@ -47,18 +47,18 @@ exec "$PYTHON" -I "$INIT"
 
 
 class NodeFailed(Exception):
-    """A process of a node ended, or did not become what it should; the text has the end of its log."""
+    """A node's process exited or did not become ready. The message includes the end of its log."""
 
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """A node by its number, 1 or 2; the first has the control plane."""
+    """Node 1 or 2. The first runs the control plane."""
 
     number: int
     cluster: Path
-    """The cluster's folder."""
+    """The cluster's directory."""
     bin: Path
-    """The programs."""
+    """The directory with the programs."""
 
     @property
     def name(self) -> str:
@@ -84,7 +84,7 @@ class Node:
     # Namespaces
 
     def enter(self) -> None:
-        """Makes the namespaces and their first process."""
+        """Create the namespaces and their init process."""
         self.folder.mkdir(parents=True, exist_ok=True)
         (self.folder / "var-log").mkdir(exist_ok=True)
         (self.folder / "entered").unlink(missing_ok=True)
@@ -115,7 +115,7 @@ class Node:
 
     @property
     def first(self) -> int:
-        """The first process, as the machine numbers it. NodeFailed when the node is not there."""
+        """The host PID of the init process. Raises NodeFailed if the node is not running."""
         state = self._state()
         if state is None or _since(state["holder"]) != state["since"]:
             raise NodeFailed(f"{self.name} of {self.cluster} is not running")
@@ -136,13 +136,13 @@ class Node:
             return False
 
     def kill(self) -> None:
-        """Ends all of it at once, as a machine that loses power; what is on its disks stays."""
+        """Kill all of the node's processes, as in a power failure. Its files are kept."""
         state = self._state()
         if state is None:
             return
         if _since(state["holder"]) == state["since"]:
             os.kill(state["holder"], signal.SIGKILL)
-        # Those of the node's network that are not the node's own: servers that a killed test run has left.
+        # Also kill other processes in its network namespace: servers left by a killed test run.
         for pid in _in_network(state["network"]):
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
@@ -158,11 +158,11 @@ class Node:
                 _delegate(made)
                 made = made / part
                 made.mkdir(exist_ok=True)
-                # A busy machine shall see in it the dozens of processes that it is, not one.
+                # On a busy machine, weigh it like the dozens of processes that it holds.
                 for file, value in (("cpu.shares", "10240"), ("cpu.weight", "1000")):
                     if (made / file).exists():
                         (made / file).write_text(value)
-                for file in ("cpuset.cpus", "cpuset.mems"):  # version 1 starts with none
+                for file in ("cpuset.cpus", "cpuset.mems"):  # empty by default in cgroup v1
                     if (made / file).exists() and not (made / file).read_text().strip():
                         (made / file).write_text((made.parent / file).read_text())
 
@@ -170,26 +170,26 @@ class Node:
         def gone() -> bool:
             for root in _hierarchies():
                 for folder, _, _ in os.walk(root / self.cgroup, topdown=False):
-                    with contextlib.suppress(OSError):  # asked again: a process that is ending is still in it
+                    with contextlib.suppress(OSError):  # retried while an exiting process is still in it
                         Path(folder).rmdir()
             return not any((root / self.cgroup).exists() for root in _hierarchies())
 
         wait_until(gone, 60, f"the cgroups of {self.name} to be empty", interval=0.2)
         for root in _hierarchies():
-            with contextlib.suppress(OSError):  # the other node's are in it
+            with contextlib.suppress(OSError):  # it still holds the other node's cgroup
                 (root / self.cluster.name).rmdir()
 
     # Processes
 
     def command(self, *command: str | Path) -> list[str]:
-        """The command line that runs a program in the node."""
+        """Return the command line that runs a program in the node."""
         return ["nsenter", f"--target={self.first}", "--mount", "--net", "--pid", "--", *map(str, command)]
 
     def environment(self) -> dict[str, str]:
         return {**os.environ, "PATH": f"{self.bin}:{os.environ['PATH']}:/usr/sbin:/sbin"}
 
     def run(self, *command: str | Path, text: str | None = None) -> str:
-        """What a program in the node printed. NodeFailed when it failed."""
+        """Run a program in the node and return its output. Raises NodeFailed."""
         done = subprocess.run(
             self.command(*command), input=text, capture_output=True, text=True, env=self.environment(), check=False
         )
@@ -198,7 +198,7 @@ class Node:
         return done.stdout
 
     def start(self, name: str, *command: str | Path) -> None:
-        """Starts a program of the node, which runs until the node ends or `end` is called."""
+        """Start a program, which runs until the node is killed or `end` is called."""
         pid_file = self.folder / f"{name}.pid"
         entered = _spawn(self.command(*command), self.folder / f"{name}.log", self.environment())
 
@@ -211,14 +211,14 @@ class Node:
         pid_file.write_text(json.dumps({"pid": pid, "since": _since(pid)}))
 
     def pid(self, name: str) -> int:
-        """The process of a program, as the machine numbers it. NodeFailed when it does not run."""
+        """Return a program's host PID. Raises NodeFailed if it is not running."""
         state = json.loads((self.folder / f"{name}.pid").read_text())
         if _since(state["pid"]) != state["since"]:
             raise NodeFailed(f"{self.name}: {name} ended: {self.log(name)}")
         return int(state["pid"])
 
     def end(self, name: str) -> None:
-        """kill -9 of one program."""
+        """Kill one program with SIGKILL."""
         pid = self.pid(name)
         os.kill(pid, signal.SIGKILL)
         wait_until(lambda: _since(pid) is None, 30, f"{name} to end")
@@ -265,7 +265,7 @@ class Node:
             f"--hostname-override={self.name}",
             "--cluster-cidr=10.244.0.0/16",
             "--proxy-mode=nftables",
-            # These are the machine's, not the namespace's.
+            # These settings belong to the host, not to the namespace.
             "--conntrack-max-per-core=0",
             "--conntrack-tcp-timeout-established=0",
             "--conntrack-tcp-timeout-close-wait=0",
@@ -274,7 +274,7 @@ class Node:
     def _bridge(self) -> Mapping[str, object]:
         ranges = [[{"subnet": self.pods}]]
         ipam = {"type": "host-local", "dataDir": "/run/cni", "ranges": ranges, "routes": [{"dst": "0.0.0.0/0"}]}
-        # Nobody is beyond the nodes, so that nothing is masqueraded: servers see the pods' own addresses.
+        # No traffic leaves the nodes, so nothing is masqueraded: servers see the pods' own addresses.
         bridge = {"type": "bridge", "bridge": "pods", "isGateway": True, "hairpinMode": True, "ipam": ipam}
         return {"cniVersion": "1.0.0", "name": "pods", "plugins": [bridge]}
 
@@ -332,13 +332,13 @@ disabled_plugins = ["io.containerd.nri.v1.nri"]
                 "nodefs.available": "1Gi",
                 "imagefs.available": "1Gi",
             },
-            # Changed Secrets and ConfigMaps are in the pods within seconds, so that tests need not wait for minutes.
+            # Changed Secrets and ConfigMaps reach the pods in seconds instead of minutes.
             "syncFrequency": "10s",
             "configMapAndSecretChangeDetectionStrategy": "Watch",
         }
 
     def remove(self) -> None:
-        """Its folder."""
+        """Delete the node's directory."""
         shutil.rmtree(self.folder, ignore_errors=True)
 
 
@@ -350,21 +350,21 @@ def _write_yaml(file: Path, content: Mapping[str, object]) -> None:
 
 
 def _hierarchies() -> Sequence[Path]:
-    """The roots of the machine's cgroups: one for each controller (version 1), or the only one (version 2)."""
+    """Return the host's cgroup roots: one for each controller in v1, or the only one in v2."""
     if (_ROOT / "cgroup.controllers").exists():
         return [_ROOT]
     return [path for path in _ROOT.iterdir() if path.is_dir() and not path.is_symlink() and path.name != "unified"]
 
 
 def _delegate(cgroup: Path) -> None:
-    """Version 2: what is below may use every controller that there is."""
+    """Enable all controllers for the children of a v2 cgroup."""
     control = cgroup / "cgroup.subtree_control"
     if control.exists():
         control.write_text(" ".join(f"+{name}" for name in (cgroup / "cgroup.controllers").read_text().split()))
 
 
 def _spawn(command: list[str], log: Path, environment: Mapping[str, str]) -> int:
-    """Starts a program that outlives this one; its process."""
+    """Start a program that outlives this process, and return its PID."""
     program = shutil.which(command[0])
     if program is None:
         raise NodeFailed(f"expected {command[0]} on PATH (Debian: util-linux)")
@@ -386,7 +386,7 @@ def _children(pid: int) -> list[int]:
 
 
 def _since(pid: int) -> int | None:
-    """When a process began; with its number this names it for good. None when it is gone, or dead and not reaped."""
+    """Return a process's start time, which detects PID reuse, or None if it is gone or a zombie."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     except (FileNotFoundError, ProcessLookupError):
@@ -395,7 +395,7 @@ def _since(pid: int) -> int | None:
 
 
 def _in_network(inode: int) -> Iterator[int]:
-    """The processes in a network namespace."""
+    """Yield the PIDs in a network namespace."""
     for entry in Path("/proc").iterdir():
         if entry.name.isdecimal():
             with contextlib.suppress(OSError):

@@ -28,7 +28,7 @@ class Authority:
 
     @classmethod
     def create(cls, folder: Path) -> Authority:
-        """Writes ca.crt too, and sa.key and sa.pub, which sign tokens of ServiceAccounts."""
+        """Create a CA. Write ca.crt, and sa.key and sa.pub for signing ServiceAccount tokens."""
         key = ec.generate_private_key(ec.SECP256R1())
         made = cls(folder, key, x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "kingbus e2e CA")]))
         usage = x509.KeyUsage(True, False, False, False, False, True, True, False, False)
@@ -44,7 +44,7 @@ class Authority:
         return made
 
     def issue(self, file: str, name: str, group: str = "", hosts: Sequence[str] = ()) -> None:
-        """Writes FILE.crt and FILE.key, for clients and servers."""
+        """Write FILE.crt and FILE.key, valid for clients and servers."""
         key = ec.generate_private_key(ec.SECP256R1())
         parts = [x509.NameAttribute(NameOID.ORGANIZATION_NAME, group)] if group else []
         subject = x509.Name([*parts, x509.NameAttribute(NameOID.COMMON_NAME, name)])
@@ -59,7 +59,7 @@ class Authority:
         (self.folder / f"{file}.key").write_bytes(_private(key))
 
     def kubeconfig(self, file: str, server: str, name: str, group: str = "", hosts: Sequence[str] = ()) -> None:
-        """Issues a certificate, and writes FILE.kubeconfig with it."""
+        """Issue a certificate and write FILE.kubeconfig with it."""
         self.issue(file, name, group, hosts)
 
         def data(part: str) -> str:

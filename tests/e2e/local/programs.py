@@ -37,7 +37,7 @@ _BOOKWORM_RUNC = "runc"
 """Newer ones need a newer C library than Debian 12 has. It needs libseccomp, which apt needs too."""
 
 _CLUSTER = f"cluster-{KUBERNETES}-{COREDNS}-1"
-"""The folder of everything together. The last number changes when the list of what is in it does."""
+"""The name of the cached directory. Increase the last number when its contents change."""
 
 _PAUSE = """// The process that holds a pod's namespaces: reaps what is left to it, and ends when it is told to.
 package main
@@ -65,8 +65,7 @@ func main() {
 """
 
 _COREDNS_PLUGINS = ("bind", "errors", "ready", "cache", "loadbalance", "kubernetes")
-"""What the tests' Corefile uses, in the order in which CoreDNS asks them. All of CoreDNS takes minutes to build: it has
-the clients of three clouds in it."""
+"""The plugins that the Corefile uses, in execution order. A full CoreDNS, with three cloud SDKs, builds slowly."""
 
 
 def ensure() -> Path:

@@ -1,4 +1,4 @@
-"""What tests do to the API server: install the CRD, make namespaces and clusters, act as somebody else."""
+"""Helpers for the API server: install the CRD, create namespaces and clusters, and use other identities."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _DEADLINE = 60.0
 
 
 def plain(name: str = "orders", replicas: int = 3) -> Json:
-    """A BinlogCluster with nothing but what must be said."""
+    """Return a BinlogCluster with only the required fields."""
     return {
         "apiVersion": API_VERSION,
         "kind": KIND,
@@ -49,7 +49,7 @@ def plain(name: str = "orders", replicas: int = 3) -> Json:
 
 
 def changed(body: Json, path: str, value: object) -> Json:
-    """A copy with one field set; None: taken out."""
+    """Return a copy with one field set, or removed if `value` is None."""
     result = copy.deepcopy(body)
     *sections, last = path.split(".")
     section: dict[str, object] = result
@@ -65,7 +65,7 @@ def changed(body: Json, path: str, value: object) -> Json:
 
 
 async def install_crd(admin: Configuration) -> None:
-    """Installs it and waits until it serves."""
+    """Install the CRD and wait until it is served."""
     RESOURCES.update(_FURTHER)
     async with Api(admin) as api:
         await api.apply(definition())
@@ -87,16 +87,16 @@ async def install_crd(admin: Configuration) -> None:
 
 
 async def eventually(condition: Callable[[], Awaitable[bool]]) -> None:
-    """Waits until it holds; the test fails when it does not within a minute."""
+    """Wait up to a minute for a condition."""
     async with asyncio.timeout(_DEADLINE):
         while not await condition():
             await asyncio.sleep(0.05)
 
 
 async def until_allowed(api: Api, *wanted: tuple[str, str | None, str]) -> None:
-    """Waits until this account may read these: kind, namespace, name. Whether they are there does not matter.
+    """Wait until this account may read each (kind, namespace, name), whether or not the object exists.
 
-    An API server that has been told of a role or a binding goes by it a moment later, when a watch of its own tells it.
+    RBAC changes take effect with a delay, because the API server learns of them through a watch.
     """
 
     async def allowed() -> bool:
@@ -114,13 +114,13 @@ async def until_allowed(api: Api, *wanted: tuple[str, str | None, str]) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Namespace:
-    """A namespace, and what tests do in it as the administrator."""
+    """A namespace, accessed as the administrator."""
 
     plane: ControlPlane
     name: str
 
     def run(self, work: Callable[[Api], Awaitable[_T]], who: Configuration | None = None) -> _T:
-        """Runs `work` with a client of its own."""
+        """Run `work` with a new client."""
 
         async def main() -> _T:
             async with Api(who or self.plane.admin) as api:
@@ -138,22 +138,22 @@ class Namespace:
                 await api.delete(KIND, self.name, str(dig(body, "metadata", "name")), str(dig(body, "metadata", "uid")))
 
     def here(self, body: Json) -> Json:
-        """The object, in this namespace."""
+        """Return a copy of the object in this namespace."""
         return changed(body, "metadata.namespace", self.name)
 
     def post(self, body: Json) -> Json:
-        """Creates it. ApiError."""
+        """Create an object. Raises ApiError."""
         return self.run(lambda api: api.create(self.here(body)))
 
     def update(self, body: Json) -> Json:
-        """Changes it as `kubectl apply` would. ApiError."""
+        """Apply an object like `kubectl apply`. Raises ApiError."""
         return self.run(lambda api: api.apply(self.here(body), manager="a-person"))
 
     def get(self, kind: str, name: str) -> Json | None:
         return self.run(lambda api: api.get(kind, self.name, name))
 
     def refusal(self, body: Json) -> str:
-        """Why it is refused."""
+        """Assert that the object is rejected as invalid, and return the message."""
         with pytest.raises(ApiError) as caught:
             self.update(body)
         assert caught.value.status == 422, caught.value

@@ -1,7 +1,7 @@
-"""Starts a private etcd and kube-apiserver: on loopback, on ports of their own, with RBAC, ended with the tests.
+"""Starts a private etcd and kube-apiserver with RBAC on reserved loopback ports.
 
-There is no kubelet, no scheduler and no controller: nobody makes pods of a StatefulSet here. Tests do by hand what a
-controller would do, and see exactly what the operator does.
+There is no kubelet, scheduler or controller, so a StatefulSet gets no pods. Tests do the controllers' work themselves,
+and see exactly what the operator does.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ DEADLINE = 180.0
 
 @dataclass(slots=True)
 class ControlPlane:
-    """An API server, and an identity that may do everything in it."""
+    """An API server and its administrator's credentials."""
 
     admin: Configuration
     _command: list[str]
@@ -41,19 +41,19 @@ class ControlPlane:
     _server: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
-        """Starts the API server, and waits until it is ready."""
+        """Start the API server and wait until it is ready."""
         with self._log.open("ab") as output:
             self._server = subprocess.Popen(self._command, stdout=output, stderr=subprocess.STDOUT)
         _wait_ready(self.admin, self._server, self._log)
 
     def stop(self) -> None:
-        """Ends it; what it knows is in etcd."""
+        """Stop the API server. Its state stays in etcd."""
         if self._server is not None:
             _end(self._server)
             self._server = None
 
     def as_token(self, token: str) -> Configuration:
-        """Another identity."""
+        """Return a client configuration that authenticates with this token."""
         other = copy.deepcopy(self.admin)
         other.cert_file = other.key_file = None
         other.api_key = {"BearerToken": f"Bearer {token}"}
@@ -61,7 +61,7 @@ class ControlPlane:
 
 
 def kubeconfig(who: Configuration) -> str:
-    """The text of a file that says the same."""
+    """Return a client configuration as the text of a kubeconfig file."""
     token = who.api_key.get("BearerToken", "").removeprefix("Bearer ")
     user = {"token": token} if token else {"client-certificate": who.cert_file, "client-key": who.key_file}
     cluster = {"server": who.host, "certificate-authority": who.ssl_ca_cert}
@@ -71,10 +71,10 @@ def kubeconfig(who: Configuration) -> str:
 
 @contextmanager
 def control_plane(binaries: Binaries, folder: Path) -> Iterator[ControlPlane]:
-    """Runs one while the context lasts."""
+    """Run a control plane for the duration of the context."""
     _pki(folder)
-    # Kept for as long as this lasts: while the API server is stopped, a client's connection could take a port of the
-    # range of outgoing ones.
+    # The ports stay reserved throughout. Otherwise an outgoing connection could take one while the API server is
+    # stopped.
     ports = [ReservedPort() for _ in range(3)]
     etcd_port, peer_port, port = (reserved.number for reserved in ports)
     etcd = [
@@ -151,7 +151,7 @@ def _wait_ready(admin: Configuration, server: subprocess.Popen[bytes], log: Path
 
 
 def _pki(folder: Path) -> None:
-    """CA, certificates of the server and of an administrator, and the ServiceAccounts' key, as files."""
+    """Write a CA, certificates for the server and an administrator, and the ServiceAccount signing key."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "test CA")])
     now = datetime.now(UTC)

@@ -57,12 +57,12 @@ class Running:
     log: Path
 
     def text(self, path: str) -> str:
-        """What it answers."""
+        """Return the response body of a GET request."""
         with urllib.request.urlopen(f"http://127.0.0.1:{self.port}{path}", timeout=5) as answer:
             return str(answer.read().decode())
 
     def status(self, path: str) -> int:
-        """What a probe gets; 0 when nobody answers."""
+        """Return the HTTP status of a GET request, or 0 if there is no response."""
         try:
             with urllib.request.urlopen(f"http://127.0.0.1:{self.port}{path}", timeout=5) as answer:
                 return int(answer.status)
@@ -75,7 +75,7 @@ class Running:
 
 @contextmanager
 def started(account: Configuration, folder: Path) -> Iterator[Running]:
-    """Started as the Deployment starts it, but for the port and the way to the API server."""
+    """Start the operator as the Deployment does, except for its port and its access to the API server."""
     port, log = ReservedPort(), folder / "operator.log"
     folder.mkdir(exist_ok=True)
     (folder / "kubeconfig").write_text(kubeconfig(account))

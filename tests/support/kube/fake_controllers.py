@@ -1,4 +1,4 @@
-"""Those who are missing here: the controllers and kubelets (played by hand), and the nodes (played by a table)."""
+"""Fake controllers, kubelets and Kingbus nodes for a control plane that has none. Tests step them explicitly."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from kingbus_operator.planning.observed import NodeView, SourceView, dig, number
 
 @dataclass(slots=True)
 class FakeNodes:
-    """The nodes of one cluster, played by `rafts`. Each has the disk of its pod's claim; ``kubelet`` starts them."""
+    """The nodes of one cluster, simulated by `rafts`. Each has the disk of its pod's claim; `kubelet` starts them."""
 
     rafts: Rafts = field(init=False)
     running: dict[str, Disk] = field(default_factory=dict)
@@ -28,7 +28,7 @@ class FakeNodes:
     room: int = 99
     """How many pods fit on the machines."""
     parted: bool = False
-    """The nodes answer, and do not reach one another."""
+    """The nodes respond to the operator but cannot reach each other."""
     endpoints: tuple[str, ...] = ("mysql-0.mysql:3306",)
     settings: Json = field(
         default_factory=lambda: {
@@ -42,7 +42,7 @@ class FakeNodes:
     )
     refuse_switch: str | None = None
     needed: str | None = None
-    """A pod that the leader does not let go, because it knows more than it has told."""
+    """A pod that the leader refuses to remove, for a reason that its status does not show."""
     orders: list[str] = field(default_factory=list)
 
     def __post_init__(self) -> None:
@@ -50,12 +50,12 @@ class FakeNodes:
 
     @property
     def raft(self) -> Raft:
-        """The only cluster that there ever was."""
+        """The only cluster that was ever bootstrapped."""
         (raft,) = self.rafts.clusters
         return raft
 
     def start(self, pod: str, claim: str) -> None:
-        """A pod runs with the volume of a claim."""
+        """Start a pod with the volume of a claim."""
         self.running[pod] = self.disks.setdefault(claim, Disk(len(self.disks) + 1))
 
     async def look(self, target: Target) -> NodeView:
@@ -125,7 +125,7 @@ def _pod_of(target: Target) -> str:
 
 
 async def statefulset_controller(api: Api, namespace: str, name: str) -> None:
-    """Makes pods and claims that are missing, takes pods away that are too many, and says that it has looked."""
+    """Create missing pods and claims, delete surplus pods, and update observedGeneration."""
     live = await api.get("StatefulSet", namespace, name)
     if live is None:
         return
@@ -145,7 +145,7 @@ async def statefulset_controller(api: Api, namespace: str, name: str) -> None:
 
 
 async def kubelet(api: Api, namespace: str, name: str, nodes: FakeNodes) -> None:
-    """All pods of a cluster that fit run and are ready; those that are to end have ended. Then the nodes go on."""
+    """Make all schedulable pods of a cluster ready, remove terminating pods, and then step the nodes."""
     nodes.running.clear()
     for body in await api.list("Pod", namespace, {"app.kubernetes.io/instance": name}):
         own = str(dig(body, "metadata", "name"))
@@ -176,7 +176,7 @@ async def _report_running(api: Api, namespace: str, pod: str) -> None:
 
 
 async def garbage_collector(api: Api, namespace: str, name: str) -> None:
-    """The BinlogCluster is gone, and so is what it was made of; its volumes are kept."""
+    """Delete the objects of a deleted BinlogCluster, except its volumes."""
     network = ("Service", "NetworkPolicy", "PodDisruptionBudget")
     for kind in ("StatefulSet", "Pod", *network, "ConfigMap", "Secret", "RoleBinding", "Role", "ServiceAccount"):
         for body in await api.list(kind, namespace, {"app.kubernetes.io/instance": name}):
@@ -188,19 +188,19 @@ async def garbage_collector(api: Api, namespace: str, name: str) -> None:
 
 
 async def set_phase(api: Api, namespace: str, claim: str, phase: str) -> None:
-    """Bound: there is a volume. Lost: it is gone."""
+    """Set a claim's phase: Bound if it has a volume, Lost if the volume is gone."""
     await api.merge_patch("PersistentVolumeClaim", namespace, f"{claim}/status", {"status": {"phase": phase}})
 
 
 async def delete_claim(api: Api, namespace: str, claim: str) -> None:
-    """As `kubectl delete pvc`, when no pod uses it."""
+    """Delete a claim that no pod uses, like `kubectl delete pvc`."""
     found = await api.get("PersistentVolumeClaim", namespace, claim)
     await api.merge_patch("PersistentVolumeClaim", namespace, claim, {"metadata": {"finalizers": None}})
     await api.delete("PersistentVolumeClaim", namespace, claim, str(dig(found, "metadata", "uid")))
 
 
 async def delete_now(api: Api, namespace: str, pod: str) -> None:
-    """The end of a pod, which a kubelet would report."""
+    """Remove a pod at once, as the kubelet does after it has terminated."""
     options: Json = {"kind": "DeleteOptions", "apiVersion": "v1", "gracePeriodSeconds": 0}
     try:
         await api._call("DELETE", f"/api/v1/namespaces/{namespace}/pods/{pod}", {}, options)
@@ -210,7 +210,7 @@ async def delete_now(api: Api, namespace: str, pod: str) -> None:
 
 
 async def ensure_claim(api: Api, live: Json, namespace: str, name: str) -> None:
-    """Makes the claim of a pod from the StatefulSet's template, if there is none; a volume is made for it at once."""
+    """Create a pod's claim from the StatefulSet's template if it is missing, and bind it at once."""
     if await api.get("PersistentVolumeClaim", namespace, name) is not None:
         return
     labels, spec = (dig(live, "spec", "volumeClaimTemplates", 0, *path) for path in (("metadata", "labels"), ("spec",)))

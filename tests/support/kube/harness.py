@@ -37,12 +37,12 @@ HEALTHY: Json = {"currentHealthy": 3, "desiredHealthy": 2, "expectedPods": 3, "o
 
 @dataclass(slots=True)
 class Scene:
-    """A cluster, those who act on it, and a clock that tests move."""
+    """A BinlogCluster with its reconciler, fake nodes, and a clock that tests advance."""
 
     namespace: Namespace
     admin: Api
     operator: Callable[[str], Reconciler]
-    """One whose release brings this image."""
+    """Creates a reconciler whose default node image is the argument."""
     reconciler: Reconciler
     nodes: FakeNodes
     name: str = "orders"
@@ -50,7 +50,7 @@ class Scene:
     acting: bool = True
 
     async def round(self) -> None:
-        """One round of the operator."""
+        """Reconcile once."""
         await self.reconciler.reconcile(self.namespace.name, self.name)
 
     async def settle(self, rounds: int = 12) -> None:
@@ -66,7 +66,7 @@ class Scene:
         await self.round()
 
     async def _state(self):
-        """Return a value that changes with every write to the API server, order to a node, or change of members."""
+        """Return a value that changes with every write to the API server, command to a node, or membership change."""
         listed = await self.admin._call("GET", f"/api/v1/namespaces/{self.namespace.name}/configmaps", {"limit": "1"})
         rafts = [(raft.leader, raft.term, raft.awaited, repr(raft.members)) for raft in self.nodes.rafts.clusters]
         return listed["metadata"]["resourceVersion"], len(self.nodes.orders), rafts
@@ -88,7 +88,7 @@ class Scene:
         return found
 
     async def versions(self) -> dict[tuple[str, str], object]:
-        """What changes whenever somebody writes."""
+        """Return the resourceVersion of each of the cluster's objects."""
         found = {}
         for kind in ("BinlogCluster", "Pod", *dict.fromkeys(kind for kind, _ in PARTS)):
             for body in await self.admin.list(kind, self.namespace.name):
@@ -104,7 +104,7 @@ class Scene:
 async def scene(
     namespace: Namespace, replicas: int = 3, *, secrets: bool = True, body: Json | None = None
 ) -> AsyncIterator[Scene]:
-    """A BinlogCluster of which nothing is there yet."""
+    """Create a BinlogCluster that has not been reconciled yet."""
     async with Api(namespace.plane.admin) as admin, Api(await operator_account(namespace.plane)) as api:
         nodes = FakeNodes()
         made: Scene
@@ -122,7 +122,7 @@ async def scene(
 
 
 async def secret(admin: Api, namespace: str, name: str, **content: str) -> None:
-    """Makes a Secret."""
+    """Create or replace a Secret."""
     data = {key: base64.b64encode(value.encode()).decode() for key, value in content.items()}
     metadata: Json = {"name": name, "namespace": namespace}
     await admin.apply({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data}, manager="a-person")

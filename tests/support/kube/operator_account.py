@@ -1,4 +1,4 @@
-"""The operator's own account, with exactly the rights of the manifests that people install."""
+"""The operator's ServiceAccount, with exactly the permissions of the published manifests."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _KINDS = {
 
 
 async def operator_account(plane: ControlPlane) -> Configuration:
-    """Installs the account and its rights (again), and gives a token of it."""
+    """Apply the account and its RBAC objects, and return its credentials."""
     RESOURCES.update(_KINDS)
     async with Api(plane.admin) as api:
         account = ""
@@ -49,7 +49,7 @@ async def operator_account(plane: ControlPlane) -> Configuration:
 
 
 async def until_operator(account: Configuration) -> None:
-    """Waits until the account has its rights: one question for each role that it is bound to."""
+    """Wait until the account has its permissions, testing one request for each of its roles."""
     async with Api(account) as api:
         await until_allowed(
             api,

@@ -1,9 +1,8 @@
-"""A kubelet and a StatefulSet controller, played with real processes: each pod is a real node.
+"""A kubelet and a StatefulSet controller that run each pod as a real node process (root only).
 
-Each pod's process has a mount namespace of its own (root only), in which /etc/kingbus, the ServiceAccount's token, the
-data directory and /etc/hosts are what the pod's would be, and a loopback address of its own. Nothing outside of it is
-changed. There is no scheduler, no image, no network policy, no cgroup: what Kubernetes does around the process is not
-tested here; what the operator and the nodes do with one another is.
+Each process has its own loopback address and mount namespace, in which /etc/kingbus, the ServiceAccount token, the data
+directory and /etc/hosts are the pod's. Nothing outside the namespace changes. There is no scheduler, image, network
+policy or cgroup: this tests how the operator and the nodes interact, not Kubernetes.
 """
 
 from __future__ import annotations
@@ -49,12 +48,12 @@ class _Running:
     uid: str
     process: subprocess.Popen[bytes]
     ending: float | None = None
-    """When it was told to end."""
+    """When its graceful termination began."""
 
 
 @dataclass(slots=True)
 class Pods:
-    """The pods of one cluster. A context manager: inside of it the controllers work, in a thread."""
+    """The pods of one cluster. Inside the context, the controllers run in a thread."""
 
     namespace: Namespace
     folder: Path
@@ -65,17 +64,17 @@ class Pods:
     _thread: threading.Thread | None = None
     failure: BaseException | None = None
     fewest_ready: int = MOST
-    """The smallest number of ready pods since somebody set it."""
+    """The lowest number of ready pods since the test last set this."""
 
     def ip(self, pod: str) -> str:
         return f"{self.network}.{int(pod.rpartition('-')[2]) + 1}"
 
     def pid(self, pod: str) -> int:
-        """The node's process: the mount namespace is entered by exec, so that it is the one that was started."""
+        """Return the node's PID. It is that of the started process, which enters its mount namespace by exec."""
         return self._running[pod].process.pid
 
     def kill(self, pod: str) -> None:
-        """kill -9, of the process group: the node and its workers."""
+        """Send SIGKILL to the node and its workers."""
         os.killpg(self.pid(pod), signal.SIGKILL)
 
     def logs(self) -> str:
@@ -105,7 +104,7 @@ class Pods:
     def _work(self) -> None:
         try:
             asyncio.run(self._loop())
-        except BaseException as error:  # noqa: BLE001 - told to the test, which is in another thread
+        except BaseException as error:  # noqa: BLE001 - passed to the test, which runs in another thread
             self.failure = error
 
     async def _loop(self) -> None:
@@ -120,7 +119,7 @@ class Pods:
                 await asyncio.sleep(_STEP)
 
     async def _controllers(self, api: Api) -> None:
-        """StatefulSets make and delete pods; the disruption controller counts."""
+        """Run one round of the StatefulSet and disruption controllers."""
         where = self.namespace.name
         live = await api.get("StatefulSet", where, NAME)
         if live is None:
@@ -178,7 +177,7 @@ class Pods:
             await self._report(api, nodes, name, body)
 
     def _ended(self, name: str) -> bool:
-        """Tell a pod to end, once: preStop, then SIGTERM. Whether it has ended by now; an impatient kill comes last."""
+        """Terminate a pod with preStop, SIGTERM and, after a minute, SIGKILL. Return whether it has exited."""
         running = self._running[name]
         if running.process.poll() is not None:
             return True
@@ -194,7 +193,7 @@ class Pods:
         try:
             entries = Path(f"/proc/{pid}/environ").read_text().split("\0")
         except (FileNotFoundError, ProcessLookupError):
-            return  # it has ended by itself meanwhile
+            return  # it has already exited
         environment = dict(entry.split("=", 1) for entry in entries if "=" in entry)
         hook = [sys.executable, "-m", "kingbus_node.kube.prestop"]
         with (self.folder / "prestop.log").open("ab") as log:
@@ -210,7 +209,7 @@ class Pods:
         process.wait()
 
     async def _report(self, api: Api, nodes: HttpNodes, name: str, body: Json) -> None:
-        """The readiness probe, and the pod's status when it changed."""
+        """Probe readiness, and update the pod's status if it changed."""
         tls = self.folder / name / "mounts" / "tls" / "ca.crt"
         token = self.folder / name / "mounts" / "admin" / "token"
         host = f"{name}.{NAME}-nodes.{self.namespace.name}.svc"
@@ -230,7 +229,7 @@ class Pods:
         await api.merge_patch("Pod", self.namespace.name, f"{name}/status", {"status": status})
 
     async def _mount(self, api: Api, name: str, body: Json) -> None:
-        """Writes the pod's volumes, and again when they change."""
+        """Write the pod's Secret and ConfigMap volumes, or update them."""
         mounts = self.folder / name / "mounts"
         for volume in mappings(mapping(body["spec"])["volumes"]):
             if "secret" in volume:
@@ -274,7 +273,7 @@ class Pods:
             "MOUNTS": str(own / "mounts"),
             "DATA": str(volume),
             "ACCOUNT": str(own / "account"),
-            # All pods share one network here: what listens everywhere listens on the pod's address.
+            # All pods share one network namespace, so each listens only on its own address.
             "KINGBUS_RAFT__LISTEN": f"{ip}:7401",
             "KINGBUS_SERVE__LISTEN": f"{ip}:3306",
             "KINGBUS_ADMIN__LISTEN": f"{ip}:8080",
@@ -305,7 +304,7 @@ def _is_ready(body: Json) -> bool:
 
 
 def _pod(live: Json, namespace: str, ordinal: int) -> Json:
-    """What the StatefulSet controller makes; it is scheduled already."""
+    """Build a pod as the StatefulSet controller does, but already scheduled."""
     template = mapping(dig(live, "spec", "template"))
     own = f"{NAME}-{ordinal}"
     metadata, spec = dict(mapping(template["metadata"])), dict(mapping(template["spec"]))

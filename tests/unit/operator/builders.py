@@ -27,5 +27,5 @@ def inputs(**changes: object) -> Inputs:
 
 
 def made(given: Inputs, kind: str, name: str = "orders") -> Json:
-    """One of the objects."""
+    """Build the manifests and return the one of this kind and name."""
     return next(m for m in objects(given) if m["kind"] == kind and dig(m, "metadata", "name") == name)

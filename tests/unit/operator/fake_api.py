@@ -20,7 +20,7 @@ NOW = datetime(2026, 1, 1, tzinfo=UTC)
 
 
 class Objects(Api):
-    """An API server that has these objects."""
+    """An API client that serves a fixed set of objects."""
 
     def __init__(self, held: Mapping[tuple[str, str], Json]) -> None:
         super().__init__(Configuration("http://nowhere"))
@@ -49,11 +49,11 @@ def secret(texts: Mapping[str, str]) -> Json:
 
 
 Asked = list[tuple[str, str | None]]
-"""Paths, and what came as Authorization."""
+"""The path and the Authorization header of each request."""
 
 
 class Answer(BaseHTTPRequestHandler):
-    """The same to everybody."""
+    """An HTTP handler that sends the same response to every request."""
 
     status: int
     headers_sent: dict[str, str]

@@ -1,7 +1,7 @@
-"""Raft clusters as the operator meets them: what nodes do by themselves, and which orders they refuse.
+"""A model of Raft clusters as the operator sees them: what nodes do on their own, and which commands they reject.
 
-How they manage to is no matter here, but what comes of it is as in ``kingbus_node.raft``: a cluster is born by an order
-to one disk; a disk counts by its number; a second voter waits for a third; the leader lets nobody go who is needed.
+The outcomes match ``kingbus_node.raft``: a command to one node bootstraps a cluster; a voter is identified by its
+incarnation; a second voter is promoted only together with a third; the leader removes no member that a quorum needs.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from kingbus_operator.planning.observed import MemberView, NodeView, SourceView
 
 @dataclass(slots=True)
 class Disk:
-    """What is on a volume."""
+    """The Raft state on a volume."""
 
     number: int
     cluster: str = ""
@@ -26,7 +26,7 @@ class Disk:
 
 @dataclass(slots=True)
 class Member:
-    """A voter, or a learner that is to vote. `disk`: the number of the one that counts, once it was heard."""
+    """A voter, or a learner awaiting promotion. `disk`: its incarnation, once the leader has heard from it."""
 
     votes: bool = False
     disk: int | None = None
@@ -42,7 +42,7 @@ class Raft:
     leader: str | None = None
     term: int = 0
     index: int = 0
-    """The last entry that a majority holds: what was acknowledged."""
+    """The commit index."""
 
     @property
     def voters(self) -> set[str]:
@@ -50,17 +50,17 @@ class Raft:
 
 
 class RefusedError(Exception):
-    """A node does not do it."""
+    """A node rejected a command."""
 
 
 @dataclass(slots=True)
 class Rafts:
-    """All clusters that were ever born.
+    """All clusters that were ever bootstrapped.
 
-    :param reached: pods that run and reach one another, with their disks
-    :param elected: is told of every new leader
-    :param receives: whether a leader gets anything from the source
-    :param may_lead: whether the pod is one of that cluster, as far as it was told
+    :param reached: returns the pods that run and can reach each other, with their disks
+    :param elected: called after each election
+    :param receives: whether a leader receives anything from the source
+    :param may_lead: whether the pod's configuration allows it to lead that cluster
     """
 
     reached: Callable[[], Mapping[str, Disk]]
@@ -70,11 +70,11 @@ class Rafts:
     clusters: list[Raft] = field(default_factory=list)
 
     def of(self, disk: Disk) -> Raft | None:
-        """The cluster that a disk belongs to."""
+        """Return the cluster that a disk belongs to."""
         return next((raft for raft in self.clusters if raft.id == disk.cluster), None)
 
     def counting(self, raft: Raft) -> set[str]:
-        """Members that are there with the disks that the cluster knows."""
+        """Return the reachable members whose incarnation the cluster knows."""
         there = {own: disk.number for own, disk in self.reached().items()}
         return {own for own, member in raft.members.items() if own in there and member.disk == there[own]}
 
@@ -82,7 +82,7 @@ class Rafts:
         return len(raft.voters & self.counting(raft)) >= len(raft.voters) // 2 + 1
 
     def view(self, own: str, disk: Disk, source: SourceView) -> NodeView:
-        """What a node says of itself and its cluster."""
+        """Return a node's status."""
         raft = self.of(disk)
         if raft is None:
             return NodeView("learner", 0, None, quorum=False, disk=str(disk.number), empty=True)
@@ -108,10 +108,10 @@ class Rafts:
             awaited_voters=raft.awaited,
         )
 
-    # Orders. RefusedError
+    # Commands. They raise RefusedError.
 
     def begin(self, own: str, cluster: str, number: str, voters: int) -> None:
-        """As ``POST /v1/init``."""
+        """Simulate ``POST /v1/init``."""
         disk = self.reached().get(own)
         if disk is None or str(disk.number) != number or disk.cluster not in ("", cluster):
             raise RefusedError(f"{own} has another disk, or it is not empty")
@@ -126,7 +126,7 @@ class Rafts:
         self._check_awaited(raft)
 
     def add(self, leader: str, own: str) -> Raft:
-        """As ``POST /v1/members``."""
+        """Simulate ``POST /v1/members``."""
         raft, disk = self._led_by(leader), self.reached().get(own)
         if disk is None or disk.cluster not in ("", raft.id):
             raise RefusedError(f"{own} does not answer, or belongs to another cluster")
@@ -134,7 +134,7 @@ class Rafts:
         return raft
 
     def remove(self, leader: str, own: str) -> None:
-        """As ``DELETE /v1/members/…``."""
+        """Simulate ``DELETE /v1/members/…``."""
         raft = self._led_by(leader)
         rest = raft.voters - {own}
         if own == leader or len(rest & self.counting(raft)) < len(rest) // 2 + 1:
@@ -142,7 +142,7 @@ class Rafts:
         del raft.members[own]
 
     def transfer(self, leader: str, to: str) -> None:
-        """As ``POST /v1/leader/transfer``."""
+        """Simulate ``POST /v1/leader/transfer``."""
         raft = self._led_by(leader)
         if to not in raft.voters & self.counting(raft):
             raise RefusedError(f"{to} can't lead")
@@ -154,16 +154,16 @@ class Rafts:
             raise RefusedError(f"{leader} does not lead")
         return raft
 
-    # What happens by itself
+    # What nodes do on their own
 
     def go_on(self) -> None:
-        """Elects, reads from the source, teaches members the log, and lets them vote."""
+        """Elect leaders, read from the source, replicate the log, and promote learners."""
         for raft in self.clusters:
             there = self.counting(raft)
             if raft.leader is not None and (raft.leader not in there or not self.has_quorum(raft)):
                 raft.leader = None
             if raft.leader is None and self.has_quorum(raft):
-                # Only who holds all that was acknowledged is elected: somebody of any majority does.
+                # Only a voter with all committed entries can be elected. Every majority has one.
                 fit = [own for own in sorted(raft.voters & there) if self.reached()[own].index == raft.index]
                 assert fit, f"what {raft.id} has acknowledged is gone"
                 fit = [own for own in fit if self.may_lead(own, raft.id)]
@@ -178,7 +178,7 @@ class Rafts:
         for own, member in raft.members.items():
             disk = disks.get(own)
             if disk is not None and disk.cluster in ("", raft.id) and member.disk != disk.number:
-                member.votes, member.disk = False, disk.number  # a disk that is not known has no vote
+                member.votes, member.disk = False, disk.number  # an unknown incarnation has no vote
                 disk.cluster = raft.id
                 if not self.has_quorum(raft):
                     return
@@ -196,6 +196,6 @@ class Rafts:
 
     @staticmethod
     def _check_awaited(raft: Raft) -> None:
-        """Once there were as many voters as were awaited, the work begins for good."""
+        """End the bootstrap permanently once the awaited number of voters is reached."""
         if len(raft.voters) >= raft.awaited:
             raft.awaited = 0

@@ -1,7 +1,7 @@
-"""A small model of Kubernetes, with clusters in it (``rafts``), against which plans are carried out.
+"""A small model of Kubernetes and its Raft clusters, against which the operator's plans are executed.
 
-It knows what the operator must not break (a quorum, and that there is one cluster) and moves only when told to: a test,
-or a search for a counterexample, decides what happens in which order.
+It asserts the operator's invariants: the quorum is kept, and there is only one cluster. It moves only when stepped, so
+a test or a search for counterexamples decides the order of events.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ NAME = "orders"
 
 
 def spec(**changes: object) -> Spec:
-    """The least spec, with changes at the top level."""
+    """Return the minimal spec, with top-level fields changed."""
     return Spec.model_validate(
         {
             "source": {"endpoints": [{"host": "db"}], "credentialsSecretRef": {"name": "orders-source"}},
@@ -72,7 +72,7 @@ def spec(**changes: object) -> Spec:
 
 
 def desired(image: str = "kingbus:1", **changes: object) -> Desired:
-    """A cluster as wanted."""
+    """Return the desired state of a cluster."""
     cluster = Cluster("default", NAME, "uid-of-cluster", 1, spec(**changes))
     certificates = Certificates({"tls.crt": "ca", "tls.key": "k"}, {"ca.crt": "ca", "tls.crt": "c", "tls.key": "k"})
     return Desired(cluster, image, certificates, "token")
@@ -84,9 +84,9 @@ class Pod:
     template: str
     release: str = ""
     cluster: str = ""
-    """The one that it was told to belong to."""
+    """The cluster id in its environment."""
     asked: str = ""
-    """What the spec said about pods then."""
+    """The value of `ASKED_ANNOTATION` when it was created."""
     alive: bool = False
     ready: bool = False
     label: str | None = None
@@ -102,7 +102,7 @@ class Claim:
     disk: Disk
     made: int
     kept: bool = False
-    """Its volume is older than itself."""
+    """Its volume is older than the claim."""
     lost: bool = False
     unwanted: bool = False
     owned: bool = False
@@ -115,7 +115,7 @@ class Claim:
 
 @dataclass(slots=True)
 class World:
-    """Pods, volumes, clusters and the objects."""
+    """The model's pods, volumes, Raft clusters and other objects."""
 
     wanted: Desired
     objects: dict[tuple[str, str], Json] = field(default_factory=dict)
@@ -123,9 +123,9 @@ class World:
     claims: dict[int, Claim] = field(default_factory=dict)
     rafts: Rafts = field(init=False)
     written: str = ""
-    """What the BinlogCluster's status says of its cluster."""
+    """The cluster id in the BinlogCluster's status."""
     made: int = 0
-    """When the BinlogCluster was made."""
+    """When the BinlogCluster was created."""
     endpoints: tuple[str, ...] = ("db:3306",)
     settings: Json = field(
         default_factory=lambda: {
@@ -140,9 +140,9 @@ class World:
     cut: set[str] = field(default_factory=set)
     """Pods that the others can't reach, although Kubernetes still calls them ready."""
     unschedulable: set[int] = field(default_factory=set)
-    """Pods for which there is no room."""
+    """Ordinals of the pods that cannot be scheduled."""
     deaf: set[str] = field(default_factory=set)
-    """Templates whose pods, when they lead, get nothing from the source: with a wrong password, say."""
+    """Templates whose pods receive nothing from the source when they lead, as with a wrong password."""
     history: list[Action] = field(default_factory=list)
     _numbers: itertools.count[int] = field(default_factory=lambda: itertools.count(1))
 
@@ -226,7 +226,7 @@ class World:
     # -- what the operator does
 
     def operate(self, steps: int | None = None) -> Plan:
-        """One round; with `steps` it is killed after so many. Fails when it breaks a rule."""
+        """Reconcile once and assert the invariants. With `steps`, the operator is killed after that many actions."""
         seen = self.observed()
         new_id = f"cluster-{next(self._numbers)}"
         made = plan(replace(self.wanted, new_cluster_id=new_id), seen)
@@ -307,17 +307,17 @@ class World:
             claim.removed = mark.removed
 
     def _own(self) -> list[Raft]:
-        """The clusters that may be the one that is written down."""
+        """Return the clusters that match the id in the status, or all if it has none."""
         return [raft for raft in self.rafts.clusters if self.written in ("", raft.id)]
 
     def disks(self, raft: Raft) -> list[int]:
-        """The volumes that have something of a cluster."""
+        """Return the ordinals of the volumes that hold data of a cluster."""
         return [ordinal for ordinal, claim in self.claims.items() if not claim.lost and claim.disk.cluster == raft.id]
 
     def _restart(self, pod: str, uid: str, *, useless: bool) -> None:
         assert self._pod(pod).uid == uid
         if not useless and not self._budget_allows(pod):
-            return  # 429, again and again
+            return  # the eviction keeps getting 429
         raft = next((one for one in self._own() if pod in one.members), None)
         claim = self.claims[_ordinal(pod)]
         ends = self._pod(pod).alive and (claim.terminating or claim.lost)
@@ -333,7 +333,7 @@ class World:
         )
 
     def _budget_allows(self, pod: str) -> bool:
-        """Whether a running pod is evicted: Kubernetes documentation, "Unhealthy Pod Eviction Policy"."""
+        """Return whether a pod may be evicted; see "Unhealthy Pod Eviction Policy" in the Kubernetes documentation."""
         budget = self.objects["PodDisruptionBudget", NAME]
         desired = self.replicas - number(dig(budget, "spec", "maxUnavailable"))
         healthy = sum(other.ready for other in self.pods.values())
@@ -372,10 +372,10 @@ class World:
     def _pod(self, own: str) -> Pod:
         return self.pods[_ordinal(own)]
 
-    # -- what happens by itself
+    # -- what Kubernetes and the nodes do
 
     def controller(self) -> None:
-        """The StatefulSet controller: pods and claims as many as wanted, made from the present template."""
+        """Run the StatefulSet controller: create missing pods and claims from the template, and stop surplus pods."""
         live = self.objects.get(("StatefulSet", NAME))
         if live is None:
             return
@@ -400,7 +400,7 @@ class World:
             self.stop(ordinal)
 
     def kubelet(self, ordinal: int) -> None:
-        """The pod starts, if its volume is there; a started one becomes ready when it belongs to a quorum."""
+        """Start a pod if it has its volume, or make a started pod ready if it belongs to a quorum."""
         pod = self.pods.get(ordinal)
         if pod is None:
             return
@@ -412,14 +412,14 @@ class World:
             pod.ready = serves and raft is not None and raft.leader is not None and self.rafts.has_quorum(raft)
 
     def _name_leader(self, raft: Raft) -> None:
-        """The elected node points the leader Service at itself, unless that names a later leader."""
+        """Point the leader Service at the new leader, unless it names a later term."""
         assert raft.leader is not None
         service = self.objects.get(("Service", NAME))
         if service is not None and raft.term > number(dig(service, "metadata", "annotations", TERM_ANNOTATION)):
             self._point(raft.leader, raft.term)
 
     def stop(self, ordinal: int) -> None:
-        """A pod goes, and its claim, if that was deleted: Kubernetes keeps it for as long as somebody uses it."""
+        """Remove a pod, and its claim if that is terminating: Kubernetes keeps a claim while a pod uses it."""
         claim = self.claims.get(ordinal)
         if self.pods.pop(ordinal, None) is not None and claim is not None and claim.terminating:
             del self.claims[ordinal]
@@ -428,7 +428,7 @@ class World:
                 raft.leader = None
 
     def crash(self, ordinal: int) -> None:
-        """Its process ends; the kubelet starts it again."""
+        """Kill a pod's process. The kubelet starts it again."""
         pod = self.pods[ordinal]
         pod.alive = pod.ready = False
         for raft in self.rafts.clusters:
@@ -436,30 +436,30 @@ class World:
                 raft.leader = None
 
     def lose_volume(self, ordinal: int) -> None:
-        """A volume and what was on it are gone; the pod dies."""
+        """Destroy a volume, which crashes its pod."""
         if ordinal in self.claims:
             self.claims[ordinal].lost = True
         if ordinal in self.pods:
             self.crash(ordinal)
 
     def empty_volume(self, ordinal: int) -> None:
-        """Somebody deleted the claim and the pod, or the storage gave another disk: the node begins with nothing."""
+        """Give a node an empty disk, as when its claim and pod are deleted or the storage is replaced."""
         if ordinal in self.pods:
             self.crash(ordinal)
         self.claims[ordinal].disk = Disk(next(self._numbers))
 
     def keep_volume(self, ordinal: int, disk: Disk) -> None:
-        """A PersistentVolume with something on it is bound to the claim, which may be new."""
+        """Bind a PersistentVolume with existing data to the claim, which may be new."""
         self.claims[ordinal].disk, self.claims[ordinal].kept = disk, True
 
     def served(self) -> set[str]:
-        """The clusters whose data replicas get at ``<name>-replicas``."""
+        """Return the clusters whose data replicas get at ``<name>-replicas``."""
         wanted = dig(self.objects.get(("Service", f"{NAME}-replicas")), "spec", "selector", CLUSTER_LABEL)
         ready = [ordinal for ordinal, pod in self.pods.items() if pod.ready and wanted in (None, pod.cluster_label)]
         return {self.claims[ordinal].disk.cluster for ordinal in ready}
 
     def remake(self, replicas: int) -> None:
-        """The BinlogCluster is deleted and made again: all that it owns goes with it, but for the volumes."""
+        """Delete the BinlogCluster with everything except its volumes, and create it again."""
         for ordinal in list(self.pods):
             self.stop(ordinal)
         self.objects.clear()
@@ -467,7 +467,7 @@ class World:
         self.change(replicas=replicas)
 
     def turn(self) -> Plan:
-        """Everybody does something."""
+        """Step the operator, the controller, the nodes and the kubelets once."""
         made = self.operate()
         self.controller()
         self.rafts.go_on()
@@ -477,7 +477,7 @@ class World:
         return made
 
     def settle(self, rounds: int = 200) -> None:
-        """Lets everything take its course until there is nothing more to do."""
+        """Step everything until the operator has nothing left to do."""
         quiet = 0
         for _ in range(rounds):
             made = self.turn()
@@ -487,7 +487,7 @@ class World:
         raise AssertionError(f"not settled: {plan(self.wanted, self.observed())}")
 
     def change(self, image: str | None = None, **changes: object) -> None:
-        """The spec changes."""
+        """Change the spec or the image."""
         cluster = self.wanted.cluster
         new = cluster.spec.model_copy(update=changes)
         self.wanted = replace(
@@ -497,12 +497,12 @@ class World:
         )
 
     def taken(self, kind: type[Action]) -> list[Action]:
-        """What was done of one kind."""
+        """Return the executed actions of one type."""
         return [action for action in self.history if isinstance(action, kind)]
 
 
 def running(replicas: int = 3) -> World:
-    """A cluster that has settled."""
+    """Return a model with a settled cluster."""
     world = World(desired(replicas=replicas))
     world.settle()
     world.history.clear()
@@ -510,10 +510,10 @@ def running(replicas: int = 3) -> World:
 
 
 def name(ordinal: int) -> str:
-    """The pod's name."""
+    """Return the pod's name."""
     return f"{NAME}-{ordinal}"
 
 
 def _ordinal(own: str) -> int:
-    """Of a pod, or of its claim."""
+    """Return the ordinal of a pod or a claim."""
     return int(own.rpartition("-")[2])

@@ -1,4 +1,4 @@
-"""Logs filled from binlog files: what a source has on its disk becomes what a node has in its store."""
+"""Imports binlog files into a log."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from kingbus_node.store.log import Log
 
 
 def events_of(data: bytes) -> Iterator[bytes]:
-    """The events of a binlog file."""
+    """Yield the events of a binlog file."""
     assert data[:4] == BINLOG_MAGIC
     at = 4
     while at < len(data):
@@ -28,7 +28,7 @@ def events_of(data: bytes) -> Iterator[bytes]:
 
 
 class Importer:
-    """Makes entries of files, in order, and appends them to a log."""
+    """A converter that appends binlog files to a log as entries."""
 
     def __init__(
         self, log: Log, flavor: Flavor, *, target: int = 1 << 20, facts: dict[str, Json] | None = None
@@ -47,9 +47,7 @@ class Importer:
         self.events(path.name, list(events_of(path.read_bytes())))
 
     def events(self, name: str, events: Sequence[bytes], source_name: str = "") -> None:
-        """Append a file that consists of these events, the first being its FORMAT_DESCRIPTION. `source_name`: what the
-        source calls it, if that is another name.
-        """
+        """Append a file of these events, FORMAT_DESCRIPTION first. `source_name`: its name on the source."""
         self._file_id += 1
         self._names, self._position = SourceFile(name, source_name or name), 4
         self.more([fix_format_description(events[0]), *events[1:]], start=True)
@@ -73,7 +71,7 @@ class Importer:
                 continue
             ended = int(np.searchsorted(bounds.ends, row, side="right"))
             if not inside and not safe:
-                # Cut at the last place where no transaction was open, if that is behind `begin`.
+                # Cut at the last transaction boundary after `begin`, if there is one.
                 whole = [r for r in range(begin, row) if bounds.safe[r]]
                 if whole:
                     cut = whole[-1] + 1
@@ -94,7 +92,7 @@ class Importer:
         self._log.commit(self._log.last_index)
 
     def leave_out(self, size: int) -> None:
-        """The source skips so many bytes of the current file."""
+        """Leave a gap of `size` bytes in the current file, as when the source skips events."""
         self._position += size
 
     def _append(

@@ -1,4 +1,4 @@
-"""A worker without its process: sessions in threads behind a real port, and clients for it."""
+"""An in-process server that runs sessions in threads behind a real port, and clients for it."""
 
 from __future__ import annotations
 
@@ -42,12 +42,12 @@ USERS = f"""
 """
 
 
-# Nobody may run out of time by chance; a connection that says nothing ends by being aborted.
+# Long enough never to expire by chance. Idle connections are aborted when the server closes.
 PATIENT = Timeouts(connect=60, idle=60, write=60)
 
 
 class Keys:
-    """Keys and certificate, made once for many tests."""
+    """Keys, a certificate and a users file, shared by many tests."""
 
     def __init__(self, folder: Path) -> None:
         ensure_keys(folder, certificate=True)
@@ -58,7 +58,7 @@ class Keys:
 
 
 class TestServer:
-    """Accepts, and serves each connection in a thread. `close` waits for all of them."""
+    """A server with one thread per connection. Leaving the context waits for all of them."""
 
     __test__ = False
 
@@ -135,15 +135,15 @@ class TestServer:
         default_auth: str | None = None,
         database: str | None = None,
     ) -> Client:
-        """Log in with PyMySQL. default_auth: the plugin that the client begins with whatever the greeting says."""
+        """Log in with PyMySQL. `default_auth`: the plugin that the client starts with, regardless of the greeting."""
         return Client(self.port, user, password, tls=tls, default_auth=default_auth, database=database)
 
     def raw(self) -> RawClient:
-        """A socket that has read the greeting."""
+        """Connect and read the greeting."""
         return RawClient(socket.create_connection(("127.0.0.1", self.port), timeout=60))
 
     def become_patient(self) -> None:
-        """Connections from now on have all the time that they need."""
+        """Give new connections the long timeouts."""
         self._server = replace(self._server, timeouts=PATIENT)
 
 
@@ -154,7 +154,7 @@ else:
 
 
 class Client(_Connection):
-    """PyMySQL, with a way to its commands and packets, which it keeps to itself (hence `Any`)."""
+    """A PyMySQL connection that exposes its private methods for commands and packets."""
 
     def __init__(
         self,
@@ -191,7 +191,7 @@ class Client(_Connection):
 
     @property
     def version(self) -> str:
-        """The server's, as its greeting has it."""
+        """The server version in the greeting."""
         return str(self._untyped.server_version)
 
     @property
@@ -201,11 +201,11 @@ class Client(_Connection):
 
     @property
     def id(self) -> int:
-        """The connection's id, as the greeting had it."""
+        """The connection id in the greeting."""
         return int(self._untyped.thread_id())
 
     def last_words(self) -> tuple[int, str]:
-        """Read what comes until the server sends an error, and return it."""
+        """Read until the server sends an error, and return its code and message."""
         try:
             while True:
                 self.answer()
@@ -230,22 +230,22 @@ class Client(_Connection):
         self._untyped._next_seq_id = 1
 
     def answer(self) -> bytes:
-        """The payload of the next packet; raises for an ERR."""
+        """Return the next packet's payload. Raises for an ERR packet."""
         data = self._untyped._read_packet().get_all_data()
         assert isinstance(data, bytes)
         return data
 
     def reply(self, payload: bytes) -> None:
-        """Go on with the packet sequence (authentication data)."""
+        """Send authentication data, continuing the packet sequence."""
         self._untyped.write_packet(payload)
 
     def end(self, connection_id: int) -> None:
-        """KILL."""
+        """Kill a connection."""
         self._untyped.kill(connection_id)
 
 
 class RawClient:
-    """Sends what it is told, well-formed or not."""
+    """A client that sends arbitrary packets, well-formed or not."""
 
     def __init__(self, sock: socket.socket) -> None:
         self.sock = sock
@@ -267,7 +267,7 @@ class RawClient:
         return bytes(data)
 
     def packet(self) -> bytes:
-        """The payload of the next packet."""
+        """Return the next packet's payload."""
         return self.exactly(int.from_bytes(self.exactly(4)[:3], "little"))
 
     def send(self, payload: bytes, sequence: int) -> None:
@@ -283,7 +283,7 @@ class RawClient:
 
 
 def client_context() -> ssl.SSLContext:
-    """TLS without a look at the certificate."""
+    """Return a TLS context that does not verify the certificate."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE

@@ -1,4 +1,4 @@
-"""Dumps without a server around them: a log in a folder, a socket pair, a thread."""
+"""Runs dumps without a server: from a log, over a socket pair, in a thread."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from kingbus_node.wire.commands import DumpFlag, DumpKind, DumpRequest, Registra
 from kingbus_node.wire.errors import MySQLError
 
 SERVER_ID = 77
-"""Of the node that serves."""
+"""The serving node's server id."""
 SECONDS = 30.0
 CRC32: dict[str, UserValue] = {"source_binlog_checksum": b"CRC32"}
 NONE: dict[str, UserValue] = {"master_binlog_checksum": b"NONE"}
@@ -46,21 +46,21 @@ _FULL = 0xFFFFFF
 def at(
     position: int = FIRST_POSITION, file: str = "", flags: int = DumpFlag.NON_BLOCK, server_id: int = 5
 ) -> DumpRequest:
-    """COM_BINLOG_DUMP."""
+    """Build a COM_BINLOG_DUMP request."""
     return DumpRequest(DumpKind.FILE, flags, server_id, file, position)
 
 
 def beyond(
     held: GtidSet | str | bytes, flags: int = DumpFlag.NON_BLOCK, file: str = "", position: int = FIRST_POSITION
 ) -> DumpRequest:
-    """COM_BINLOG_DUMP_GTID of a replica that has `held` (bytes: as they are)."""
+    """Build the COM_BINLOG_DUMP_GTID request of a replica that has `held`. Bytes are passed unchanged."""
     if isinstance(held, str):
         held = GtidSet.parse(held)
     return DumpRequest(DumpKind.GTID, flags, 5, file, position, held if isinstance(held, bytes) else held.encode())
 
 
 def placed(events: Sequence[bytes], start: int = FIRST_POSITION, *, checksum: bool = True) -> list[bytes]:
-    """Events with the positions that they have when they follow one another in a file, from `start` on."""
+    """Return the events with their positions set as if they were consecutive in a file, from `start`."""
     out = []
     for event in events:
         start += len(event)
@@ -70,14 +70,18 @@ def placed(events: Sequence[bytes], start: int = FIRST_POSITION, *, checksum: bo
 
 
 def names(count: int) -> list[str]:
-    """File names."""
+    """Return the names of the first `count` binlog files."""
     return [f"binlog.{number:06}" for number in range(1, count + 1)]
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """What a dump sent. events: without the status byte. sequences: of every packet. end: the last packet if it is no
-    event. error: what run_dump raised for the client.
+    """The result of a dump.
+
+    `events`: without the status byte.
+    `sequences`: the sequence number of every packet.
+    `end`: the last packet, if it is not an event.
+    `error`: the error that `run_dump` raised for the client.
     """
 
     events: list[bytes]
@@ -98,7 +102,7 @@ class Answer:
 
 @dataclass
 class Client:
-    """The client's end of a dump that goes on."""
+    """The client's end of a running dump."""
 
     sock: socket.socket
     registry: Registry
@@ -107,7 +111,7 @@ class Client:
     sequences: list[int] = field(default_factory=list)
 
     def packet(self) -> bytes | None:
-        """The next payload, joined; None at the end of the stream."""
+        """Return the next reassembled payload, or None at the end of the stream."""
         payload = b""
         while True:
             header = self._exactly(4)
@@ -123,18 +127,18 @@ class Client:
                 return payload
 
     def event(self) -> bytes:
-        """The next event."""
+        """Return the next event."""
         payload = self.packet()
         assert payload is not None, f"the stream has ended: {self.raised}"
         assert payload[0] == 0, payload
         return payload[1:]
 
     def events(self, count: int) -> list[bytes]:
-        """The next events."""
+        """Return the next `count` events."""
         return [self.event() for _ in range(count)]
 
     def is_quiet(self, seconds: float) -> bool:
-        """Whether nothing comes for so long."""
+        """Return whether nothing arrives for this long."""
         self.sock.settimeout(seconds)
         try:
             return not self.sock.recv(1, socket.MSG_PEEK)
@@ -145,7 +149,7 @@ class Client:
 
     @property
     def dump(self) -> Dump:
-        """How the node sees the stream."""
+        """The dump's entry in the node's registry."""
         (dump,) = self.registry.dumps()
         return dump
 
@@ -156,7 +160,7 @@ class Client:
         assert not self.thread.is_alive(), "the dump goes on without a client"
 
     def ended(self) -> BaseException | None:
-        """What the dump ended with, once it has."""
+        """Wait for the dump to end, and return its exception, if any."""
         self.thread.join(SECONDS)
         assert not self.thread.is_alive(), "the dump goes on"
         return self.raised[0] if self.raised else None
@@ -180,7 +184,7 @@ class Client:
 
 
 class Served:
-    """A log that is filled from files and asked for dumps."""
+    """A log that is filled from files and serves dumps."""
 
     def __init__(
         self,
@@ -213,14 +217,14 @@ class Served:
         self.close()
 
     def with_block(self, size: int) -> Self:
-        """Dumps from now on read so many bytes at a time."""
+        """Set the read size of new dumps."""
         self.settings = replace(self.settings, block_bytes=size)
         return self
 
     def start(
         self, request: DumpRequest, variables: dict[str, UserValue] | None = None, *, replica: bool = False
     ) -> Client:
-        """Begin a dump in a thread of its own. `replica`: of a client that has registered as one."""
+        """Start a dump in a new thread. `replica`: the client has registered as a replica."""
         ours, theirs = socket.socketpair()
         theirs.settimeout(SECONDS)
         self._connections += 1
@@ -238,7 +242,7 @@ class Served:
             except (MySQLError, DisconnectedError) as error:
                 client.raised.append(error)
                 if isinstance(error, MySQLError):
-                    with contextlib.suppress(DisconnectedError):  # the client may leave before it is told
+                    with contextlib.suppress(DisconnectedError):  # the client may already have disconnected
                         channel.send_packet(b"\xff" + struct.pack("<H", error.code))
             finally:
                 channel.close()
@@ -250,7 +254,7 @@ class Served:
     def ask(
         self, request: DumpRequest, variables: dict[str, UserValue] | None = None, *, replica: bool = False
     ) -> Answer:
-        """A dump that ends by itself, to its end."""
+        """Run a non-blocking dump to its end."""
         client = self.start(request, variables, replica=replica)
         events: list[bytes] = []
         end: bytes | None = None

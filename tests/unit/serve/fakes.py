@@ -1,4 +1,4 @@
-"""A server that is not there: what SQL and sessions ask of a log and of other connections, with fixed answers."""
+"""Fakes of the log and of the other connections, with fixed answers for SQL and session tests."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ SOURCE_UUID = "3091a0af-e696-11f1-9062-02fc00000001"
 
 @dataclass
 class FakeView:
-    """`view.ServerView`."""
+    """A fake `view.ServerView`."""
 
     mariadb: bool = False
     version: str = "9.7.4-2"
@@ -72,8 +72,10 @@ class FakeView:
 
 @dataclass
 class FakeNeighbours:
-    """`view.Neighbours`. `owners`: of the connections that can be killed. `killed`: the ids that were; `interrupted`:
-    those of which only the statement was.
+    """A fake `view.Neighbours`.
+
+    `owners`: the user of each connection that can be killed.
+    `killed`, `interrupted`: the ids given to KILL CONNECTION and to KILL QUERY.
     """
 
     owners: dict[int, str] = field(default_factory=lambda: {7: "repl"})

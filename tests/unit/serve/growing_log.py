@@ -37,7 +37,7 @@ class Growing:
         return f"binlog.{self.files:06}"
 
     def transaction(self) -> list[bytes]:
-        """Append one."""
+        """Append a transaction."""
         self.number += 1
         return self.append([MAKER.gtid(self.number), MAKER.query(b"DROP TABLE t")])
 

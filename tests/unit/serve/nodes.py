@@ -59,7 +59,7 @@ class Node:
         self.log.close()
 
     def grow(self) -> None:
-        """The file's last event is committed."""
+        """Commit the file's last event."""
         self._importer.more(self._events[-1:])
         self.supervisor.wake()
 
@@ -67,7 +67,7 @@ class Node:
         return Client(self.supervisor.address[1], user, PASSWORD, tls=False)
 
     def dump(self, *, uuid: str = REPLICA, server_id: int = 2) -> Client:
-        """A replica that has read all there is."""
+        """Connect a replica and read all committed events."""
         client = self.connect()
         client.query("SET @source_binlog_checksum = 'CRC32'" + (f", @replica_uuid = '{uuid}'" if uuid else ""))
         client.command(0x15, server_id.to_bytes(4, "little") + b"\x06my-own\0\0\x39\x30" + bytes(8))
@@ -82,7 +82,7 @@ class Node:
 
 
 def workers(parent: int | None = None) -> list[int]:
-    """The serve processes that this process (or `parent`) has started."""
+    """Return the PIDs of the serve processes that this process, or `parent`, has started."""
     found = []
     for entry in Path("/proc").iterdir():
         if entry.name.isdecimal():
@@ -103,7 +103,7 @@ def rows(client: Client, statement: str) -> list[tuple[object, ...]]:
 
 
 def ended(client: Client) -> bool:
-    """The server has closed the connection (whatever it said before)."""
+    """Discard data until the server closes the connection."""
     client.sock.settimeout(SECONDS)
     try:
         while client.sock.recv(65536):

@@ -1,4 +1,4 @@
-"""How the servers themselves decide what to send, event by event: the plain form of what the filters do by the block.
+"""A reference model of what the servers send, event by event, to compare with the block-wise dump filters.
 
 MySQL: Binlog_sender::send_events and check_start_file (sql/rpl_binlog_sender.cc). MariaDB: send_event_to_slave,
 check_slave_start_position, gtid_find_binlog_file and contains_all_slave_gtid (sql/sql_repl.cc). Written from their
@@ -48,7 +48,7 @@ def _gtid(event: bytes) -> GtidSet | None:
 
 
 def mysql_start(files: Sequence[File], held: GtidSet) -> int:
-    """The newest file before which `held` has everything."""
+    """Return the index of the newest file whose previous GTIDs are all in `held`."""
     before = GtidSet()
     start = 0
     for number, file in enumerate(files):
@@ -60,7 +60,7 @@ def mysql_start(files: Sequence[File], held: GtidSet) -> int:
 
 
 def mysql_stream(files: Sequence[File], held: GtidSet, *, name: str = "", heartbeat_version: int = 1) -> list[bytes]:
-    """The events of a non-blocking COM_BINLOG_DUMP_GTID."""
+    """Return the events of a non-blocking COM_BINLOG_DUMP_GTID."""
     artificial = Artificial(SERVER_ID, heartbeat_version, True)
     number = [file.name for file in files].index(name) if name else mysql_start(files, held)
     gtids = [gtid for event in files[number].events if (gtid := _gtid(event)) is not None]
@@ -98,7 +98,7 @@ def _mariadb_gtid(event: bytes) -> tuple[MariadbGtid, bool]:
 
 @dataclass
 class Refused(Exception):
-    """The stream ends with an error about this GTID. sent: what came before."""
+    """The error that ends a dump, with the GTID concerned. `sent`: the events before it."""
 
     why: str
     gtid: MariadbGtid | None = None
@@ -168,7 +168,7 @@ class MariadbDump:
         return True
 
     def outcome(self) -> tuple[list[bytes], Refused | None]:
-        """The events of the non-blocking dump, and the error that it ends in."""
+        """Return the events of the non-blocking dump, and the error that ends it, if any."""
         try:
             return self._stream(), None
         except Refused as refused:
@@ -236,7 +236,7 @@ class MariadbDump:
 
 
 def _ends(kind: int, event: bytes, how: str) -> bool:
-    """Whether the event ends a group of this form."""
+    """Return whether the event ends a group of this form."""
     if how == "standalone":
         return kind not in (_T.MARIADB_GTID, _T.INTVAR, _T.RAND, _T.USER_VAR, _T.TABLE_MAP, _T.ANNOTATE_ROWS)
     return kind in (_T.XID, _T.XA_PREPARE) or (kind == _T.QUERY and event[:-4].endswith((b"COMMIT", b"ROLLBACK")))

@@ -12,7 +12,7 @@ from kingbus_node.wire.resultset import Ok, ResultSet
 
 
 class Connection:
-    """A session whose answers are easy to look at."""
+    """An SQL session that returns decoded results."""
 
     def __init__(self, *, mariadb: bool = False) -> None:
         self.facts = SessionFacts(42, host="127.0.0.1", port=5, user="repl")

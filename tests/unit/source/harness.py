@@ -60,7 +60,7 @@ class MemoryLog:
             state.fold(encode(entry, number, 1, 0)[0], entry.meta)
         return state
 
-    # source.outbox.Proposer
+    # source.proposal_queue.Proposer
     def propose(self, entries: Sequence[Entry]) -> int:
         if self.refusal is not None:
             raise self.refusal

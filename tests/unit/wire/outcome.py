@@ -1,4 +1,4 @@
-"""How a call on hostile input ended."""
+"""A helper for tests with malformed input."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from kingbus_node.wire.errors import MySQLError
 
 
 def refusal(call: Callable[[], object]) -> int | None:
-    """The number of the error that `call` raises, None when it succeeds. Any other exception is a failed test."""
+    """Return the MySQL error code that `call` raises, or None. Any other exception fails the test."""
     try:
         call()
     except MySQLError as error:
