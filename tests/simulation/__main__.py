@@ -1,6 +1,4 @@
-"""``python -m tests.simulation --seeds N``: many seeds, for as long as one likes. A failing seed prints its schedule
-and how to replay it.
-"""
+"""Run the simulator for many seeds. A failing seed prints its fault schedule and the command that replays it."""
 
 from __future__ import annotations
 
@@ -19,7 +17,7 @@ from .world import Rules
 
 @dataclass(frozen=True, slots=True)
 class Played:
-    """How a seed ended: the violation and the schedule, if there was one, and how much was committed."""
+    """The result of one seed: the violation and fault schedule, if it failed, and how much was committed."""
 
     seed: int
     violation: str | None
@@ -30,7 +28,7 @@ class Played:
 
 
 def play(seed: int, mutation: str | None = None) -> Played:
-    """Runs one seed."""
+    """Run one seed."""
     story = Story(seed, MUTATIONS[mutation].rules if mutation else Rules())
     found = None
     try:
@@ -43,8 +41,8 @@ def play(seed: int, mutation: str | None = None) -> Played:
 
 
 def play_stories(core: str) -> int:
-    """All of them, as they go with one core; how many have a violation."""
-    from .peer import PeerTheatre  # the library is there for developers only
+    """Print every story as it runs on the given Raft core, and return how many have a violation."""
+    from .peer import PeerTheatre  # a development-only dependency
     from .theatre import STORIES, Theatre
 
     broken = 0
@@ -58,17 +56,14 @@ def play_stories(core: str) -> int:
 
 
 def main() -> int:
-    """The command."""
     parser = argparse.ArgumentParser(prog="python -m tests.simulation", description=__doc__)
-    parser.add_argument("--seeds", type=int, default=1000, help="how many")
-    parser.add_argument("--first", type=int, default=0, help="the first one")
-    parser.add_argument("--seed", type=int, help="this one only, with every step shown")
-    parser.add_argument("--jobs", type=int, default=1, help="processes to use")
-    parser.add_argument("--without", choices=sorted(MUTATIONS), help="with this rule switched off")
-    parser.add_argument(
-        "--core", choices=["kingbus", "pysyncobj"], help="play the stories instead, with the code of that one"
-    )
-    parser.add_argument("--stop", action="store_true", help="at the first failing seed")
+    parser.add_argument("--seeds", type=int, default=1000, help="number of seeds")
+    parser.add_argument("--first", type=int, default=0, help="first seed")
+    parser.add_argument("--seed", type=int, help="run only this seed, and print every step")
+    parser.add_argument("--jobs", type=int, default=1, help="number of processes")
+    parser.add_argument("--without", choices=sorted(MUTATIONS), help="switch off this rule")
+    parser.add_argument("--core", choices=["kingbus", "pysyncobj"], help="run the stories instead, on this Raft core")
+    parser.add_argument("--stop", action="store_true", help="stop at the first failing seed")
     arguments = parser.parse_args()
     if arguments.core is not None:
         return play_stories(arguments.core)

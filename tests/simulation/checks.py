@@ -1,6 +1,4 @@
-"""What must hold after every step, whatever happens: the promises, said as a ledger of everything that was ever
-committed.
-"""
+"""The invariants that must hold after every step, checked against a ledger of everything that was ever committed."""
 
 from __future__ import annotations
 
@@ -18,15 +16,15 @@ from .disk import Disk, bytes_of, fold
 from .source import Transactions
 
 MAX_ENTRY = 300
-"""More bytes than any entry in the simulation has."""
+"""An upper bound for the size of a simulated entry, in bytes."""
 
 
 class ViolationError(AssertionError):
-    """A promise was broken."""
+    """An invariant was violated."""
 
 
 class Checked(Protocol):
-    """A running node, as far as the checks look at it."""
+    """The part of a running node that the checks read."""
 
     @property
     def address(self) -> str: ...
@@ -39,10 +37,10 @@ class Checked(Protocol):
 
 
 class Ledger:
-    """Remembers what was committed and who led, and compares everything with it.
+    """The record of every committed entry and every leader, against which the nodes are checked.
 
     :ivar members: the last committed configuration
-    :ivar cluster: the id of the one cluster that there is
+    :ivar cluster: the id of the only legitimate cluster
     """
 
     def __init__(self) -> None:
@@ -62,21 +60,21 @@ class Ledger:
 
     @property
     def transactions(self) -> Transactions:
-        """What all that was ever committed adds up to."""
+        """The source transactions in all committed entries."""
         return self._transactions[-1]
 
     def transactions_at(self, index: int) -> Transactions:
-        """The same, as it was at an entry."""
+        """Return the source transactions in the entries up to `index`."""
         return self._transactions[index]
 
-    # Told by whoever gives orders
+    # Called for administrative commands
 
     def born(self, cluster: str, members: Configuration) -> None:
-        """A cluster has begun, and there may be no other one."""
+        """Record that a cluster was bootstrapped. No second cluster is allowed."""
         self.cluster, self.members = cluster, members
 
     def born_again(self, disk: Disk) -> None:
-        """The majority of the cluster is gone for good: what this disk holds is all that there is from now on."""
+        """Record a forced new cluster: committed entries that this disk lacks are permanently lost."""
         kept = 0
         while kept < self.length and (entry := disk.entry(kept + 1)) is not None:
             if self.committed[kept] != (entry.term, bytes_of(entry)):
@@ -87,10 +85,10 @@ class Ledger:
         del self.committed[kept:], self._states[kept + 1 :], self._transactions[kept + 1 :]
         self.cluster = disk.identity().cluster
 
-    # Told by disks
+    # Called by the disks
 
     def appended(self, disk: Disk, entry: Entry) -> None:
-        """Log matching (section 3.5): an index and a term stand for one entry and for everything before it."""
+        """Check log matching (section 3.5): an index and a term identify one entry and everything before it."""
         if disk.beside:
             return
         before = disk.term_at(entry.index - 1)
@@ -102,14 +100,14 @@ class Ledger:
             )
 
     def removed(self, disk: Disk, entry: Entry) -> None:
-        """A committed entry is never deleted."""
+        """Check that no committed entry is deleted."""
         if disk.beside:
             return
         if entry.index <= self.length and self.committed[entry.index - 1] == (entry.term, bytes_of(entry)):
             raise ViolationError(f"committed entry {entry.index} was deleted by {disk.address}")
 
     def replaced(self, disk: Disk, snapshot: Snapshot) -> None:
-        """A snapshot stands for committed entries and nothing else."""
+        """Check that a snapshot covers only committed entries."""
         if disk.beside:
             return
         if snapshot.index > self.length:
@@ -121,13 +119,10 @@ class Ledger:
                 f"{disk.address} was given a state at {snapshot.index} that the entries do not add up to"
             )
 
-    # Asked after every step
+    # Called after every step
 
     def check(self, node: Checked, disks: Mapping[str, Disk]) -> None:
-        """Compares one node with what is known.
-
-        :param disks: all disks by address
-        """
+        """Check one node against the ledger. `disks` holds all disks by address."""
         raft, disk = node.raft, node.disk
         if disk.beside:
             return
@@ -161,7 +156,7 @@ class Ledger:
         if first != raft.address:
             raise ViolationError(f"election safety: {first} and {raft.address} both lead in term {raft.term}")
         if self.committed:
-            # A leader that was deposed without knowing may be behind: only with a newer term than his can that be.
+            # A deposed leader that has not noticed yet may lack entries, but only of terms after its own.
             newest = self.committed[-1][0]
             if newest <= raft.term and disk.term_at(self.length) != newest:
                 raise ViolationError(

@@ -1,7 +1,7 @@
-"""A disk that forgets: what was not synced is lost with the power, and the last write may be torn.
+"""A simulated disk: a power failure loses unsynced writes, and the last write may be torn.
 
-It is a ``Storage`` for the Raft core, and knows by itself what is durable, by numbering writes: the core's own
-account of that is what is being tested.
+It implements ``Storage`` for the Raft core. It numbers its writes to track durability independently, because the core's
+own tracking is under test.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from kingbus_node.store.durable import HardState
 
 
 class DiskWatcher(Protocol):
-    """Who is told of every change, to check it."""
+    """A listener that checks every change to a disk."""
 
     def appended(self, disk: Disk, entry: Entry) -> None: ...
     def removed(self, disk: Disk, entry: Entry) -> None: ...
@@ -28,28 +28,28 @@ class DiskWatcher(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Text:
-    """A proposal in the simulation: a few bytes that nobody else proposes."""
+    """A simulated proposal: a few unique bytes."""
 
     data: bytes
 
     def seal(self, index: int, term: int) -> Entry:
-        """As ``Proposal``."""
+        """Implement ``Proposal``."""
         return Entry(index, term, Kind.DATA, (self.data,), len(self.data))
 
 
 def bytes_of(entry: Entry) -> bytes:
-    """The entry's bytes in one piece."""
+    """Return the entry's bytes in one piece."""
     return b"".join(bytes(part) for part in entry.parts)
 
 
 def fold(state: int, entry: Entry) -> int:
-    """What stands for the store's state: a checksum over all entries so far."""
+    """Add an entry to the simulated state machine, which is a checksum over all entries so far."""
     return zlib.crc32(b"%d %d %d " % (entry.index, entry.term, entry.kind) + bytes_of(entry), state)
 
 
 @dataclass(frozen=True, slots=True)
 class Image:
-    """All that a disk held at one moment: a snapshot of it, or the disk itself in a drawer."""
+    """The contents of a disk at one time: a backup, or the disk itself after its removal."""
 
     entries: tuple[tuple[int, Entry], ...]
     base: Snapshot
@@ -60,12 +60,11 @@ class Image:
 
     @property
     def last_index(self) -> int:
-        """The newest entry."""
         return self.base.index + len(self.entries)
 
     @property
     def configuration(self) -> Configuration:
-        """The last one."""
+        """The latest configuration."""
         for _, entry in reversed(self.entries):
             if entry.kind is Kind.CONFIGURATION:
                 return Configuration.decode(bytes_of(entry))
@@ -73,7 +72,7 @@ class Image:
 
 
 class Disk:
-    """What lies behind a node's address. It outlives the node's crashes."""
+    """The storage at a node's address. It survives crashes of the node."""
 
     def __init__(self, address: str, watcher: DiskWatcher, dice: random.Random) -> None:
         self.address = address
@@ -81,7 +80,7 @@ class Disk:
         self.low = False
         self.unlucky = False
         self.beside = False
-        """Whether what is written here is not the cluster's history, because its node cannot hear of that for now."""
+        """Whether this disk holds a diverged history, because its node cannot reach the real cluster for now."""
         self._lost: dict[tuple[int, int], Entry] = {}
         self._watcher = watcher
         self._dice = dice
@@ -98,10 +97,10 @@ class Disk:
         self._noted_commit = 0
         self._commit_floor = 0
 
-    # What happens to disks
+    # Faults and other events
 
     def crash(self, power: bool) -> None:
-        """The process dies; with the `power`, so does what was not synced, but for a random part of it."""
+        """Simulate a process crash. With `power`, also lose the unsynced entries from a random point on."""
         if power:
             durable = sum(number <= self._durable_writes for number, _ in self._entries)
             torn_at = durable if self.unlucky else self._dice.randint(durable, len(self._entries))
@@ -116,7 +115,7 @@ class Disk:
             self.configured.pop()
 
     def image(self) -> Image:
-        """A copy of all that it holds."""
+        """Return a copy of the contents."""
         return Image(
             tuple(self._entries),
             self._base,
@@ -127,7 +126,7 @@ class Disk:
         )
 
     def replace(self, image: Image | None) -> None:
-        """The disk is gone, and another one takes its place: what `image` says, or an empty one."""
+        """Replace the disk with one that holds `image`, or with an empty one."""
         if not self.beside:
             self._lost |= {(e.index, e.term): e for number, e in self._entries if number <= self._durable_writes}
         self.beside = False
@@ -145,19 +144,19 @@ class Disk:
         self.crash(power=True)
 
     def sync_started(self) -> int:
-        """A sync begins; returns its ticket."""
+        """Start a sync and return its ticket."""
         return self._writes
 
     def sync_finished(self, ticket: int) -> None:
-        """What was written before ``sync_started`` is durable now."""
+        """Make durable what was written before the matching ``sync_started``."""
         self._durable_writes = max(self._durable_writes, ticket)
 
     def note_commit(self, index: int) -> None:
-        """What the log's owner publishes; it is written, but never synced."""
+        """Record the published commit index, which is written but never synced."""
         self._noted_commit = max(self._noted_commit, index)
 
     def purge(self, upto: int) -> None:
-        """Retention drops the entries up to `upto`, which are committed."""
+        """Drop the committed entries up to `upto`, as retention does."""
         base = self._base
         configuration, state = base.configuration, int(base.state)
         count = upto - base.index
@@ -170,7 +169,7 @@ class Disk:
         self.configured = [index for index in self.configured if index > upto]
 
     def durable(self, index: int) -> Entry | None:
-        """The entry at `index` if it would survive a power failure."""
+        """Return the entry at `index` if it would survive a power failure."""
         at = index - self._base.index - 1
         if not 0 <= at < len(self._entries):
             return None
@@ -178,20 +177,20 @@ class Disk:
         return entry if number <= self._durable_writes else None
 
     def was_durable(self, entry: Entry) -> bool:
-        """Whether this disk, or one before it that was lost, could be counted on for `entry`."""
+        """Return whether `entry` is durable on this disk, or was on an earlier, lost disk at this address."""
         held = self.durable(entry.index)
         if held is None or held.term != entry.term:
             held = self._lost.get((entry.index, entry.term))
         return held is not None and bytes_of(held) == bytes_of(entry)
 
     def entry(self, index: int) -> Entry | None:
-        """The entry at `index`, durable or not."""
+        """Return the entry at `index`, durable or not."""
         at = index - self._base.index - 1
         return self._entries[at][1] if 0 <= at < len(self._entries) else None
 
     @property
     def configuration(self) -> Configuration:
-        """The last one."""
+        """The latest configuration."""
         return self.image().configuration
 
     # Storage

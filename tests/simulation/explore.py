@@ -1,12 +1,12 @@
-"""``make explore``: every order of events within small bounds, on the core that runs.
+"""``make explore``: a bounded model checker that runs the real Raft core through every order of events.
 
-A seed plays one order, and the seeds hardly ever play a rare one. Here a few machines, with bounds for how often each
-thing may happen, are led through all of them, breadth first. What is wrong is so found in as few steps as possible.
+A seed tests one order, and random seeds hardly ever hit a rare one. This search visits all orders for a few nodes, with
+a bound on each kind of event. It is breadth first, so it finds the shortest path to a violation.
 
-A node's step depends on nothing but the node and what comes in. So the core runs once for each such pair, and the
-search itself deals with tuples of small numbers. There is no time: patience may end at any moment, and asking for
-pre-votes, which changes nothing at anybody, is left out. A connection that breaks loses what is under way to the side
-that noticed, and may come up again at any moment, or not.
+A step depends only on the node's state and its input. So the core runs once for each such pair, and the search itself
+handles tuples of small integers. Time is not modelled: any timeout may fire at any point. Pre-votes change no state and
+are left out. A broken connection loses the messages in flight to the side that noticed, and may reconnect at any point,
+or never.
 """
 
 from __future__ import annotations
@@ -37,12 +37,12 @@ from .losses import next_configurations
 T = TypeVar("T")
 
 NOW = 1.0
-"""It is always now."""
+"""The clock never advances."""
 _SETTINGS = Settings(election_timeout=0.0, append_bytes=1 << 20, window_bytes=1 << 30)
 
 
 class Bounds(NamedTuple):
-    """How often each thing may happen, to any node."""
+    """How often each event may happen, over all nodes."""
 
     births: int = 0
     joins: int = 0
@@ -55,7 +55,7 @@ class Bounds(NamedTuple):
 
 
 class Memory:
-    """A disk that is a value: what it holds is replaced, and never changed."""
+    """An in-memory ``Storage`` whose fields are immutable values, so that copies are cheap."""
 
     first_index = 1
     commit_floor = 0
@@ -117,7 +117,7 @@ class Memory:
 
 
 class _Dice(random.Random):
-    """No chance: the next number of a disk follows from the present one."""
+    """A deterministic generator: a disk's next incarnation follows from its current one."""
 
     def __init__(self, disk: Memory) -> None:
         super().__init__(0)
@@ -130,7 +130,7 @@ class _Dice(random.Random):
         return (self._disk.identity().incarnation + 10) | 1
 
 
-# States of a node are copied, compared and counted as a whole, whatever the core keeps in them.
+# Node states are copied and compared generically, whatever attributes the core has.
 
 _PARTS = (Raft, Leadership, OwnDisk, Progress, Memory, _Dice)
 
@@ -156,7 +156,7 @@ def _copy(thing: T, done: dict[int, Any]) -> T:
 
 
 def _freeze(thing: Any, known: set[int]) -> Hashable:
-    """A value that is equal for equal states, and can be hashed."""
+    """Return a hashable value that is equal for equal states."""
     if isinstance(thing, _PARTS):
         if id(thing) in known:
             return None
@@ -175,18 +175,18 @@ def _freeze(thing: Any, known: set[int]) -> Hashable:
 Channel: TypeAlias = tuple[int, ...]
 Argument: TypeAlias = tuple[Any, ...]
 Sent: TypeAlias = tuple[tuple[int, int], ...]
-"""To whom, and what."""
+"""Pairs of receiver and message."""
 Step: TypeAlias = tuple[int, Sent, bool]
-"""What becomes of a node: its new state, what it sends, and whether it greets everybody anew."""
+"""The result of a step: the node's new state, what it sends, and whether it reconnects to all peers."""
 
 
 class State(NamedTuple):
-    """Everything: numbers stand for nodes with all that they know, for messages, and for entries.
+    """The global state. Node states, messages and entries are interned as integers.
 
-    :param channels: what is under way, from each node to each
-    :param leaders: who has led, by term
-    :param committed: what was ever committed
-    :param snapshot: of whose disk there is one, and the node that had it
+    :param channels: the messages in flight for each pair of nodes
+    :param leaders: the leader of each term
+    :param committed: every entry that was ever committed
+    :param snapshot: the node whose disk was backed up, and its state at that time
     """
 
     nodes: tuple[int, ...]
@@ -199,7 +199,7 @@ class State(NamedTuple):
 
 @dataclass(slots=True)
 class _Facts:
-    """What the search looks at in a node."""
+    """The part of a node's state that the search reads."""
 
     leads: int
     log: tuple[int, ...]
@@ -209,10 +209,10 @@ class _Facts:
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """How a search ended.
+    """The result of a search.
 
-    :param violation: which promise was broken, None if none was
-    :param path: what happened until then
+    :param violation: the violated invariant, or None
+    :param path: the events that led to the violation
     :param complete: every order was visited
     """
 
@@ -225,11 +225,11 @@ class Found:
 
 @dataclass
 class Scenario:
-    """Where a search begins, and what may happen from there on.
+    """The initial state of a search, and the bounds on further events.
 
-    :param prepare: events that have happened, by the beginning of their names; all that is under way arrives after each
-    :param then: what happened after that, while nothing else arrived
-    :param slow: the node whose disk syncs when it likes to, -1 for none: the others sync at once
+    :param prepare: initial events, by the prefix of their label; all messages are delivered after each
+    :param then: further initial events, with no messages delivered between them
+    :param slow: the node whose disk may sync at any time, or -1; the others sync immediately
     """
 
     bounds: Bounds
@@ -259,7 +259,7 @@ class Scenario:
 
     def _boot(self, node: int, disk: Memory) -> Raft:
         raft = self.raft_class(self._name(node), disk, _SETTINGS, _Dice(disk), NOW)
-        raft._listens_until = NOW  # patience may end at any moment
+        raft._listens_until = NOW  # the startup delay may end at any time
         return raft
 
     def _number(self, raft: Raft) -> int:
@@ -283,7 +283,7 @@ class Scenario:
         return number
 
     def _step(self, at: int, node: int, event: str, argument: Argument = ()) -> Step | str:
-        """What becomes of a node, or the promise that it breaks."""
+        """Return the result of a step, or the invariant that it violates."""
         key = node, event, argument
         known = self._steps.get(key)
         if known is None:
@@ -295,7 +295,7 @@ class Scenario:
         label = raft.disk.label
         try:
             raft = self._act(at, raft, event, argument)
-        except RestoredError:  # its node goes on with an empty one
+        except RestoredError:  # the node continues with an empty disk
             raft = self._boot(at, Memory(100 + raft.disk.identity.incarnation))
         except (ConsensusError, ProtocolError) as error:
             if isinstance(error, DivergedError):
@@ -325,7 +325,7 @@ class Scenario:
                 if self._name(peer) in raft.peers:
                     raft.disconnected(self._name(peer), NOW)
                 raft.connected(self._name(peer), NOW, greeting)
-                if self._name(peer) in raft.peers:  # what was remembered has been looked at
+                if self._name(peer) in raft.peers:  # the peer history has been checked, and would only multiply states
                     raft._greetings[self._name(peer)] = replace(greeting, remembered=NOTHING_REMEMBERED)
             case "stands":
                 raft.tick(NOW)
@@ -353,21 +353,21 @@ class Scenario:
         return raft
 
     def _greeting(self, node: int, peer: int) -> Greeting:
-        """What a node says first to a peer."""
+        """Return the greeting that a node sends to a peer."""
         known = self._greetings.get((node, peer))
         if known is None:
             raft: Raft = _copy(self._nodes[node], {})
             known = self._greetings[node, peer] = raft.greeting(self._name(peer))
         return known
 
-    # All together
+    # The global state
 
     def _begin(self) -> State:
         nodes = tuple(self._number(self._boot(node, Memory(node + 1))) for node in range(self.size))
         return State(nodes, ((),) * self.size**2, Bounds())
 
     def _events(self, state: State) -> Iterator[tuple[str, State | str]]:
-        """All that may happen next, and what comes of it: another state, or a broken promise."""
+        """Yield every possible next event with its result: a new state, or a violation."""
         size, nodes, left = self.size, state.nodes, state.left
         for target in range(size):
             for source in range(size):
@@ -460,7 +460,7 @@ class Scenario:
         yield label, self._judge(state, tuple(nodes), channels, state.left, (a, b))
 
     def _send(self, nodes: Sequence[int], channels: list[Channel], node: int, sent: Sent) -> list[Channel]:
-        """Puts on their way what a node sends, and takes away what can mean nothing to it any more."""
+        """Queue the messages that a node sends, and drop those that can no longer affect their receiver."""
         for target, message in sent:
             if node in self._facts[nodes[target]].peers and not self._is_useless(nodes[target], message):
                 channels[node * self.size + target] += (message,)
@@ -474,7 +474,7 @@ class Scenario:
     def _judge(
         self, before: State, nodes: tuple[int, ...], channels: list[Channel], left: Bounds, changed: tuple[int, ...]
     ) -> State | str:
-        """The state that has come of a step, or the promise that it breaks."""
+        """Return the state after a step, or the invariant that it violates."""
         leaders, committed = before.leaders, before.committed
         for node in changed:
             facts = self._facts[nodes[node]]
@@ -501,7 +501,7 @@ class Scenario:
         return self._nodes[node].storage.term_at(index) or 0
 
     def _is_useless(self, node: int, message: int) -> bool:
-        """Whether an answer has come too late to mean anything to that node, now and ever."""
+        """Return whether a response is too old ever to affect that node."""
         key = node, message
         known = self._useless.get(key)
         if known is None:
@@ -513,14 +513,14 @@ class Scenario:
             known = self._useless[key] = late
         return known
 
-    # What may happen
+    # Preconditions of events
 
     def _outside(self, raft: Raft) -> str | None:
         names = [self._name(node) for node in range(self.size)]
         return next((name for name in names if raft.configuration.get(name) is None), None)
 
     def _may_order(self, state: State, node: int) -> bool:
-        """The first order, or one where a member of the cluster has connected: see ``World.begin_cluster``."""
+        """Allow the first bootstrap, or one on a node that a member is connected to. See ``World.begin_cluster``."""
         others = [self._nodes[state.nodes[other]] for other in range(self.size) if other != node]
         there = self._facts[state.nodes[node]].peers
         clusters = {raft.address for raft in others if raft.disk.identity.cluster}
@@ -528,7 +528,7 @@ class Scenario:
         return not clusters or bool(clusters & connected)
 
     def _is_bearable(self, state: State, lost: int) -> bool:
-        """See ``Losses``."""
+        """Return whether the cluster must survive the loss of this node's disk. See ``Losses``."""
         rafts = {raft.address: raft for raft in (self._nodes[number] for number in state.nodes)}
         known = [one for raft in rafts.values() for one in raft._configurations]
         since = max(
@@ -543,7 +543,7 @@ class Scenario:
         return True
 
     def _may_go_back(self, state: State, node: int) -> bool:
-        """Whether all others remember that the disk was further: see ``Losses``."""
+        """Return whether all other nodes remember a later state of the disk than the backup. See ``Losses``."""
         old = self._nodes[state.snapshot[1]]
         remembered = [
             self._greeting(number, node).remembered for other, number in enumerate(state.nodes) if other != node
@@ -555,7 +555,7 @@ class Scenario:
     # The search
 
     def prepared(self) -> State:
-        """The state in which the search begins."""
+        """Return the initial state of the search."""
         state = self._quiet(self._begin())
         for wanted in self.prepare:
             state = self._quiet(self._happens(state, wanted))
@@ -564,7 +564,7 @@ class Scenario:
         return state._replace(left=self.bounds)
 
     def _quiet(self, state: State) -> State:
-        """After all that happens by itself."""
+        """Return the state after all connections, deliveries and syncs have finished."""
         while True:
             by_itself = [after for label, after in self._events(state._replace(left=Bounds())) if "tends" not in label]
             if not by_itself:
@@ -579,7 +579,7 @@ class Scenario:
         return after
 
     def search(self, seconds: float = float("inf")) -> Found:
-        """Visits every state that can be reached, or stops at the first broken promise, or when the time is up."""
+        """Visit every reachable state. Stop early at the first violation, or after `seconds`."""
         begun = time.monotonic()
         first = self.prepared()
         came_from = {hash(first): 0}
@@ -601,7 +601,7 @@ class Scenario:
         return Found(len(came_from), time.monotonic() - begun, True)
 
     def _path(self, first: State, came_from: dict[int, int], last: int) -> Iterator[str]:
-        """What has led from the first state to the one with that hash."""
+        """Yield the events that lead from the first state to the state with hash `last`."""
         hashes = [last]
         while came_from[hashes[-1]]:
             hashes.append(came_from[hashes[-1]])
@@ -619,7 +619,7 @@ _BORN = ("n1 is founded", "n1 stands")
 _JOINED = (*_BORN, "n1 takes in", "n1 tends", "n1 takes in", "n1 tends")
 _GROWN = (*_JOINED, "n1 tends")
 SCENARIOS = {
-    "a birth, and a second order": Scenario(Bounds(births=2, elections=1, joins=2)),
+    "a bootstrap, and a second one": Scenario(Bounds(births=2, elections=1, joins=2)),
     "growth from one to three": Scenario(Bounds(joins=2, elections=1), _BORN),
     "growth from one to three, and the first one loses power": Scenario(
         Bounds(elections=1, power_failures=1), _JOINED, slow=0
@@ -633,7 +633,7 @@ SCENARIOS = {
 
 
 def main() -> int:
-    """The command: all scenarios, each to its end."""
+    """Search every scenario to completion."""
     logging.disable(logging.CRITICAL)
     failed = 0
     for name, scenario in SCENARIOS.items():

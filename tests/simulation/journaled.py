@@ -1,7 +1,7 @@
-"""The disk of the simulator with the journal that runs beside it: every answer must be the same.
+"""A simulated disk that also drives a real `Journal`, and asserts that both give the same results.
 
-What the model knows of power failures, the files do not: here nodes are killed, and their system goes on. Nothing is
-purged, for the model's state is another one. (Both are played on real files by `tests/unit/store`.)
+Real files cannot lose power on demand, so every crash here is a process kill. Nothing is purged, because the model's
+snapshot state differs from the store's. `tests/unit/store` tests both on real files.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ from kingbus_node.store.log import Log
 from .disk import Disk, DiskWatcher, Image, bytes_of
 
 _SEGMENT_BYTES = 4096
-_MEMORY = Path("/dev/shm")  # nothing here has to outlive anything
+_MEMORY = Path("/dev/shm")  # the files need not be durable
 
 
 class JournaledDisk(Disk):
-    """See the module."""
+    """A `Disk` that mirrors every operation to a real journal."""
 
     def __init__(self, address: str, watcher: DiskWatcher, dice: random.Random) -> None:
         self._folder = Path(tempfile.mkdtemp(prefix="kingbus-", dir=_MEMORY if _MEMORY.is_dir() else None))
@@ -51,11 +51,11 @@ class JournaledDisk(Disk):
         self._log = Log.open(self._folder / str(self._disks), segment_bytes=_SEGMENT_BYTES)
         self._journal = Journal(self._log, min_free_bytes=1)
 
-    # What happens to disks
+    # Faults and other events
 
     def crash(self, power: bool) -> None:  # noqa: ARG002
         super().crash(power=False)
-        self._log._closed = True  # nothing is synced or noted any more
+        self._log._closed = True  # skip the final sync and commit record
         self._log._lock_file.close()
         self._open()
         self._commit_floor = self._journal.commit_floor
@@ -130,7 +130,7 @@ class JournaledDisk(Disk):
         self._journal.save_identity(identity)
 
     def _real(self, entry: Entry) -> Entry:
-        """What the simulator's entry is in a log, as it comes from a peer."""
+        """Convert a simulated entry to a real log entry, as received from a peer."""
         if entry.kind is Kind.DATA:
             fact = store.Entry(store.Kind.STATE, meta=store.Meta(json={"simulated": bytes_of(entry).decode()}))
             real = Draft(fact).seal(entry.index, entry.term)

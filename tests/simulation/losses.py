@@ -1,11 +1,11 @@
-"""Which disks may be lost, go back in time or change places: all that the promise covers, and nothing else.
+"""Decide which disk faults to inject: exactly those losses, rollbacks and swaps that Kingbus promises to survive.
 
-A cluster outlives every loss that leaves a majority of its voters with the disks by which it knows them. So the
-simulator counts those itself, in the configuration in effect and in each later one that is on any disk, and plays
-whatever leaves enough of them, at any moment.
+A cluster survives any loss that leaves a majority of its voters with their expected incarnation. The simulator counts
+those voters itself, in the current configuration and in every later one on any disk. It may inject any fault that
+leaves enough of them, at any time.
 
-A disk that goes back in time is noticed by those who remember it. Who was started since does not, which is the
-documented limit: until a restored disk has been noticed nobody is started, and not all who remember are killed.
+A rollback is detected by peers that remember a later state of the disk. A restarted peer does not remember, which is a
+documented limit. So until a rollback is detected, no such peer is started, and one that remembers keeps running.
 """
 
 from __future__ import annotations
@@ -23,24 +23,24 @@ if TYPE_CHECKING:
 
 
 class Losses:
-    """The account of a world's disks. A disk is known by its number; no two machines have copies of the same one."""
+    """The tracker of disk faults. Disks are identified by incarnation; no two machines hold copies of the same one."""
 
     def __init__(self, world: World) -> None:
         self._world = world
         self._removed: dict[int, Image] = {}
         self._brought_back: set[str] = set()
-        """Where the disk is one that was somewhere before, or an earlier state of one."""
+        """The addresses whose disk was used before, or was restored from a backup."""
         self._went_back: dict[str, tuple[Image, int]] = {}
-        """Where a disk went back in time, which may do harm yet: what it holds, and how many entries were committed."""
+        """Undetected rollbacks by address: the restored image, and how many entries were committed at that time."""
 
     def take(self, address: str) -> Image:
-        """Takes the disk out of a machine, which does not run: `put` another one, or an empty one, in its place."""
+        """Remove the disk from a stopped machine. Call `put` next."""
         gone = self._world.disks[address].image()
         self._removed[gone.identity.incarnation] = gone
         return gone
 
     def put(self, address: str, image: Image | None = None) -> None:
-        """See ``take``."""
+        """Give a stopped machine a disk that holds `image`, or an empty one."""
         self._went_back.pop(address, None)
         self._brought_back.discard(address)
         if image is not None:
@@ -51,11 +51,11 @@ class Losses:
         self.look(address)
 
     def may_give_up(self, address: str) -> bool:
-        """Whether there can be a reason to throw that disk away: nobody has touched it otherwise."""
+        """Return whether the node may discard its disk. It must never discard one that no fault has touched."""
         return address in self._brought_back
 
     def _is_old(self, image: Image) -> bool:
-        """Whether the disk of that number has done something since the image was taken."""
+        """Return whether that incarnation has changed since the image was taken."""
         in_use = self._user_of(image)
         return (self._removed.get(image.identity.incarnation) if in_use is None else in_use.image()) != image
 
@@ -64,11 +64,11 @@ class Losses:
         return next((disk for disk in self._world.disks.values() if disk.identity().incarnation == number), None)
 
     def are_bearable(self, *lost: str) -> bool:
-        """Whether the cluster can go on, and has forgotten nothing, when these nodes lose their disks now."""
+        """Return whether the cluster stays available and loses nothing if these nodes lose their disks now."""
         return all(self.has_majority(configuration, *lost) for configuration in self._in_effect())
 
     def has_majority(self, configuration: Configuration, *lost: str) -> bool:
-        """Whether a majority of the voters has the disks that the configuration names, `lost` ones aside."""
+        """Return whether a majority of the voters, not counting `lost`, has the expected incarnation."""
         there = [v for v in configuration.voters if v not in lost and self._is_whole(v, configuration)]
         return not configuration.voters or len(there) >= configuration.quorum
 
@@ -78,8 +78,8 @@ class Losses:
         return known and address not in self._went_back
 
     def _in_effect(self) -> list[Configuration]:
-        """The last one that is known to be committed, and what may follow it: the leader may not have heard yet that he
-        makes a voter of a disk that is gone.
+        """Return the last committed configuration and its possible successors. The leader may promote a node before it
+        learns that the node's disk is gone.
         """
         ledger = self._world.ledger
         later = [
@@ -91,22 +91,22 @@ class Losses:
         known = [ledger.members, *later]
         return known + [wanted for configuration in known for wanted in next_configurations(configuration)]
 
-    # Disks that went back in time
+    # Rollbacks
 
     def may_restore(self, address: str, image: Image) -> bool:
-        """Whether that disk may be put there: it has done nothing since, or everybody who would count on it runs,
-        and was told by the node at `address` that it was further.
+        """Return whether `image` may be restored at `address`. Either the disk has not changed since, or every node
+        that relies on it is running and remembers a later state.
         """
         user = self._user_of(image)
         if self.unnoticed is not None or (user is not None and user.address != address):
             return False
         if image.configuration.voters == (address,):
-            return False  # it leads when it hears of nobody for a moment: see the plots first-days and first-disk
+            return False  # it would lead after a short time without peers: see the cases solo-disk and first-disk
         there = [self._world.nodes.get(other) for other in self._who_names(address, image.identity.incarnation)]
         return not self._is_old(image) or all(node is not None and _remembers(node, address, image) for node in there)
 
     def may_return_to_first_days(self, address: str, image: Image) -> bool:
-        """Whether the first node may have its first disk again: all other voters run, and can tell it."""
+        """Return whether the first node may get its original disk back: all other voters run and can detect that."""
         members = self._world.ledger.members
         others = [self._world.nodes.get(voter) for voter in members.voters if voter != address]
         return (
@@ -118,13 +118,13 @@ class Losses:
         )
 
     def _who_names(self, address: str, number: int) -> set[str]:
-        """The other nodes that know the node at `address` by that disk."""
+        """Return the other nodes whose configuration has this incarnation at `address`."""
         last = {other: disk.configuration.get(address) for other, disk in self._world.disks.items() if other != address}
         return {other for other, member in last.items() if member is not None and member.incarnation == number}
 
     def look(self, address: str) -> None:
-        """Something has happened at a node. Its disk is harmless when it has another number, when nobody knows it, or
-        when a leader has brought it all that was committed.
+        """Check after a step whether a rollback has become harmless: the disk has a new incarnation, no configuration
+        refers to it, or a leader has sent it everything that was committed.
         """
         if address in self._went_back:
             image, committed = self._went_back[address]
@@ -144,18 +144,18 @@ class Losses:
 
     @property
     def unnoticed(self) -> str | None:
-        """The node whose disk went back in time and does not know it yet."""
+        """The node whose disk was rolled back and that has not detected it yet."""
         return next(iter(self._went_back), None)
 
     def may_start(self, address: str) -> bool:
-        """Whether it does not matter that this node will remember nothing."""
+        """Return whether this node may start, and so remember nothing about its peers."""
         back = self.unnoticed
         if back in (None, address):
             return True
         return address not in self._who_names(back, self._went_back[back][0].identity.incarnation)
 
     def may_stop(self, address: str) -> bool:
-        """Whether somebody else remembers what has to be remembered."""
+        """Return whether this node may stop, because another one can still detect the rollback."""
         back = self.unnoticed
         if back in (None, address):
             return True
@@ -165,7 +165,7 @@ class Losses:
 
 
 def next_configurations(configuration: Configuration) -> Iterator[Configuration]:
-    """What a leader may make of it by itself: members that are to vote do so, one at a time; two beside the first."""
+    """Yield the promotions that a leader may make by itself: one joining member, or two if there is a sole voter."""
     joining = [m for m in configuration.members if m.role is MemberRole.JOINING and m.incarnation]
     for chosen in combinations(joining, 2 if len(configuration.voters) == 1 else 1):
         wanted = configuration
@@ -175,7 +175,7 @@ def next_configurations(configuration: Configuration) -> Iterator[Configuration]
 
 
 def _remembers(node: Node, address: str, image: Image) -> bool:
-    """Return whether `node` can tell the disk that it was further. It reports no more than it knows of the log."""
+    """Return whether `node` can detect that `image` is outdated. It reports no more than it knows of the log."""
     heard = node.heard.get((address, image.identity.incarnation))
     if heard is None:
         return False

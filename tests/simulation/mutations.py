@@ -1,7 +1,7 @@
-"""Every rule switched off, one at a time: the simulator must notice.
+"""Mutations: each switches off one rule, and the simulator must detect that.
 
-A mutation is a subclass with one method changed, put in the place of the real class by ``Rules``. Nothing in the code
-under test knows of it. Each names a seed or a plot that fails with it, and so do the docstrings of the rules.
+A mutation is a subclass that overrides one method. ``Rules`` substitutes it for the real class, so the code under test
+needs no hooks. Each mutation names a seed or case that fails with it, and so does the docstring of the rule.
 """
 
 from __future__ import annotations
@@ -32,8 +32,8 @@ class Mutation:
     """A rule that is switched off.
 
     :param rules: the classes to run with
-    :param story: a seed that fails, or the name of a plot
-    :param expected: how the message of the violation may begin
+    :param story: a failing seed, or the name of a failing case
+    :param expected: the allowed prefixes of the violation message
     """
 
     rules: Rules
@@ -42,7 +42,7 @@ class Mutation:
 
 
 class TruncateWhatMatches(Raft):
-    """Correction 2: deletes everything behind the leader's previous entry before looking at what was sent."""
+    """Correction 2: deletes everything after the leader's previous entry before comparing the new entries."""
 
     def _on_append(self, peer: str, message: Append) -> None:
         behind = message.prev_index + 1
@@ -52,14 +52,14 @@ class TruncateWhatMatches(Raft):
 
 
 class AcknowledgeUnsynced(Raft):
-    """Correction 4, the follower's side."""
+    """Correction 4: a follower acknowledges entries before it has synced them."""
 
     def _acknowledged(self) -> int:
         return self._received
 
 
 class CountUnsynced(Leadership):
-    """Correction 4, the leader's side."""
+    """Correction 4: the leader counts its own unsynced entries toward the quorum."""
 
     def _match(self, voter: str) -> int:
         return self._storage.last_index if voter == self._raft.address else super()._match(voter)
@@ -100,21 +100,21 @@ class CommitOlderTerms(Leadership):
 
 
 class BelieveOldAnswers(Raft):
-    """Counts answers that were given in an earlier term."""
+    """Counts responses from an earlier term."""
 
     def _is_current(self, message: Message) -> bool:
         return isinstance(message, AppendReply) or super()._is_current(message)
 
 
 class StandAtOnce(Raft):
-    """Correction 6: elections without asking first."""
+    """Correction 6: campaigns without a pre-vote."""
 
     def _before_election(self) -> None:
         self._stand(transferred=False)
 
 
 class HelpAnybody(Raft):
-    """Grants pre-votes and votes although the leader is in touch (4.2.3)."""
+    """Grants pre-votes and votes while it still hears from the leader (4.2.3)."""
 
     def _has_leader(self) -> bool:
         return False
@@ -128,7 +128,7 @@ class LeadAlone(Leadership):
 
 
 class SpareTheFull(Leadership):
-    """Sends nothing to those who have little room, although too few others are left."""
+    """Sends nothing to followers that are low on space, even if the quorum needs them."""
 
     def crowded(self) -> bool:
         return False
@@ -143,7 +143,7 @@ class NextGoesBack(Progress):
 
 
 class NeverGoesBack(Progress):
-    """Correction 3: a rejection does not move the next index back for good."""
+    """Correction 3: a rejection does not move the next index back."""
 
     def reject(self, rejected: int, next_index: int) -> None:
         if self.mode is Mode.PROBE:
@@ -151,7 +151,7 @@ class NeverGoesBack(Progress):
 
 
 class KeepWhatWasReceived(Progress):
-    """Takes what a follower held only in memory to be still there after it was away."""
+    """Assumes that a follower still has its unsynced entries after a reconnect."""
 
     def connect(self, last_index: int) -> None:
         received = self.received
@@ -160,21 +160,21 @@ class KeepWhatWasReceived(Progress):
 
 
 class TrustLostDisk(Progress):
-    """Takes what a lost disk acknowledged to be on the new one."""
+    """Assumes that a replacement disk has what the lost disk acknowledged."""
 
     def replaced(self, incarnation: int) -> None:
         self.incarnation = incarnation
 
 
 class NoSnapshot(Leadership):
-    """Correction 10: nothing for a follower that needs purged entries."""
+    """Correction 10: sends no snapshot to a follower that needs purged entries."""
 
     def _send_snapshot(self, progress: Progress) -> None:
         return
 
 
 class CommitWithHeartbeat(Leadership):
-    """Correction 11: followers learn of commits when something is sent anyway."""
+    """Correction 11: followers learn of a commit only with the next entry or heartbeat."""
 
     def _send_commit(self, progress: Progress) -> None:
         return
@@ -191,7 +191,7 @@ class NoWindow(Leadership):
 
 
 class LeaveLostDisks(Leadership):
-    """Does not make learners of voters that lost their disk."""
+    """Does not demote voters that lost their disk to learners."""
 
     def _tend_members(self) -> None:
         return
@@ -235,7 +235,7 @@ class KeepTruncatedConfiguration(Raft):
 
 
 class SyncCoversReplaced(Raft):
-    """Takes a sync that began before a truncation to cover what came in the place of the deleted entries."""
+    """Assumes that a sync which began before a truncation also covers the replacement entries."""
 
     def _truncate_from(self, index: int) -> None:
         syncing = self._syncing
@@ -244,7 +244,7 @@ class SyncCoversReplaced(Raft):
 
 
 class NobodyForgets(OwnDisk):
-    """A node that lost its disk goes on under the old one's number, as if nothing had happened."""
+    """A node that lost its disk continues under the old incarnation."""
 
     def configured(self, configuration: Configuration) -> None:
         member = configuration.get(self._address)
@@ -257,21 +257,21 @@ class NobodyForgets(OwnDisk):
 
 
 class TakeAnyDisk(Raft):
-    """Counts the vote of a disk that the cluster does not know at that address."""
+    """Counts the vote of a peer with an unexpected incarnation."""
 
     def _is_known(self, peer: str) -> bool:
         return True
 
 
 class BelieveRestoredDisks(OwnDisk):
-    """A disk that went back in time goes on as if nothing had happened."""
+    """A node ignores that its disk was rolled back."""
 
     def is_behind(self, remembered: Remembered, term: int) -> bool:
         return False
 
 
 class VoteAtOnce(Raft):
-    """A node that was started votes before others could have said that its disk was further."""
+    """A node votes right after its start, before peers can report that its disk was rolled back."""
 
     def __init__(self, address: str, storage: Storage, settings: Settings, dice: random.Random, now: float) -> None:
         super().__init__(address, storage, settings, dice, now)
@@ -279,21 +279,21 @@ class VoteAtOnce(Raft):
 
 
 class IgnoreSuccessors(OwnDisk):
-    """A disk that another one has taken the place of goes on with what it holds."""
+    """A node keeps using a disk that another incarnation has replaced."""
 
     def is_retired(self, remembered: Remembered) -> bool:
         return False
 
 
 class BelieveInLength(Raft):
-    """An only voter goes by where the others' membership stands, and not by whether it has heard of them."""
+    """A sole voter detects divergence by comparing configuration indexes, not by whether it knows the peer."""
 
     def _is_beside(self, peer: str, greeting: Greeting) -> bool:
         return self._is_alone and self.configuration_index < greeting.remembered.both_vote_by
 
 
 class Everybody(tuple[int, ...]):
-    """Every number is among them."""
+    """A tuple that contains every incarnation."""
 
     __slots__ = ()
 
@@ -302,7 +302,7 @@ class Everybody(tuple[int, ...]):
 
 
 class BelieveAnyLog(Raft):
-    """Who is no member by somebody's log takes himself for removed, although that log has never heard of him."""
+    """Reports a non-member as removed, even if the local log never had it as a member."""
 
     def greeting(self, peer: str) -> Greeting:
         said, (index, members) = super().greeting(peer), self._settled
@@ -312,7 +312,7 @@ class BelieveAnyLog(Raft):
 
 
 class TellOfTheLastDisk(Raft):
-    """A node says how far the last disk was that it has heard of at a place, whichever is there now."""
+    """Reports only the progress of the last incarnation seen at an address, whichever is there now."""
 
     def greeting(self, peer: str) -> Greeting:
         said = super().greeting(peer)
@@ -320,7 +320,7 @@ class TellOfTheLastDisk(Raft):
 
 
 class CountWhoeverLeft(Raft):
-    """The vote of a disk that the cluster does not know counts once its connection is gone."""
+    """Counts the vote of an unexpected incarnation once that peer has disconnected."""
 
     def _on_any_vote(self, peer: str, granted: bool) -> None:
         self._votes[peer] = granted
@@ -332,7 +332,7 @@ class CountWhoeverLeft(Raft):
 
 
 class GreetOnce(OwnDisk):
-    """Who was greeted by an empty disk is not told that it belongs to a cluster now."""
+    """A node that connected with an empty disk does not reconnect to announce its new cluster."""
 
     @property
     def label(self) -> tuple[int, str]:
@@ -340,7 +340,7 @@ class GreetOnce(OwnDisk):
 
 
 class FoundWhenEmpty(Raft):
-    """Release 0.1.0, in short: who finds its disk empty and hears of no cluster begins one."""
+    """Release 0.1.0, simplified: a node with an empty disk bootstraps a cluster if no peer has one."""
 
     def _lost_leader(self) -> None:
         if self.disk.is_new and not any(greeting.cluster for greeting in self._greetings.values()):
@@ -349,14 +349,14 @@ class FoundWhenEmpty(Raft):
 
 
 class FoundAlthoughClaimed(Raft):
-    """A cluster may begin on an empty disk that another one counts among its members."""
+    """Allows a bootstrap on an empty node that another cluster lists as a member."""
 
     def _check_unclaimed(self) -> None:
         return
 
 
 class KeepTheOldId(OwnDisk):
-    """A cluster that begins again is not told apart from the one before."""
+    """A forced new cluster keeps the id of the old one."""
 
     def enter(self, cluster: str) -> None:
         if not self.identity.cluster:
@@ -373,7 +373,7 @@ class LeadAtOnce(Raft):
 
 
 class TellOfTheThirdAtOnce(Raft):
-    """The second and the third voter hear that they vote before it is on the first one's disk."""
+    """The sole voter sends the promotion of two others before it has synced that entry."""
 
     @property
     def leaps(self) -> bool:
@@ -381,21 +381,21 @@ class TellOfTheThirdAtOnce(Raft):
 
 
 class LeaveOpen(Reader):
-    """A leader does not cancel what an earlier one left open."""
+    """A leader does not cancel the transaction that an earlier leader left open."""
 
     def _cancel(self) -> bool:
         return True
 
 
 class ReadAtOnce(Reader):
-    """A leader reads from the source before all that was ever committed is known to it."""
+    """A leader reads from the source before it knows everything that was committed."""
 
     def _may_begin(self) -> bool:
         return True
 
 
 class ReadOn(Reader):
-    """A reader goes on when its node has lost its leadership and leads again."""
+    """A reader continues when its node loses leadership and regains it."""
 
     def look(self) -> None:
         if self.node.alive and self.source.running and self.node.reigns.current is None:
@@ -406,35 +406,35 @@ class ReadOn(Reader):
 
 
 class BelieveTheIndex(Reign):
-    """Whatever is committed at the index of a proposal is taken for the proposal, also after the leadership."""
+    """Reports a proposal as committed once its index is, even after the leader term has ended."""
 
     def is_committed(self, index: int) -> bool:
         return self._reigns.commit_index >= index
 
 
 class AskToTakeOver(Raft):
-    """A node that the leader hands over to asks for pre-votes, which nobody grants while the leader is there."""
+    """The target of a leadership transfer starts with a pre-vote, which fails while the leader is alive."""
 
     def _on_timeout_now(self, peer: str) -> None:
         self._before_election()
 
 
 class SitOutWhenRemoved(Raft):
-    """A node that its latest configuration leaves out does not stand for election, committed or not (4.2.2)."""
+    """A node that its latest configuration omits does not campaign, even if that is uncommitted (4.2.2)."""
 
     def _may_stand(self) -> bool:
         return super()._may_stand() and self.configuration.is_voter(self.address)
 
 
 class ServeWhenInTouch(Fence):
-    """A node serves as soon as it hears of a majority, whatever it still lacks."""
+    """A node serves as soon as it has quorum contact, even if it has not caught up."""
 
     def look(self) -> None:
         self._level_at = max(self._level_at, self._consensus.contact)
 
 
 class CountFromNow(Fence):
-    """The time without a quorum counts from when a contact was noticed here."""
+    """The read lease starts when a quorum contact is noticed, not when it happened."""
 
     def look(self) -> None:
         before = self._level_at
@@ -444,7 +444,7 @@ class CountFromNow(Fence):
 
 
 class BelieveNewLeaders(Leadership):
-    """Who hears a leader is level with it, before it knows itself what is committed."""
+    """A follower counts as caught up with a new leader that does not know the commit index yet."""
 
     def _heartbeat(self, progress: Progress) -> None:
         known, self.noop_index = self.noop_index, 0
@@ -453,7 +453,7 @@ class BelieveNewLeaders(Leadership):
 
 
 class AloneInThePast(Raft):
-    """A node that copies the log from a time when it was the only voter takes itself for a majority."""
+    """A node that is copying the log from a time when it was the sole voter considers itself a majority."""
 
     @property
     def _is_alone(self) -> bool:
@@ -461,7 +461,7 @@ class AloneInThePast(Raft):
 
 
 class ServeWhatIsKnown(Raft):
-    """An only voter that was started serves before it has committed what it holds."""
+    """A restarted sole voter serves before it has committed its log."""
 
     def __init__(self, address: str, storage: Storage, settings: Settings, dice: random.Random, now: float) -> None:
         super().__init__(address, storage, settings, dice, now)
@@ -507,14 +507,14 @@ MUTATIONS: dict[str, Mutation] = {
     "vote-twice": Mutation(_raft(VoteTwice), 145, SAFETY),
     "vote-for-any-log": Mutation(_raft(VoteForAnyLog), 1, SAFETY),
     "commit-older-terms": Mutation(_leadership(CommitOlderTerms), "older-term", SAFETY),
-    "believe-old-answers": Mutation(_raft(BelieveOldAnswers), "old-answer", SAFETY),
-    "stand-at-once": Mutation(_raft(StandAtOnce), 2, ("disturbance",)),
-    "help-anybody": Mutation(_raft(HelpAnybody), 3, ("disturbance",)),
+    "count-old-responses": Mutation(_raft(BelieveOldAnswers), "old-answer", SAFETY),
+    "skip-pre-vote": Mutation(_raft(StandAtOnce), 2, ("disturbance",)),
+    "always-vote": Mutation(_raft(HelpAnybody), 3, ("disturbance",)),
     "lead-alone": Mutation(_leadership(LeadAlone), 0, ("stale leader",)),
-    "spare-the-full": Mutation(_leadership(SpareTheFull), "all-full", ("liveness",)),
+    "skip-low-space": Mutation(_leadership(SpareTheFull), "all-full", ("liveness",)),
     "next-goes-back": Mutation(_progress(NextGoesBack), 0, ("waste",)),
     "never-goes-back": Mutation(_progress(NeverGoesBack), 0, ("liveness",)),
-    "keep-what-was-received": Mutation(_progress(KeepWhatWasReceived), "forgotten-memory", ("liveness",)),
+    "keep-what-was-received": Mutation(_progress(KeepWhatWasReceived), "unsynced-lost", ("liveness",)),
     "trust-lost-disk": Mutation(_progress(TrustLostDisk), 9, (*SAFETY, "liveness", "late")),
     "no-snapshot": Mutation(_leadership(NoSnapshot), 1, ("liveness",)),
     "commit-with-heartbeat": Mutation(_leadership(CommitWithHeartbeat), 2, ("late",)),
@@ -525,32 +525,32 @@ MUTATIONS: dict[str, Mutation] = {
     "configure-when-committed": Mutation(_raft(ConfigureWhenCommitted), 1, SAFETY),
     "keep-truncated-configuration": Mutation(_raft(KeepTruncatedConfiguration), 30, SAFETY),
     "sync-covers-replaced": Mutation(_raft(SyncCoversReplaced), 133, SAFETY),
-    "nobody-forgets": Mutation(_disk(NobodyForgets), 7, SAFETY),
-    "take-any-disk": Mutation(_raft(TakeAnyDisk), "exchanged-disk", SAFETY),
-    "believe-restored-disks": Mutation(_disk(BelieveRestoredDisks), "restored-disk", SAFETY),
-    "vote-at-once": Mutation(_raft(VoteAtOnce), "told-too-late", SAFETY),
+    "no-reincarnate": Mutation(_disk(NobodyForgets), 7, SAFETY),
+    "any-disk-vote": Mutation(_raft(TakeAnyDisk), "exchanged-disk", SAFETY),
+    "ignore-rollback": Mutation(_disk(BelieveRestoredDisks), "restored-disk", SAFETY),
+    "vote-at-once": Mutation(_raft(VoteAtOnce), "late-report", SAFETY),
     "ignore-successors": Mutation(_disk(IgnoreSuccessors), "removed-majority", SAFETY),
-    "believe-in-length": Mutation(_raft(BelieveInLength), "second-history", ("liveness",)),
-    "believe-any-log": Mutation(_raft(BelieveAnyLog), "second-history", SAFETY),
-    "tell-of-the-last-disk": Mutation(_raft(TellOfTheLastDisk), "backup-of-the-disk-before", SAFETY),
-    "count-whoever-left": Mutation(_raft(CountWhoeverLeft), "vote-of-a-stranger", SAFETY),
-    "greet-once": Mutation(_disk(GreetOnce), "second-order", SAFETY),
-    "found-when-empty": Mutation(_raft(FoundWhenEmpty), 3, SAFETY),
-    "found-although-claimed": Mutation(_raft(FoundAlthoughClaimed), 6, SAFETY),
+    "diverge-by-index": Mutation(_raft(BelieveInLength), "diverged-log", ("liveness",)),
+    "retire-unknown": Mutation(_raft(BelieveAnyLog), "diverged-log", SAFETY),
+    "report-last-disk-only": Mutation(_raft(TellOfTheLastDisk), "backup-of-previous-disk", SAFETY),
+    "count-disconnected": Mutation(_raft(CountWhoeverLeft), "replaced-disk-vote", SAFETY),
+    "greet-once": Mutation(_disk(GreetOnce), "second-init", SAFETY),
+    "auto-bootstrap": Mutation(_raft(FoundWhenEmpty), 3, SAFETY),
+    "bootstrap-when-claimed": Mutation(_raft(FoundAlthoughClaimed), 6, SAFETY),
     "keep-the-old-id": Mutation(_disk(KeepTheOldId), "majority-lost", SAFETY),
-    "lead-at-once": Mutation(_raft(LeadAtOnce), "first-days", SAFETY),
-    "tell-of-the-third-at-once": Mutation(_raft(TellOfTheThirdAtOnce), "one-to-three", SAFETY),
+    "lead-at-once": Mutation(_raft(LeadAtOnce), "solo-disk", SAFETY),
+    "send-unsynced-promotion": Mutation(_raft(TellOfTheThirdAtOnce), "one-to-three", SAFETY),
     "leave-open": Mutation(Rules(reader_class=LeaveOpen), 3, SAFETY),
     "read-at-once": Mutation(Rules(reader_class=ReadAtOnce), 10, SAFETY),
     "read-on": Mutation(Rules(reader_class=ReadOn), 24, SAFETY),
-    "believe-the-index": Mutation(
+    "commit-by-index": Mutation(
         Rules(reigns_class=type("Believing", (Reigns,), {"reign_class": BelieveTheIndex})), 7, ("honest answers",)
     ),
-    "serve-when-in-touch": Mutation(Rules(fence_class=ServeWhenInTouch), 3, ("late, never wrong",)),
+    "serve-while-behind": Mutation(Rules(fence_class=ServeWhenInTouch), 3, ("late, never wrong",)),
     "count-from-now": Mutation(Rules(fence_class=CountFromNow), 40, ("late, never wrong",)),
-    "believe-new-leaders": Mutation(_leadership(BelieveNewLeaders), 47, ("late, never wrong",)),
-    "alone-in-the-past": Mutation(_raft(AloneInThePast), "copied-past", ("late, never wrong",)),
-    "serve-what-is-known": Mutation(_raft(ServeWhatIsKnown), 5, ("late, never wrong",)),
-    "ask-to-take-over": Mutation(_raft(AskToTakeOver), 0, ("liveness",)),
+    "trust-new-leaders": Mutation(_leadership(BelieveNewLeaders), 47, ("late, never wrong",)),
+    "stale-sole-voter": Mutation(_raft(AloneInThePast), "slow-copy", ("late, never wrong",)),
+    "serve-before-commit": Mutation(_raft(ServeWhatIsKnown), 5, ("late, never wrong",)),
+    "transfer-prevote": Mutation(_raft(AskToTakeOver), 0, ("liveness",)),
     "sit-out-when-removed": Mutation(_raft(SitOutWhenRemoved), "removed-leader", ("liveness",)),
 }

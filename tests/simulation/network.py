@@ -1,9 +1,7 @@
-"""Connections as TCP gives them: in order, slow for any time, lost as a whole, and noticed by each side at another
-moment.
+"""Simulated TCP connections: ordered, arbitrarily slow, and lost as a whole, which each side notices separately.
 
-Each direction of a connection has two lanes, since short messages may overtake those with entries. A direction that
-is *held* delivers nothing until it is let go, and then everything: what a partition does to a connection that
-outlives it.
+Each direction has two lanes, because short messages may overtake those with entries. A *held* direction delivers
+nothing until it is released, and then everything, like a connection that survives a partition.
 """
 
 from __future__ import annotations
@@ -17,16 +15,16 @@ from typing import TypeAlias
 from kingbus_node.raft.messages import Append, Buffer, Install, Message, decode, encode
 
 Deliver: TypeAlias = Callable[[str, str, Message], None]
-"""Called with receiver, sender and what arrived."""
+"""Called with the receiver, the sender and the message."""
 
 
 @dataclass(slots=True)
 class Profile:
-    """How a network behaves, in seconds.
+    """The timing of a network.
 
-    :param delay: the shortest and longest usual delay of a message
-    :param spike: how often a message takes ten times as long
-    :param bytes_per_second: what a lane carries
+    :param delay: the minimum and maximum normal delay of a message, in seconds
+    :param spike: the probability that a message takes ten times as long
+    :param bytes_per_second: the bandwidth of a lane
     """
 
     delay: tuple[float, float] = (0.0002, 0.004)
@@ -59,28 +57,28 @@ class Network:
     _lanes: dict[tuple[str, str, int, bool], _Lane] = field(default_factory=dict)
 
     def epoch(self, here: str, there: str) -> int | None:
-        """The connection that `here` believes to have to `there`."""
+        """Return the number of the connection to `there` that `here` considers open."""
         return self._views.get((here, there))
 
     def open(self, a: str, b: str) -> None:
-        """A new connection; what was under way on an older one will not arrive any more."""
+        """Open a new connection. Messages in flight on an older one are lost."""
         self._epoch += 1
         for pair in ((a, b), (b, a)):
             self._views[pair] = self._epoch
         self._lanes = {lane: state for lane, state in self._lanes.items() if {lane[0], lane[1]} != {a, b}}
 
     def close(self, here: str, there: str) -> None:
-        """`here` gives up its connection to `there`, who does not know yet."""
+        """Close the connection at `here`. The other side does not notice yet."""
         self._views.pop((here, there), None)
 
     def hold(self, source: str, target: str, until: float) -> None:
-        """Nothing arrives from `source` at `target` until then, or until ``release``."""
+        """Hold back messages from `source` to `target` until the given time, or until ``release``."""
         pair = (source, target)
         self._held[pair] = max(until, self._held.get(pair, 0.0))
         self.at(until, lambda: self._release(pair, until))
 
     def release(self, source: str, target: str) -> None:
-        """Ends ``hold``: what was held arrives now."""
+        """End a ``hold`` and deliver the held messages."""
         self._release((source, target), float("inf"))
 
     def _release(self, pair: tuple[str, str], now: float) -> None:
@@ -90,18 +88,16 @@ class Network:
                 arrive()
 
     def is_held(self, source: str, target: str) -> bool:
-        """Whether a new connection could not be made, or would be of no use, because of ``hold``."""
+        """Return whether this direction is held, so that a new connection would fail."""
         return (source, target) in self._held
 
     def heal(self) -> None:
-        """Nothing is held any more."""
+        """Release every held direction."""
         for pair in sorted(self._held):
             self.release(*pair)
 
     def send(self, source: str, target: str, message: Message, now: float, deliver: Deliver) -> None:
-        """Carries a message, as bytes, if `source` believes to be connected; `deliver` is called with what arrives,
-        if it does.
-        """
+        """Encode and send a message if `source` considers itself connected. Call `deliver` if it arrives."""
         epoch = self._views.get((source, target))
         if epoch is None:
             return

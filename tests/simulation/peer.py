@@ -1,11 +1,11 @@
-"""pysyncobj in the place of our own Raft core: ``python -m tests.simulation --core pysyncobj`` plays the same stories.
+"""Run the same stories on pysyncobj instead of the Kingbus Raft core: ``python -m tests.simulation --core pysyncobj``.
 
-It was the plan, and docs/decisions/0010 says why it is not what runs. Here is the evidence, to be looked at again when
-there is a new release. The real library runs as it is, in virtual time: only its clock and its sockets are ours. Its
-journals are real files. None of its writes is synced, so what it has written when the power goes is what the system
-happened to have written by itself: here nothing of the last 30 seconds.
+This is the evidence for docs/decisions/0010, which explains why Kingbus does not use that library. Run it again for
+each new release. The library is unmodified and runs in virtual time; only its clock and sockets are replaced. Its
+journals are real files. It never syncs, so a power failure keeps only what the kernel has written back: here, nothing
+from the last 30 seconds.
 
-What it has no word for (disks that come back, births by order) ends a story.
+A command that pysyncobj has no equivalent for (restored disks, explicit bootstrap) ends the story.
 """
 
 from __future__ import annotations
@@ -29,17 +29,17 @@ _TICK: Final = 0.02
 _MOMENT: Final = 1.0
 _NEVER: Final = 1e9
 _WRITTEN_BACK: Final = 30.0
-"""Seconds after which Linux writes changed pages to the disk by itself (``vm.dirty_expire_centisecs``)."""
+"""Seconds after which Linux writes back dirty pages (``vm.dirty_expire_centisecs``)."""
 
 
 def texts_in(entries: Iterable[tuple[bytes, int, int]]) -> list[str]:
-    """What was noted in these entries; the others are its own."""
+    """Return the texts in these entries, skipping the library's internal entries."""
     commands = (command for command, _, _ in entries if command[:1] == b"\0")
-    return [pickle.loads(command[1:])[1][0] for command in commands]  # noqa: S301 - what it has pickled here
+    return [pickle.loads(command[1:])[1][0] for command in commands]  # noqa: S301 - pickled by this process
 
 
 class Notes(SyncObj):  # type: ignore[misc]
-    """What a cluster agrees on: a list of texts."""
+    """The replicated state: a list of texts."""
 
     def __init__(self, *arguments: object, **options: object) -> None:
         self.notes: list[str] = []
@@ -47,20 +47,19 @@ class Notes(SyncObj):  # type: ignore[misc]
 
     @replicated  # type: ignore[untyped-decorator]
     def add(self, text: str) -> None:
-        """One more."""
         self.notes.append(text)
 
     def held(self) -> list[str]:
-        """All that is in its log, committed or not."""
+        """Return all texts in the log, committed or not."""
         return texts_in(self._SyncObj__raftLog[:])
 
     def stand(self) -> None:
-        """Its patience ends."""
+        """Make the election timeout expire."""
         self._SyncObj__raftElectionDeadline = 0
 
 
 class Wire(Transport):  # type: ignore[misc]
-    """The other nodes, as the stage lets them be reached."""
+    """A pysyncobj transport over the simulated network."""
 
     ready = True
 
@@ -69,16 +68,16 @@ class Wire(Transport):  # type: ignore[misc]
         self.stage, self.name = stage, name
 
     def send(self, node: Node, message: dict[str, Any]) -> bool:
-        """Arrives a moment later, or never."""
+        """Queue a message for the next tick."""
         self.stage.send(self.name, node.id, message)
         return True
 
     def destroy(self) -> None:
-        """Nobody else comes in."""
+        """Do nothing: there is no socket to close."""
 
 
 class PeerTheatre:
-    """Plays one story with pysyncobj."""
+    """The runner of one story on pysyncobj."""
 
     def __init__(self) -> None:
         self.now = 1000.0
@@ -91,14 +90,14 @@ class PeerTheatre:
         self._mail: list[tuple[str, str, dict[str, Any]]] = []
         self._committed: list[str] = []
         self._leaders: dict[int, str] = {}
-        self._wanted = ""  # who is to lead, as far as the story says
-        self._settled = False  # whether he does, or did
-        self._on_disk: dict[str, list[tuple[float, Path]]] = {}  # copies of each one's files, and of when
+        self._wanted = ""  # the node that the story expects to lead
+        self._settled = False  # whether that node has become leader
+        self._on_disk: dict[str, list[tuple[float, Path]]] = {}  # timestamped copies of each node's files
         self._told: dict[str, str] = {}
         self._said: list[str] = []
 
     def play(self, text: str) -> str:
-        """The story as it goes here, up to what has no word."""
+        """Return the transcript of a story, up to the first unsupported command."""
         clock, pysyncobj.syncobj.monotonicTime = pysyncobj.syncobj.monotonicTime, lambda: self.now
         level = logging.root.manager.disable
         logging.disable(logging.CRITICAL)
@@ -107,7 +106,7 @@ class PeerTheatre:
             for line, happens in orders(text):
                 written += ["", line] if happens else [line]
                 if happens and not self._do(line[1:].split()):
-                    written.append("  (pysyncobj has no word for that)")
+                    written.append("  (pysyncobj does not support this)")
                     break
                 written += [*self._said, *self._news()] if happens else []
                 self._said.clear()
@@ -179,7 +178,7 @@ class PeerTheatre:
             self._wires[other]._onNodeConnected(Node(name))
 
     def _copy(self, name: str) -> None:
-        """What the system may have written back by now."""
+        """Save a copy of the node's files, which a later power failure may revert to."""
         copies = self._on_disk.setdefault(name, [])
         target = self._folder / f"{name}-{len(copies)}"
         shutil.copytree(self._folder / name, target)
@@ -192,12 +191,12 @@ class PeerTheatre:
             self._wires[other]._onNodeDisconnected(Node(name))
 
     def _stand(self, name: str) -> None:
-        if 2 * self._reached(name) > len(self._names):  # else nobody expects it to lead
+        if 2 * self._reached(name) > len(self._names):  # otherwise it is not expected to win
             self._wanted, self._settled = name, False
         self._nodes[name].stand()
 
     def _reached(self, name: str) -> int:
-        """How many nodes it reaches, itself included."""
+        """Return how many nodes this one can reach, including itself."""
         return sum((name, other) not in self._cut for other in self._nodes)
 
     def _write(self, name: str, texts: Sequence[str]) -> None:
@@ -207,7 +206,6 @@ class PeerTheatre:
     # Time
 
     def send(self, sender: str, receiver: str, message: dict[str, Any]) -> None:
-        """See `Wire.send`."""
         if receiver in self._nodes:
             self._mail.append((sender, receiver, message))
 
@@ -218,7 +216,7 @@ class PeerTheatre:
             for name in list(self._nodes):
                 self._nodes[name].doTick(0)
             due = [one for one in self._mail if one[:2] not in self._cut]
-            self._mail = [one for one in self._mail if one[:2] in self._cut]  # it comes when the line is mended
+            self._mail = [one for one in self._mail if one[:2] in self._cut]  # delivered when the partition heals
             for sender, receiver, message in due:
                 self._hear(sender, receiver, message)
                 self._wires[receiver]._onMessageReceived(Node(sender), message)
@@ -240,7 +238,7 @@ class PeerTheatre:
                 return
         self._said.append(f"  {sender} to {receiver}: {text}")
 
-    # What must hold
+    # Invariants
 
     def _check(self) -> None:
         for name, node in self._nodes.items():
@@ -262,7 +260,7 @@ class PeerTheatre:
             self.violations.append(text)
 
     def _end(self) -> None:
-        """Everything is repaired, and somebody leads: all that was ever committed must be there."""
+        """End all faults, elect a leader, and check that it has everything that was ever committed."""
         self._cut.clear()
         for name in self._names:
             if name not in self._nodes:

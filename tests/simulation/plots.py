@@ -1,6 +1,6 @@
-"""Directed stories: rare chains of events that a rule exists for, played out step by step.
+"""Scripted cases: the rare sequences of events that particular rules exist for.
 
-Each plays with the real code without a violation, and with its rule switched off (``mutations``) with one.
+Each case passes with the real code, and causes a violation when its rule is switched off (see ``mutations``).
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ from .world import DiskProfile, Node, Rules, World
 
 
 class Stage(World):
-    """A world whose director decides who leads and who hears whom: nobody's patience ends by itself.
+    """A world in which the script controls elections and connectivity. No election timeout fires by itself.
 
-    :param born: the first machine is a cluster of its own, the others are empty
-    :param empty: nothing has happened yet
+    :param born: bootstrap a one-node cluster on the first machine, and leave the others empty
+    :param empty: skip the bootstrap, the first election and the first write
     """
 
     def __init__(self, size: int, rules: Rules, *, born: bool = False, empty: bool = False) -> None:
@@ -45,22 +45,20 @@ class Stage(World):
         self.settle()
 
     def hush(self, source: str, *targets: str) -> None:
-        """Nothing arrives from `source` at `targets`, and nobody notices."""
+        """Hold back all messages from `source` to `targets`, without breaking the connections."""
         for target in targets:
             self.network.hold(source, target, self.now + 1000)
 
     def elect(self, address: str) -> Node:
-        """Makes `address` the leader, with the votes of those whom it can reach."""
+        """Make `address` the leader, with the votes of the nodes that it can reach."""
         if not self.urge(address):
-            raise RuntimeError(
-                f"the director could not make {address} the leader: {self.describe(self.nodes[address])}"
-            )
+            raise RuntimeError(f"{address} did not win the election: {self.describe(self.nodes[address])}")
         return self.nodes[address]
 
     def urge(self, address: str) -> bool:
-        """Has `address` stand for election; says whether it leads then."""
+        """Make `address` campaign, and return whether it won."""
         node = self.nodes[address]
-        for _ in range(3):  # the first attempt may only tell it the term
+        for _ in range(3):  # the first attempt may only update its term
             for other in self.nodes.values():
                 other.raft._leader_contact = float("-inf")
             node.raft._election_deadline = self.clock(node)
@@ -70,7 +68,7 @@ class Stage(World):
         return False
 
     def change_disk(self, address: str, image: Image | None = None) -> Image:
-        """The node dies, and starts with another disk, or an empty one; returns the one that it had."""
+        """Restart the node with `image` or an empty disk, and return its previous disk."""
         if address in self.nodes:
             self.kill(address, power=True)
         gone = self.losses.take(address)
@@ -80,7 +78,7 @@ class Stage(World):
         return gone
 
     def take_in(self, *addresses: str) -> None:
-        """Makes members of machines, and lets them catch up."""
+        """Add machines as members, and wait until they have caught up."""
         for address in addresses:
             leader = self.leader()
             assert leader is not None
@@ -89,7 +87,7 @@ class Stage(World):
         self.settle()
 
     def end(self) -> None:
-        """From here on everything goes its way, and must end well."""
+        """End all faults, restore normal timeouts, and require the cluster to converge."""
         self.settings.election_timeout, self.settings.heartbeats = 1.0, 8
         self.network.heal()
         for address in sorted(self.disks):
@@ -117,7 +115,7 @@ def older_term(rules: Rules) -> None:
     stage.propose(fifth, 60)
     stage.run(0.02)
     stage.kill(n5, power=False)
-    stage.run(0.02)  # the others notice, and nobody stands for election yet
+    stage.run(0.02)  # the others notice, but do not campaign yet
     stage.network.heal()
     stage.start(n1)
     stage.run(0.3)
@@ -127,7 +125,7 @@ def older_term(rules: Rules) -> None:
     stage.hush(n1, n3)
     stage.run_until(lambda: first.raft.commit_index >= index, 0.2)
     stage.kill(n1, power=False)
-    stage.run(0.02)  # the others notice, and nobody stands for election yet
+    stage.run(0.02)  # the others notice, but do not campaign yet
     stage.network.heal()
     stage.start(n5)
     stage.run(0.3)
@@ -136,7 +134,7 @@ def older_term(rules: Rules) -> None:
 
 
 def old_answer(rules: Rules) -> None:
-    """An acknowledgement is under way while its leader is deposed, loses what was acknowledged, and leads again."""
+    """An acknowledgement is in flight while its leader is deposed, loses the acknowledged entries, and leads again."""
     stage = Stage(5, rules)
     n1, n2, n3, n4, n5 = sorted(stage.nodes)
     first = stage.nodes[n1]
@@ -164,7 +162,7 @@ def old_answer(rules: Rules) -> None:
 
 
 def two_changes(rules: Rules) -> None:
-    """Two leaders in turn each move one voter, and their majorities do not meet."""
+    """Two successive leaders each remove one voter, and their majorities do not overlap."""
     stage = Stage(4, rules)
     n1, n2, n3, n4 = sorted(stage.nodes)
     first = stage.nodes[n1]
@@ -176,7 +174,7 @@ def two_changes(rules: Rules) -> None:
     stage.remove(second, n1)
     stage.run(0.1)
     stage.kill(n2, power=False)
-    stage.run(0.02)  # the others notice, and nobody stands for election yet
+    stage.run(0.02)  # the others notice, but do not campaign yet
     stage.network.heal()
     stage.run(0.05)
     stage.elect(n1)
@@ -184,7 +182,7 @@ def two_changes(rules: Rules) -> None:
 
 
 def changes_at_once(rules: Rules) -> None:
-    """A leader that cannot reach its followers takes in two new voters, and has a majority with them."""
+    """A leader that cannot reach its followers adds two new voters, and has a majority with them."""
     stage = Stage(3, rules)
     n1, n2, n3 = sorted(stage.nodes)
     new = ["n4:1", "n5:1"]
@@ -207,7 +205,7 @@ def _take_in(stage: Stage, leader: Node, member: Member) -> int:
 
 
 def forgotten_memory(rules: Rules) -> None:
-    """A follower tells of entries that it holds in memory, loses power, and is back before anybody notices."""
+    """A follower reports unsynced entries, loses power, and is back before the leader notices."""
     stage = Stage(3, rules)
     n1, n2, _ = sorted(stage.nodes)
     first = stage.nodes[n1]
@@ -224,8 +222,8 @@ def forgotten_memory(rules: Rules) -> None:
 
 
 def removed_leader(rules: Rules) -> None:
-    """A leader of two is removed, and killed when only its own log says so: nobody else can be elected, for that log
-    is the longer one.
+    """The leader of two nodes is removed, and killed while only its own log has that entry. The other node cannot be
+    elected, because its log is shorter.
     """
     stage = Stage(2, rules)
     n1, n2 = sorted(stage.nodes)
@@ -240,7 +238,7 @@ def removed_leader(rules: Rules) -> None:
 
 
 def restored_disk(rules: Rules) -> None:
-    """An entry is on two of three disks, one of which is restored from a snapshot that does not hold it."""
+    """An entry is on two of three disks, and one of them is restored from a backup that lacks it."""
     stage = Stage(3, rules)
     n1, n2, n3 = sorted(stage.nodes)
     snapshot = stage.disks[n3].image()
@@ -255,7 +253,7 @@ def restored_disk(rules: Rules) -> None:
 
 
 def told_too_late(rules: Rules) -> None:
-    """As before, but the first node lives, is a moment late, and the second one stands for election before."""
+    """Like ``restored_disk``, but the first node stays up, and the second campaigns before the rollback is reported."""
     stage = Stage(3, rules)
     n1, n2, n3 = sorted(stage.nodes)
     snapshot = stage.disks[n3].image()
@@ -275,8 +273,8 @@ def told_too_late(rules: Rules) -> None:
 
 
 def exchanged_disk(rules: Rules) -> None:
-    """As before, but what comes back is the disk that the present one has taken the place of, and nobody remembers, nor
-    knows what is committed.
+    """Like ``restored_disk``, but an earlier, replaced disk returns. No running node remembers it or knows the commit
+    index.
     """
     stage = Stage(3, rules)
     n1, n2, n3 = sorted(stage.nodes)
@@ -296,7 +294,7 @@ def exchanged_disk(rules: Rules) -> None:
 
 
 def without_the_first(rules: Rules) -> tuple[Stage, Image]:
-    """A cluster that has grown from one to three, and lost the first; with the disk that it had when it was alone."""
+    """Grow a cluster from one node to three and kill the first. Also return its disk from when it was alone."""
     stage = Stage(3, rules, born=True)
     n1, n2, n3 = sorted(stage.nodes)
     snapshot = stage.disks[n1].image()
@@ -307,7 +305,7 @@ def without_the_first(rules: Rules) -> tuple[Stage, Image]:
 
 
 def first_days(rules: Rules) -> None:
-    """A node has the disk again that it had when it was alone, and two others have the log."""
+    """A node gets back its disk from when it was the sole voter, while two other nodes have the log."""
     stage, snapshot = without_the_first(rules)
     n1, n2, _ = sorted(stage.disks)
     stage.propose(stage.elect(n2), 10)
@@ -317,7 +315,7 @@ def first_days(rules: Rules) -> None:
 
 
 def first_disk(rules: Rules) -> None:
-    """As before, but another disk has taken its place long ago, and nobody remembers the first one."""
+    """Like ``first_days``, but that disk was replaced long ago, and no running node remembers it."""
     stage, snapshot = without_the_first(rules)
     n1, n2, n3 = sorted(stage.disks)
     stage.elect(n2)
@@ -335,7 +333,7 @@ def first_disk(rules: Rules) -> None:
 
 
 def removed_majority(rules: Rules) -> None:
-    """Two of three are removed, and come back with the disks that they had before. The third was started since."""
+    """Two of three nodes are removed, and return with their earlier disks. The third has restarted since."""
     stage = Stage(3, rules)
     n1, n2, n3 = sorted(stage.nodes)
     copies = {address: stage.disks[address].image() for address in (n2, n3)}
@@ -362,8 +360,8 @@ def removed_majority(rules: Rules) -> None:
 
 
 def second_history(rules: Rules) -> None:
-    """A node has the disk again that it had when it was alone, and cannot reach the others, who go on. It writes a
-    history of its own, takes in another node, and then meets them.
+    """A node gets back its disk from when it was the sole voter, and cannot reach the others, which continue. It writes
+    a diverged history, adds another node, and then reconnects to them.
     """
     stage, snapshot = without_the_first(rules)
     n1, n2, n3 = sorted(stage.disks)
@@ -393,8 +391,8 @@ def second_history(rules: Rules) -> None:
 
 
 def backup_of_the_disk_before(rules: Rules) -> None:
-    """An entry is on two of three disks. One of them dies, and an empty one takes its place; then somebody finds a copy
-    of the first one that does not hold the entry. The other node remembers both disks.
+    """An entry is on two of three disks. One is replaced by an empty disk, and later by its own backup, which lacks the
+    entry. The other node remembers both incarnations.
     """
     stage = Stage(3, rules)
     n1, n2, n3 = sorted(stage.nodes)
@@ -416,7 +414,7 @@ def backup_of_the_disk_before(rules: Rules) -> None:
 
 
 def all_full(rules: Rules) -> None:
-    """All disks have little room left, and those of the followers none, when the last entries come."""
+    """All disks are low on space, and those of the followers are full when the last entries arrive."""
     stage = Stage(3, rules)
     leader, *followers = sorted(stage.nodes)
     for disk in stage.disks.values():
@@ -432,7 +430,7 @@ def all_full(rules: Rules) -> None:
 
 
 def vote_of_a_stranger(rules: Rules) -> None:
-    """As in ``exchanged_disk``, but the one who comes back is gone again before others answer."""
+    """Like ``exchanged_disk``, but the node with the old disk disconnects before the others respond."""
     stage = Stage(3, rules)
     n1, n2, n3 = sorted(stage.nodes)
     first = stage.change_disk(n3)
@@ -449,7 +447,7 @@ def vote_of_a_stranger(rules: Rules) -> None:
     stage.urge(n2)
     second = stage.nodes[n2].raft
     stage.network.heal()
-    for _ in range(2):  # asked whether they would vote, and for their votes
+    for _ in range(2):  # the pre-vote, then the vote
         term = second.term
         stage.kill(n3, power=False)
         stage.run(0.1)
@@ -463,7 +461,7 @@ def vote_of_a_stranger(rules: Rules) -> None:
 
 
 def one_to_three(rules: Rules) -> None:
-    """The only voter makes voters of two others, and loses power before that is on its disk."""
+    """The sole voter promotes two other nodes, and loses power before it has synced that entry."""
     stage = Stage(3, rules, born=True)
     n1, n2, n3 = sorted(stage.nodes)
     first = stage.nodes[n1]
@@ -489,7 +487,7 @@ def one_to_three(rules: Rules) -> None:
 
 
 def copied_past(rules: Rules) -> None:
-    """The first node of a cluster has lost its disk, and copies the log slowly, from the time when it was alone."""
+    """The first node of a cluster loses its disk, and slowly copies the log from the time when it was alone."""
     world = World(
         "copied past",
         3,
@@ -518,7 +516,7 @@ def copied_past(rules: Rules) -> None:
 
 
 def second_order(rules: Rules) -> None:
-    """A cluster is born on one of three machines that know of one another, and then a second one is ordered."""
+    """A cluster is bootstrapped on one of three connected machines, and then a second bootstrap is requested."""
     stage = Stage(3, rules, born=True)
     _, n2, n3 = sorted(stage.nodes)
     stage.run(1)
@@ -529,7 +527,7 @@ def second_order(rules: Rules) -> None:
 
 
 def majority_lost(rules: Rules) -> None:
-    """Two of three disks are gone, the last one begins again, and then an old one is found after all."""
+    """Two of three disks are lost, the survivor forces a new cluster, and then one of the old disks returns."""
     stage = Stage(3, rules)
     n1, n2, n3 = sorted(stage.nodes)
     stage.hush(n1, n3)
@@ -545,7 +543,7 @@ def majority_lost(rules: Rules) -> None:
     stage.start(n2)
     stage.join(stage.nodes[n3], n2)
     stage.run(1)
-    assert not stage.nodes[n2].raft.peers, "a disk of the old cluster speaks with the new one"
+    assert not stage.nodes[n2].raft.peers, "a node of the old cluster is connected to the new one"
     stage.change_disk(n1)
     stage.change_disk(n2)
     stage.take_in(n1)
@@ -557,20 +555,20 @@ PLOTS: dict[str, Callable[[Rules], None]] = {
     "old-answer": old_answer,
     "two-changes": two_changes,
     "changes-at-once": changes_at_once,
-    "forgotten-memory": forgotten_memory,
+    "unsynced-lost": forgotten_memory,
     "removed-leader": removed_leader,
     "restored-disk": restored_disk,
-    "told-too-late": told_too_late,
+    "late-report": told_too_late,
     "exchanged-disk": exchanged_disk,
-    "first-days": first_days,
+    "solo-disk": first_days,
     "first-disk": first_disk,
     "removed-majority": removed_majority,
-    "second-history": second_history,
-    "backup-of-the-disk-before": backup_of_the_disk_before,
+    "diverged-log": second_history,
+    "backup-of-previous-disk": backup_of_the_disk_before,
     "all-full": all_full,
-    "vote-of-a-stranger": vote_of_a_stranger,
+    "replaced-disk-vote": vote_of_a_stranger,
     "one-to-three": one_to_three,
-    "copied-past": copied_past,
-    "second-order": second_order,
+    "slow-copy": copied_past,
+    "second-init": second_order,
     "majority-lost": majority_lost,
 }

@@ -1,9 +1,9 @@
-"""A source whose connections are cut inside transactions, and the reader that each leader has of it.
+"""A simulated source whose connections break inside transactions, and the reader that each leader runs for it.
 
-The source has an endless row of transactions, each of one or more parts, which are an entry each. The reader does in
-short what `kingbus_node.ingest.manager` does, by the real `Reign`: it begins when that begins its work, cancels what an
-earlier one left open, goes on behind the last whole transaction of the committed log, and ends with its reign. What
-comes of it is checked by the ledger: whole transactions, each once, in the source's order.
+The source has an endless sequence of transactions. Each has one or more parts, and each part is one entry. The reader
+is a reduced `kingbus_node.ingest.manager` on the real `Reign`. It starts when the leader term is ready, cancels what an
+earlier leader left open, resumes after the last complete committed transaction, and ends with the term. The ledger
+checks the result: complete transactions, each once, in the source's order.
 """
 
 from __future__ import annotations
@@ -20,27 +20,27 @@ _LOOK_AGAIN = 0.01
 
 
 def part(number: int, at: int, parts: int, written: int) -> bytes:
-    """The entry of part `at` (from 1 on) of a transaction; `written` makes it unlike any other entry."""
+    """Return the entry for part `at` (from 1) of a transaction. `written` makes the entry unique."""
     return b"t %d %d %d %d" % (number, at, parts, written)
 
 
 def cancel(written: int) -> bytes:
-    """The entry that says: what is open will never be finished."""
+    """Return the entry that cancels the open transaction."""
     return b"c %d" % written
 
 
 class Transactions:
-    """What the committed entries add up to.
+    """The source transactions in the committed entries.
 
-    :ivar done: the last whole transaction
-    :ivar open: how many parts of the next one are there
+    :ivar done: the last complete transaction
+    :ivar open: how many parts of the next one are committed
     """
 
     def __init__(self) -> None:
         self.done = self.open = self.cancelled = 0
 
     def add(self, data: bytes) -> str | None:
-        """Takes what was committed next; says what is wrong with it."""
+        """Apply the next committed entry, and return the violation that it causes, if any."""
         kind, *numbers = data.split(b" ")
         if kind == b"c":
             if not self.open:
@@ -60,9 +60,9 @@ class Transactions:
 
 
 class Source:
-    """The source, and how often its connections are cut.
+    """The simulated source.
 
-    :param pace: seconds between two parts, on average
+    :param pace: the mean time between two parts, in seconds
     """
 
     def __init__(self, world: World, pace: float) -> None:
@@ -73,21 +73,21 @@ class Source:
         self._written = 0
 
     def parts(self, number: int) -> int:
-        """How many a transaction has: the same whoever reads it."""
+        """Return the number of parts of a transaction, which is the same for every reader."""
         return random.Random(f"source {self.world.seed} {number}").choice([1, 1, 2, 5])
 
     def read(self, leader: Node) -> None:
-        """A new leader: it gets a reader of its own."""
+        """Start a reader for a new leader."""
         self.world.rules.reader_class(self, leader, leader.reigns.reign()).look()
 
     def written(self) -> int:
-        """A number that no other entry has."""
+        """Return a number that no other entry has."""
         self._written += 1
         return self._written
 
 
 class Reader:
-    """Of one reign. The rules of `kingbus_node.ingest.manager` are methods, so that a mutation can break one."""
+    """The reader of one leader term. Each rule of `kingbus_node.ingest.manager` is a method, for mutations."""
 
     def __init__(self, source: Source, node: Node, reign: Reign) -> None:
         self.source = source
@@ -96,7 +96,7 @@ class Reader:
         self._next: tuple[int, int] | None = None  # a transaction, and the part that comes next
 
     def look(self) -> None:
-        """Does what there is to do, and comes back."""
+        """Take one step if possible, and schedule the next."""
         if not self.source.running or not self.node.alive or self._over():
             return
         pause = _LOOK_AGAIN
@@ -106,11 +106,11 @@ class Reader:
         self.source.world.after(pause, self.look)
 
     def _over(self) -> bool:
-        """Rule 2: a reign that is lost is over, also when this node leads again."""
+        """Rule 2: stop when the leader term ends, even if this node leads again."""
         return self.reign.over
 
     def _may_begin(self) -> bool:
-        """Rule 1: a reign begins its work when all that was ever committed is known here."""
+        """Rule 1: start only when this node knows everything that was ever committed."""
         return self.node.work is self.reign
 
     def _step(self) -> None:
@@ -130,7 +130,7 @@ class Reader:
             self._next = (number, at + 1) if at < parts else (number + 1, 1)
 
     def _cancel(self) -> bool:
-        """Rule 1: what was left open is cancelled before anything else."""
+        """Rule 1: cancel an open transaction before writing anything else."""
         return self._write(cancel(self.source.written()))
 
     def _write(self, data: bytes) -> bool:

@@ -1,10 +1,9 @@
-"""One seed: a cluster, trouble of every kind, repair, and the drills after it.
+"""The run of one seed: a cluster, random faults, recovery, and then drills.
 
-Half of the clusters are there already; the others are born on one of several empty machines, and grow while trouble
-is on. Trouble is drawn from the seed: how many nodes, how slow network and disks are, and which faults come when.
-After the repair the cluster must become one again, and then show in a few drills what safety alone does not ask for:
-that a node that was away does not depose the leader, that a leader without a majority steps down, that followers
-learn of commits at once and that nothing is sent twice.
+Half of the clusters exist from the start. The others are bootstrapped on one of several empty machines, and grow during
+the faults. The seed decides the number of nodes, the speed of network and disks, and the fault schedule. After the
+faults the cluster must converge. The drills then check what safety does not cover: a returning node does not depose the
+leader, a leader without a majority steps down, followers learn of commits immediately, and nothing is sent twice.
 """
 
 from __future__ import annotations
@@ -28,10 +27,7 @@ MAX_NODES = 7
 
 
 class Story:
-    """What happens in one seed.
-
-    :raises ViolationError: from ``run``, when a promise is broken
-    """
+    """The simulation of one seed. ``run`` raises `ViolationError` if an invariant is violated."""
 
     def __init__(self, seed: int, rules: Rules | None = None, trace: Callable[[str], None] | None = None) -> None:
         self.seed = seed
@@ -74,7 +70,7 @@ class Story:
         self.source = Source(self.world, pace=0.05) if seed % 7 in (3, 5) else None
 
     def run(self) -> None:
-        """Trouble, repair, drills."""
+        """Inject faults, recover, and run the drills."""
         world = self.world
         world.note(f"seed {self.seed}: {len(world.nodes)} nodes")
         try:
@@ -97,7 +93,7 @@ class Story:
                 raise ViolationError(f"restored disk: {world.losses.unnoticed} does not notice that its disk went back")
             world.heal()
             world.settle()
-            world.run(5)  # until connections that are dead without knowing it have broken too
+            world.run(5)  # until half-open connections have timed out too
             world.settle()
             if self.seed % 10 > 7:
                 self._return_to_first_days()
@@ -107,20 +103,20 @@ class Story:
         except Exception as error:
             raise ViolationError(f"crash: {type(error).__name__}: {error}") from error
 
-    # Birth
+    # Bootstrap
 
     def _begin(self) -> None:
-        """An order to one machine, of which others may be started later; and somebody who adds them."""
+        """Bootstrap a cluster on one machine, and start adding the others."""
         first = self.dice.choice(sorted(self.world.disks))
         awaited = self.dice.choice([1, self._machines])
         self.world.run(self.dice.choice([0, 0.1, 3]))
-        self.world.note(f"a cluster is born on {first}, {awaited} voters are awaited")
+        self.world.note(f"a cluster is bootstrapped on {first}, expecting {awaited} voters")
         self.world.begin_cluster(first, awaited)
         self._first = first, self.world.disks[first].image()
         self._grow()
 
     def _grow(self) -> None:
-        """As the operator does: one after the other, until there are as many members as wanted."""
+        """Add members one at a time up to the wanted number, as the operator does."""
         leader = self.world.leader()
         if leader is not None and len(leader.raft.configuration.members) < self._wanted:
             outside = sorted(self.world.disks.keys() - {m.address for m in leader.raft.configuration.members})
@@ -128,7 +124,7 @@ class Story:
         if self._wanted:
             self.world.after(self.dice.expovariate(2), self._grow)
 
-    # Load and trouble
+    # Load and faults
 
     def _write(self) -> None:
         if not self.load:
@@ -141,7 +137,7 @@ class Story:
         self.world.after(self.dice.expovariate(self.load), self._write)
 
     def _choose_faults(self) -> list[Callable[[], None]]:
-        """Every seed has its own mixture, so that some faults are rare in some and alone in others."""
+        """Pick a random subset of the faults, so that each is absent in some seeds and dominant in others."""
         faults = [
             self._drop,
             self._one_way,
@@ -179,7 +175,7 @@ class Story:
         self._hunt(leader)
 
     def _hunt(self, leader: Node) -> None:
-        """In some seeds, new leaders are struck while they take over: that is when Raft is at its most delicate."""
+        """In some seeds, inject a fault into each new leader as it takes over, when Raft is most fragile."""
         if self._hunted and self.dice.random() < 0.7:
             self.world.after(
                 self.dice.expovariate(1 / self.dice.choice([0.002, 0.02, 0.2])), lambda: self._strike(leader.address)
@@ -198,7 +194,7 @@ class Story:
             self.world.pause(address, seconds)
         else:
             hit = [o for o in others if self.dice.random() < 0.7]
-            self.world.note(f"the new leader {address} is struck ({blow}) towards {', '.join(hit)} for {seconds} s")
+            self.world.note(f"the new leader {address} is cut off ({blow}) from {', '.join(hit)} for {seconds} s")
             for other in hit:
                 if blow in ("mute", "isolate"):
                     self.world.cut(address, other, seconds)
@@ -280,7 +276,7 @@ class Story:
             self.world.pause(address, seconds)
 
     def _jump(self) -> None:
-        """One clock, or all of them: a host whose guests all slept."""
+        """Advance one clock, or all of them, as when a host suspends all its guests."""
         address = self._some()
         if address is None:
             return
@@ -293,7 +289,7 @@ class Story:
     def _transfer(self) -> None:
         if leader := self.world.leader():
             target = self.dice.choice([None, *leader.raft.configuration.voters])
-            self.world.note(f"{leader.address} is asked to hand over to {target or 'the best'}")
+            self.world.note(f"{leader.address} is asked to transfer leadership to {target or 'any voter'}")
             raft = leader.raft
             self.world.act(leader, lambda: raft.transfer(target, self.world.clock(leader)))
 
@@ -312,7 +308,7 @@ class Story:
         else:
             return
         role = self.dice.choice([MemberRole.JOINING, MemberRole.JOINING, MemberRole.LEARNER])
-        self.world.note(f"{leader.address} is asked to take in {address} as {role.name}")
+        self.world.note(f"{leader.address} is asked to add {address} as {role.name}")
         self.world.join(leader, address, role)
 
     def _remove(self) -> None:
@@ -338,7 +334,7 @@ class Story:
             seconds = self.dice.choice([0.2, 2, 5])
             self.world.note(f"the disk of {address} is full for {seconds} s")
             node.disk.low = True
-            if seconds < 5:  # else there is room for short entries
+            if seconds < 5:  # otherwise short entries still fit
                 node.disk.full = True
                 node.raft.suspend("the disk is full", self.world.clock(node))
             self.world.after(seconds, lambda: self._room_again(node))
@@ -350,7 +346,7 @@ class Story:
     # Disks
 
     def _lose_disk(self) -> None:
-        """A disk is gone, and an empty one in its place. The old one may come back later."""
+        """Replace a disk with an empty one. The old disk may return later."""
         victim = self.dice.choice(sorted(self.world.disks))
         losses = self.world.losses
         if losses.are_bearable(victim) and losses.may_stop(victim):
@@ -365,13 +361,13 @@ class Story:
             self._images.append((address, self.world.disks[address].image()))
 
     def _restore_disk(self) -> None:
-        """An earlier disk of a node, or an earlier state of its disk, takes the place of the present one."""
+        """Replace a node's disk with one of its earlier disks or backups."""
         losses = self.world.losses
         if not self._images:
             return
         address, image = self.dice.choice(self._images)
         if losses.are_bearable(address) and losses.may_restore(address, image):
-            self.world.note(f"{address} has the disk again that ended with entry {image.last_index}")
+            self.world.note(f"the disk of {address} is restored to entry {image.last_index}")
             self._take_disk(address)
             losses.put(address, image)
             self._restart_soon(address)
@@ -386,8 +382,8 @@ class Story:
                 self._restart_soon(address)
 
     def _return_to_first_days(self) -> None:
-        """The first node has the disk again that it had when it was alone, and reaches nobody for a while. So it writes
-        a second history, and then meets the others, in any order.
+        """Give the first node back its disk from when it was alone, and isolate it for a while. It writes a diverged
+        history, and then reconnects to the others in random order.
         """
         losses = self.world.losses
         if self._first is None or not losses.may_return_to_first_days(*self._first):
@@ -409,7 +405,7 @@ class Story:
         self.world.settle()
 
     def _write_beside(self, address: str) -> None:
-        """What goes on at a leader of the second history: data, and changes of who is a member."""
+        """Write data and membership changes at the leader of the diverged history."""
         if not self.world.disks[address].beside:
             return
         node = self.world.nodes.get(address)
@@ -432,13 +428,13 @@ class Story:
         self.world.after(self.dice.choice([0.01, 0.1, 2]), lambda: self._restart(address))
 
     def _found(self) -> None:
-        """Somebody orders another birth, on a disk that is in use, or where a member has connected to it."""
+        """Request a second bootstrap, on a node that is in a cluster or that a member is connected to."""
         if (address := self._some()) and (node := self.world.nodes.get(address)) is not None:
             members = [peer for peer in node.peers if self.world.disks[peer].identity().cluster]
             network = self.world.network
             claimed = any(network.epoch(address, peer) == network.epoch(peer, address) for peer in members)
             if claimed or node.disk.identity().cluster:
-                self.world.note(f"{address} is told to begin another cluster")
+                self.world.note(f"{address} is asked to bootstrap another cluster")
                 self.world.begin_cluster(address)
 
     # Drills
@@ -459,7 +455,7 @@ class Story:
         self.world.disk_profile = DiskProfile(usual=0.0005, slow=0)
 
     def _drill_commit(self) -> None:
-        """Promise: followers learn of a commit at once, and no entry is sent twice when nothing goes wrong."""
+        """Check that followers learn of a commit immediately, and that no entry is sent twice without a fault."""
         world = self.world
         leader = world.leader()
         assert leader is not None
@@ -485,7 +481,7 @@ class Story:
             )
 
     def _drill_return(self, voters: list[str]) -> None:
-        """Promise: a node that was cut off does not depose a healthy leader when it returns."""
+        """Check that a node that was cut off does not depose a healthy leader when it returns."""
         world, leader = self.world, self.world.leader()
         assert leader is not None
         term = leader.raft.term
@@ -504,9 +500,7 @@ class Story:
         world.settle()
 
     def _drill_lonely_leader(self, voters: list[str]) -> None:
-        """Promise: a leader without a majority steps down within about one election timeout, and the others elect
-        one.
-        """
+        """Check that an isolated leader steps down within about one election timeout, and is replaced."""
         world, leader = self.world, self.world.leader()
         assert leader is not None
         world.note(f"drill: the leader {leader.address} is cut off")
@@ -524,7 +518,7 @@ class Story:
         world.run(6)
 
     def _drill_transfer(self) -> None:
-        """Promise: a planned transfer takes a few messages, not an election timeout."""
+        """Check that a leadership transfer takes a few messages, not an election timeout."""
         world, leader = self.world, self.world.leader()
         assert leader is not None
         target = self.dice.choice([v for v in leader.raft.configuration.voters if v != leader.address])

@@ -1,4 +1,4 @@
-"""Every order of events within small bounds: a slice of `make explore`, and that it notices what it is there for."""
+"""A small part of `make explore`, and proof that the search detects violations."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ from .mutations import MUTATIONS
         ("three, and one loses power", Bounds(elections=1, power_failures=1)),
     ],
 )
-def test_no_promise_is_broken_in_any_order(name: str, bounds: Bounds) -> None:
+def test_no_order_of_events_violates_an_invariant(name: str, bounds: Bounds) -> None:
     found = replace(SCENARIOS[name], bounds=bounds).search()
     assert found.violation is None, "\n".join(found.path)
     assert found.complete
     assert found.states > 1000
 
 
-def test_no_promise_is_broken_in_the_first_orders_after_a_lost_disk() -> None:
-    """All of them take minutes: `make explore`."""
+def test_partial_search_after_disk_loss_finds_no_violation() -> None:
+    """The complete search takes minutes: see `make explore`."""
     found = SCENARIOS["three, and one loses its disk"].search(seconds=20)
     assert found.violation is None, "\n".join(found.path)
     assert found.states > 1000
@@ -35,12 +35,12 @@ def test_no_promise_is_broken_in_the_first_orders_after_a_lost_disk() -> None:
 @pytest.mark.parametrize(
     ("rule", "scenario", "elections"),
     [
-        ("nobody-forgets", "three, and one loses its disk", 1),
-        ("tell-of-the-third-at-once", "growth from one to three, and the first one loses power", 2),
+        ("no-reincarnate", "three, and one loses its disk", 1),
+        ("send-unsynced-promotion", "growth from one to three, and the first one loses power", 2),
     ],
 )
-def test_a_promise_is_broken_without(rule: str, scenario: str, elections: int) -> None:
-    """What is broken shows long before all orders with that many elections would have been visited."""
+def test_search_detects_mutation(rule: str, scenario: str, elections: int) -> None:
+    """The violation appears long before the search would complete with that many elections."""
     story = SCENARIOS[scenario]
     bounds = story.bounds._replace(elections=elections)
     found = replace(story, bounds=bounds, raft_class=MUTATIONS[rule].rules.raft_class).search(seconds=200)

@@ -1,4 +1,4 @@
-"""The simulator is worth something only if it notices: with a rule switched off it must find a broken promise."""
+"""With any rule switched off, the simulator must find a violation."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from .story import Story
 
 DECISION = ROOT / "docs" / "decisions" / "0010-own-raft-core.md"
 RAFT = Path(kingbus_node.raft.__file__).parent
-_NAMED = re.compile(r"``(?P<mutation>[a-z-]+)``, (?:seed|plot) (?P<story>[a-z0-9-]+)")
+_NAMED = re.compile(r"``(?P<mutation>[a-z-]+)``, (?:seed|case) (?P<story>[a-z0-9-]+)")
 
 
 def play(mutation: Mutation) -> str | None:
-    """How the mutation's story ends."""
+    """Run the mutation's seed or case, and return the violation, if any."""
     try:
         if isinstance(mutation.story, int):
             Story(mutation.story, mutation.rules).run()
@@ -36,16 +36,16 @@ def play(mutation: Mutation) -> str | None:
 
 
 @pytest.mark.parametrize("name", MUTATIONS)
-def test_a_promise_is_broken_without(name: str) -> None:
+def test_simulator_detects_mutation(name: str) -> None:
     violation = play(MUTATIONS[name])
     assert violation is not None, (
-        f"{MUTATIONS[name].story!r} no longer fails without the rule; find another story with: "
+        f"{MUTATIONS[name].story!r} no longer fails without the rule; find another seed with: "
         f"python -m tests.simulation --without {name} --stop"
     )
     assert violation.startswith(MUTATIONS[name].expected)
 
 
-def test_rules_name_the_stories_that_fail_without_them() -> None:
+def test_rule_docstrings_name_their_failing_seed_or_case() -> None:
     named: dict[str, str] = {}
     for source in [
         Path(read_lease.__file__),
@@ -58,8 +58,8 @@ def test_rules_name_the_stories_that_fail_without_them() -> None:
     assert named == {name: str(mutation.story) for name, mutation in MUTATIONS.items()}
 
 
-def test_the_decision_lists_the_rules_as_they_are() -> None:
-    """Row by row, the last table of the document: which rule, the story that fails without it, and what breaks."""
+def test_decision_record_lists_every_mutation() -> None:
+    """Compare each row of the document's last table: the rule, the seed or case that fails, and what breaks."""
 
     def breaks(mutation: Mutation) -> str:
         others = [one for one in mutation.expected if one not in SAFETY]

@@ -1,4 +1,4 @@
-"""The evidence of docs/decisions/0010: what pysyncobj makes of the stories. A release that does better fails here."""
+"""The evidence for docs/decisions/0010: the stories on pysyncobj. A release that does better fails this test."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import sys
 from support.paths import ROOT
 
 
-def test_pysyncobj_breaks_the_promises_that_it_was_replaced_for() -> None:
+def test_pysyncobj_still_has_the_known_violations() -> None:
     command = [sys.executable, "-m", "tests.simulation", "--core", "pysyncobj"]
     played = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=300, check=False)
     assert played.returncode == 2, played.stderr
@@ -23,4 +23,4 @@ def test_pysyncobj_breaks_the_promises_that_it_was_replaced_for() -> None:
         ("06", "n1 and n2 both lead in term 1"),
         ("06", "a, b was committed, and is gone: n2 leads without it"),
     ]
-    assert played.stdout.count("has no word for that") == 8, "births, disks that come back, members without a vote"
+    assert played.stdout.count("does not support this") == 8, "bootstrap, restored disks, learners"

@@ -1,4 +1,4 @@
-"""Random fault schedules, each made from a seed. None may break a promise."""
+"""Random fault schedules and scripted cases. None may violate an invariant."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from .world import Rules
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("seeds", [range(50), range(50, 200)], ids=["0-49", "50-199"])
 @pytest.mark.long(but="0-49")
-def test_no_seed_breaks_a_promise(seeds) -> None:
+def test_no_seed_violates_an_invariant(seeds) -> None:
     results = [play(seed) for seed in seeds]
     failed = [played for played in results if played.violation is not None]
     report = [
@@ -31,14 +31,14 @@ def test_no_seed_breaks_a_promise(seeds) -> None:
         )
     ]
     assert not failed, "\n".join([f"{len(failed)} of {len(seeds)} seeds fail", *report])
-    hardly = "hardly anything was committed: the stories test nothing"
+    hardly = "hardly anything was committed: the seeds test nothing"
     assert sum(played.entries for played in results) > 50 * len(seeds), hardly
     assert sum(played.transactions for played in results) > 10 * len(seeds), hardly
     assert sum(played.cancelled for played in results) > len(seeds), "hardly a transaction was cut"
 
 
 @pytest.mark.parametrize("name", PLOTS)
-def test_directed_story_ends_well(name: str) -> None:
+def test_scripted_case_has_no_violation(name: str) -> None:
     PLOTS[name](Rules())
 
 

@@ -1,4 +1,4 @@
-"""The stories are played by the real code, and end as they are written."""
+"""The real code produces the transcript that is stored in each story file."""
 
 from __future__ import annotations
 
@@ -11,5 +11,5 @@ from .theatre import STORIES, Theatre
 
 
 @pytest.mark.parametrize("story", STORIES, ids=lambda story: story.stem)
-def test_it_happens_as_it_is_told(story: Path) -> None:
+def test_story_matches_its_transcript(story: Path) -> None:
     golden.check(story, Theatre().play(story.read_text()))

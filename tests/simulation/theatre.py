@@ -1,22 +1,22 @@
-"""Stories of a few nodes, as texts that people read and tests play: ``stories/*.txt``.
+"""The runner of ``stories/*.txt``: small Raft scenarios that are both documentation and tests.
 
-A line that begins with ``>`` says what happens; what stands below it is what the nodes say to one another then, and
-what each of them is afterwards, as the real code has it. `make docs` writes that anew. Nobody is elected and nobody's
-patience ends unless the story has it so. Heartbeats are left out, and so is what somebody says again.
+A line that starts with ``>`` is a command. Below it are the messages that the real code then sends, and the nodes
+whose state changed; `make docs` regenerates those lines. Elections happen only on command. Heartbeats and repeated
+messages are left out.
 
 ::
 
-    > cluster n1 n2 n3           members of a cluster, which is led by the first
-    > machines n1 n2 n3          with empty disks
-    > begin cluster at n1        whose disk is empty
-    > add n2 n3, remove n3       by the leader
-    > write a b                  to the newest leader; or: write a at n1. Each text once
-    > stand n2                   it stands for election, and nobody has heard of a leader lately
-    > hand over to n2
-    > cut n1 from n2 n3, heal    nothing arrives, either way, until all of it does
+    > cluster n1 n2 n3           create a cluster, led by the first node
+    > machines n1 n2 n3          create nodes with empty disks
+    > begin cluster at n1        bootstrap a cluster on an empty node
+    > add n2 n3, remove n3       change the membership at the leader
+    > write a b                  write at the newest leader; or: write a at n1. Use each text only once
+    > stand n2                   campaign, as if no node had heard from a leader recently
+    > hand over to n2            transfer leadership
+    > cut n1 from n2 n3, heal    hold back messages in both directions; deliver them
     > kill n1, power off n1, start n1
     > empty disk for n3, copy disk of n3, old disk for n3
-    > wait 5                     seconds
+    > wait 5                     let 5 seconds pass
 """
 
 from __future__ import annotations
@@ -45,11 +45,11 @@ from .world import Node, Rules, role_of
 
 STORIES = sorted((Path(__file__).parent / "stories").glob("*.txt"))
 _MOMENT = 0.5
-"""Seconds in which all is said that follows from a line."""
+"""Seconds to run after each command, enough for all messages that it causes."""
 
 
 def orders(text: str) -> Iterator[tuple[str, bool]]:
-    """The lines of a story that stay: what happens, which is True, and what its author says."""
+    """Yield a story's commands (with True) and comments (with False), skipping the generated lines."""
     for line in text.splitlines():
         if line.startswith(">"):
             yield line, True
@@ -58,19 +58,19 @@ def orders(text: str) -> Iterator[tuple[str, bool]]:
 
 
 class Theatre:
-    """Plays one story with the code of Kingbus."""
+    """The runner of one story on the Kingbus Raft core."""
 
     def __init__(self, rules: Rules | None = None) -> None:
         self._rules = rules or Rules()
         self.stage: Stage
         self._told: dict[str, str] = {}
         self._said: list[str] = []
-        self._held: dict[tuple[str, str], str] = {}  # what one has told another one to have
+        self._held: dict[tuple[str, str], str] = {}  # the last acknowledgement between each pair of nodes
         self._refusals: list[str] = []
         self._copies: dict[str, Image] = {}
 
     def play(self, text: str) -> str:
-        """The same text, with what happens now."""
+        """Run a story, and return its text with a regenerated transcript."""
         written: list[str] = []
         for line, happens in orders(text):
             if not happens:
@@ -85,7 +85,7 @@ class Theatre:
         return "\n".join(written) + "\n"
 
     def _do(self, words: Sequence[str]) -> None:
-        """Carries out a line."""
+        """Execute one command."""
         match words:
             case ["cluster" | "machines" as what, *names]:
                 self.stage = Stage(len(names), self._rules, born=what == "machines", empty=True)
@@ -137,13 +137,13 @@ class Theatre:
             case ["wait", seconds]:
                 self.stage.run(float(seconds))
             case _:
-                raise ValueError(f"a story cannot say {' '.join(words)!r}: see {__name__}")
+                raise ValueError(f"unknown story command {' '.join(words)!r}: see {__name__}")
         self.stage.run(_MOMENT)
 
     def _leader(self) -> Node:
         leader = self.stage.leader()
         if leader is None:
-            raise ValueError("nobody leads here")
+            raise ValueError("there is no leader")
         return leader
 
     def _stand(self, name: str) -> None:
@@ -155,7 +155,7 @@ class Theatre:
 
         self.stage.act(node, write)
 
-    # What is told
+    # The transcript
 
     def _hear(self, sender: str, receiver: str, message: Message) -> None:
         text = self._in_words(message, sender, receiver)
@@ -195,7 +195,7 @@ class Theatre:
         return ""
 
     def _why_not(self, voter: str, candidate: str) -> str:
-        """Why somebody gets no vote."""
+        """Describe why a vote was refused."""
         raft, disks = self.stage.nodes[voter].raft, self.stage.disks
         if raft._has_leader():
             return "no, I lead" if raft.is_leader else f"no, I follow {_name(raft.leader or '')}"
@@ -209,7 +209,7 @@ class Theatre:
         return f"entry {index}" if entry is None else _title(entry)
 
     def _news(self) -> list[str]:
-        """The nodes that are not what they were."""
+        """Return a line for each node whose state has changed."""
         now = {address: self._state(address) for address in sorted(self.stage.disks)}
         news = [f"{_name(address):4}{state}" for address, state in now.items() if self._told.get(address) != state]
         self._told = now

@@ -1,7 +1,6 @@
-"""A cluster in virtual time: nodes, their disks, the network between them, and a queue of what happens next.
+"""A cluster in virtual time: nodes, disks, the network and an event queue.
 
-Everything is decided by the seed; nothing looks at the real clock, at hashes of strings or at the order of a set. So
-a seed is a whole story, and replays exactly.
+The seed decides everything. Nothing depends on the real clock, string hashes or set order, so a seed replays exactly.
 """
 
 from __future__ import annotations
@@ -33,17 +32,17 @@ from .source import Reader
 MAX_STEPS = 100_000
 """Several times what any seed needs."""
 ISOLATION = 3
-"""Election timeouts without a quorum after which a node serves nobody."""
+"""Election timeouts without quorum contact after which a node stops serving."""
 TELL_SECONDS = 0.25
-"""How often nodes tell one another how far their disks are."""
+"""The interval at which nodes report their durable progress to each other."""
 
 
 @dataclass(slots=True)
 class Rules:
-    """The code under test. A mutation puts another class in the place of one of these.
+    """The classes under test. A mutation replaces one of them.
 
-    :param disk_class: the disks, which a mutation may make forget more than they should
-    :param reader_class: what a leader does with the source
+    :param disk_class: the simulated disk, which a mutation may make lose more than it should
+    :param reader_class: the leader's reader of the source
     """
 
     raft_class: type[Raft] = Raft
@@ -55,7 +54,7 @@ class Rules:
 
 @dataclass(slots=True)
 class DiskProfile:
-    """How long a sync takes, in seconds: usually, and how often a hundred times as long."""
+    """The timing of a sync: its mean duration in seconds, and the probability that it takes 100 times as long."""
 
     usual: float = 0.004
     slow: float = 0.01
@@ -78,58 +77,55 @@ class Node:
     peers: set[str] = field(default_factory=set)
     greeted_as: tuple[int, str] = (0, "")
     heard: dict[tuple[str, int], Standing] = field(default_factory=dict)
-    """What others have told of their disks since it was started, by address and number."""
+    """The durable progress that peers have reported since this node started, by address and incarnation."""
     work: Reign | None = None
-    """The reign in which it does a leader's work."""
+    """The leader term that is ready for leader work."""
     proposed: list[tuple[Reign, int, bytes]] = field(default_factory=list)
-    """What it has not been told the end of: the reign, the index, the entry."""
+    """Proposals whose outcome is still unknown: the leader term, the index and the data."""
     reigns: Reigns = field(init=False)
 
-    # What its reigns need: see `cluster.leader_term.Driver`
+    # `cluster.leader_term.Driver`
 
     lock: AbstractContextManager[None] = field(default_factory=nullcontext)
     now: Callable[[], float] = lambda: 0.0
 
     def push(self) -> None:
-        """The world sends what there is to say after every step."""
+        """Do nothing: the world sends pending messages after every step."""
 
     wake = push
 
     def fail(self, error: Exception) -> None:
-        """Disks that fail are not played."""
+        """Raise the error: I/O errors are not simulated."""
         raise error
 
-    # What its fence looks at
+    # The protocols of `serve.read_lease`
 
     waiting_for = None
 
     @property
     def contact(self) -> float:
-        """See `fence.Contact`."""
         return self.raft.contact
 
     @property
     def commit_index(self) -> int:
-        """See `fence.Contact`."""
         return self.raft.readable_index
 
     @property
     def known_commit_index(self) -> int:
-        """See `fence.Contact`."""
         return self.raft.known_commit_index
 
     def note_contact(self, nanoseconds: int) -> None:
-        """See `fence.Lease`: the fence knows it too."""
+        """Do nothing: the read lease also keeps this in memory."""
 
 
 def role_of(raft: Raft, address: str) -> MemberRole | None:
-    """The role of a member in the configuration in effect."""
+    """Return a member's role in the current configuration."""
     member = raft.configuration.get(address)
     return None if member is None else member.role
 
 
 def describe(message: Message) -> str:
-    """A message in a line, without the bytes of entries."""
+    """Describe a message in one line, without the bytes of its entries."""
     if not isinstance(message, Append) or not message.entries:
         return str(message)
     first, last = message.entries[0], message.entries[-1]
@@ -138,12 +134,12 @@ def describe(message: Message) -> str:
 
 
 class World:
-    """All of it.
+    """A simulated cluster.
 
-    :param seed: decides everything that happens by chance
-    :param size: how many machines there are at first
-    :param born: they are empty, and a cluster is to be born on one of them (``begin_cluster``). Otherwise they are a
-        cluster already, as release 0.1.0 founded them
+    :param seed: decides every random choice
+    :param size: the initial number of machines
+    :param born: the machines are empty, and wait for ``begin_cluster``. Otherwise they already form a cluster, as
+        release 0.1.0 created it
     """
 
     def __init__(
@@ -170,7 +166,7 @@ class World:
         self.losses = Losses(self)
         self.nodes: dict[str, Node] = {}
         self.patient = True
-        """Whether nodes that were started wait for the others before they vote."""
+        """Whether a started node waits for its peers before it votes."""
         self.schedule: list[str] = []
         self.steps = 0
         self.proposed = 0
@@ -197,20 +193,20 @@ class World:
     # Time
 
     def at(self, time: float, call: Callable[[], None]) -> None:
-        """Schedules `call`."""
+        """Schedule `call` at `time`."""
         self._number += 1
         heapq.heappush(self._queue, (max(time, self.now), self._number, call))
 
     def after(self, delay: float, call: Callable[[], None]) -> None:
-        """Schedules `call` in `delay` seconds."""
+        """Schedule `call` in `delay` seconds."""
         self.at(self.now + delay, call)
 
     def run(self, seconds: float) -> None:
-        """Lets time pass."""
+        """Advance virtual time."""
         self.run_until(lambda: False, seconds)
 
     def run_until(self, condition: Callable[[], bool], seconds: float) -> bool:
-        """Lets time pass until `condition` holds now or after a step, for at most `seconds`; returns whether it did."""
+        """Run until `condition` holds, for at most `seconds`, and return whether it did. It is checked after each step."""
         if condition():
             return True
         end = self.now + seconds
@@ -218,9 +214,7 @@ class World:
             self.now, _, call = heapq.heappop(self._queue)
             self.steps += 1
             if self.steps > MAX_STEPS:
-                raise ViolationError(
-                    f"liveness: {MAX_STEPS} steps in {self.now:.1f} s of virtual time: the nodes talk without end"
-                )
+                raise ViolationError(f"liveness: livelock, {MAX_STEPS} steps in {self.now:.1f} s of virtual time")
             call()
             if condition():
                 return True
@@ -228,23 +222,23 @@ class World:
         return False
 
     def note(self, text: str) -> None:
-        """Writes a line into the schedule that a failing seed prints."""
+        """Add a line to the fault schedule that a failing seed prints."""
         self.schedule.append(f"{self.now:9.4f}  {text}")
         self.trace(text)
 
     def trace(self, text: str) -> None:
-        """Shows a step, when somebody wants to see every one."""
+        """Print a step if tracing is on."""
         if self._trace is not None:
             self._trace(f"{self.now:9.4f}  {text}")
 
     # Machines and processes
 
     def add_machine(self, address: str) -> None:
-        """A new empty disk."""
+        """Add a machine with an empty disk."""
         self.disks[address] = self.rules.disk_class(address, self.ledger, random.Random(f"disk {address} {self.seed}"))
 
     def start(self, address: str) -> None:
-        """Starts a node on its disk."""
+        """Start a node on its disk."""
         self._starts += 1
         disk = self.disks[address]
         dice = random.Random(f"node {address} {self._starts} {self.seed}")
@@ -266,7 +260,7 @@ class World:
                 self._dial_later(address, other)
 
     def _guard(self, node: Node, fence: Fence, isolation: float) -> None:
-        """Promise: late, never wrong. Who is served from a node gets what was committed `isolation` seconds ago."""
+        """Check the read lease: a serving node has everything that was committed `isolation` seconds ago."""
         if not node.alive:
             return
         if node.paused_until <= self.now:
@@ -280,17 +274,17 @@ class World:
         self.after(isolation / 12, lambda: self._guard(node, fence, isolation))
 
     def kill(self, address: str, *, power: bool) -> None:
-        """The process dies (`kill -9`), or with the `power` its machine."""
+        """Kill the process (`kill -9`), or with `power` cut the machine's power."""
         node = self.nodes.pop(address)
         node.alive = False
         node.disk.crash(power)
         for peer in sorted(node.peers):
             self.network.close(address, peer)
-            # A dead process's system resets its connections; a dead machine's does nothing.
+            # The kernel resets the connections of a dead process. A dead machine sends nothing.
             self._notice_later(peer, address, self.dice.uniform(1, 4) if power else self.dice.uniform(0, 0.01))
 
     def begin_cluster(self, address: str, awaited: int = 1) -> bool:
-        """A cluster is to be born on a machine; False: it refuses."""
+        """Bootstrap a cluster on a machine. Return False if the node refuses."""
         node = self.nodes[address]
         cluster = f"born on {address}"
 
@@ -303,7 +297,7 @@ class World:
         return self.act(node, order) is not None
 
     def begin_from_log(self, address: str) -> bool:
-        """The log of a node becomes that of a new cluster; False: it refuses."""
+        """Force a new cluster from a node's log. Return False if the node refuses."""
         node = self.nodes[address]
 
         def order() -> int:
@@ -314,7 +308,7 @@ class World:
         return self.act(node, order) is not None
 
     def _tell(self, node: Node) -> None:
-        """How far the node's disk is, to whom it reaches. (`loop` sends it with its pings.)"""
+        """Report the node's durable progress to its reachable peers, as `loop` does with its pings."""
         if not node.alive:
             return
         for peer in sorted(node.peers):
@@ -329,30 +323,30 @@ class World:
         self.after(TELL_SECONDS, lambda: self._tell(node))
 
     def pause(self, address: str, seconds: float) -> None:
-        """SIGSTOP, and SIGCONT after a while."""
+        """Send SIGSTOP, and SIGCONT after `seconds`."""
         self.nodes[address].paused_until = self.now + seconds
 
     def jump(self, address: str, seconds: float) -> None:
-        """The node's clock jumps ahead."""
+        """Make the node's clock jump ahead."""
         node = self.nodes[address]
         node.clock_ahead += seconds
         self._arm(node)
 
     def clock(self, node: Node) -> float:
-        """The time, as the node's clock shows it."""
+        """Return the time on the node's clock."""
         return self.now + node.clock_ahead
 
     # Connections
 
     def cut(self, source: str, target: str, seconds: float) -> None:
-        """Nothing arrives from `source` at `target` for a while. Connections too long without a word break."""
+        """Hold back messages from `source` to `target` for a while. The connection breaks if that takes too long."""
         self.network.hold(source, target, self.now + seconds)
         patience = self.dice.uniform(1.0, 4.0)
         if seconds > patience:
             self._notice_later(target, source, patience)
 
     def drop(self, a: str, b: str) -> None:
-        """The connection breaks; each side notices in its own time."""
+        """Break a connection. Each side notices after its own delay."""
         for here, there in ((a, b), (b, a)):
             self._notice_later(here, there, self.dice.uniform(0, 0.3))
 
@@ -414,8 +408,8 @@ class World:
             self._after_step(node)
 
     def _begin_anew(self, node: Node, error: RestoredError) -> None:
-        """As `node` does: a disk that forgot what it promised is a lost one."""
-        if not node.raft.disk.identity.outdated:  # else that was looked at when it found out
+        """Treat a rolled-back disk as lost and restart with an empty one, as the real node does."""
+        if not node.raft.disk.identity.outdated:  # otherwise this was checked when the node detected it
             self._check_forgotten(node.address, error)
         self.note(f"{node.address} goes on with an empty disk: {error}")
         self.kill(node.address, power=False)
@@ -427,9 +421,7 @@ class World:
             self.start(address)
 
     def _greet_anew(self, node: Node) -> None:
-        """As `loop` does: who was greeted in the name of another disk or cluster is greeted anew, and who was removed
-        since.
-        """
+        """Reconnect to removed peers, and to all peers if this node's incarnation or cluster changed, as `loop` does."""
         for peer in node.raft.dismiss():
             if peer in node.peers:
                 self._break(node, peer)
@@ -439,16 +431,16 @@ class World:
         member = self.ledger.members.get(node.address)
         counts = member is not None and member.role is MemberRole.VOTER and member.incarnation == before
         if node.greeted_as[0] != before and counts:
-            self._check_forgotten(node.address, "it does not count on its disk any more")
+            self._check_forgotten(node.address, "it changed its incarnation")
         for peer in sorted(node.peers):
             self._break(node, peer)
 
     def _check_forgotten(self, address: str, why: object) -> None:
         if not self.losses.may_give_up(address):
-            raise ViolationError(f"healthy disk: {address} throws away what it holds: {why}")
+            raise ViolationError(f"healthy disk: {address} discards its log: {why}")
 
     def _break(self, node: Node, peer: str) -> None:
-        """`node` ends its connection to `peer`, who notices a moment later."""
+        """Close the connection from `node` to `peer`, which notices shortly afterwards."""
         self._notice_later(peer, node.address, self.dice.uniform(0, 0.01))
         self._disconnected(node, peer)
         self._dial_later(node.address, peer)
@@ -476,7 +468,7 @@ class World:
         self._arm(node)
 
     def _hear_out(self, node: Node) -> None:
-        """What a reign says to be committed is, and stays."""
+        """Check that every proposal that a leader term reports as committed really is."""
         waiting = []
         for reign, index, data in node.proposed:
             try:
@@ -500,7 +492,7 @@ class World:
             epoch = self.network.epoch(receiver, sender)
 
             def later() -> None:
-                """Unless the connection, or the process, has ended meanwhile."""
+                """Deliver the message, unless the connection or the process has ended meanwhile."""
                 if self.nodes.get(receiver) is node and self.network.epoch(receiver, sender) == epoch:
                     self._arrived(receiver, sender, message)
 
@@ -557,38 +549,38 @@ class World:
 
         self.at(when, due)
 
-    # What clients and administrators do
+    # Client and administrator actions
 
     def leaders(self) -> list[Node]:
-        """The nodes that believe to lead the cluster, the newest term first."""
+        """Return the nodes that consider themselves leader, newest term first."""
         leading = [n for n in self.nodes.values() if n.raft.is_leader and not n.disk.beside]
         return sorted(leading, key=lambda n: -n.raft.term)
 
     def leader(self) -> Node | None:
-        """The leader of the newest term, if there is one."""
+        """Return the leader of the newest term, if there is one."""
         leaders = self.leaders()
         return leaders[0] if leaders else None
 
     def leadership(self) -> Leadership | None:
-        """The leader's own account."""
+        """Return the newest leader's `Leadership`."""
         node = self.leader()
         return node.raft.leadership if node else None
 
     def propose(self, node: Node, size: int) -> int | None:
-        """A client writes through `node`; returns the index, or None when it was refused."""
+        """Write through `node`. Return the index, or None if the node refused."""
         self.proposed += 1
         data = b"p%d " % self.proposed + b"x" * size
         return self.act(node, lambda: self.offer(node, node.reigns.reign(), data))
 
     @staticmethod
     def offer(node: Node, reign: Reign, data: bytes) -> int:
-        """Proposes an entry that holds `data`. ConsensusError."""
+        """Propose an entry that holds `data`. May raise `ConsensusError`."""
         index, _ = reign.offer([Text(data)])
         node.proposed.append((reign, index, data))
         return index
 
     def act(self, node: Node, call: Callable[[], int | str]) -> int | None:
-        """Has a node do something that it may refuse; returns an index, if that is what the call returned."""
+        """Run an operation that the node may refuse. Return its result if that is an index."""
         result: list[int | str] = []
 
         def attempt() -> None:
@@ -604,21 +596,21 @@ class World:
         return result[0] if result and isinstance(result[0], int) else None
 
     def join(self, node: Node, address: str, role: MemberRole = MemberRole.JOINING) -> int | None:
-        """Asks a leader to take in a member."""
+        """Ask a leader to add a member."""
         raft = node.raft
         return self.act(
             node, lambda: raft.change(raft.configuration.with_member(Member(address, role)), self.clock(node))
         )
 
     def remove(self, node: Node, address: str) -> int | None:
-        """Asks a leader to remove a member."""
+        """Ask a leader to remove a member."""
         raft = node.raft
         return self.act(node, lambda: raft.change(raft.configuration.without(address), self.clock(node)))
 
-    # The end
+    # Recovery
 
     def heal(self) -> None:
-        """Ends every fault, and starts every node."""
+        """End every fault and start every node."""
         self.note("everything is repaired")
         self.network.heal()
         for address in sorted(self.disks):
@@ -629,7 +621,7 @@ class World:
             node.paused_until = min(node.paused_until, self.now)
 
     def settled(self) -> bool:
-        """Whether there is one leader, and every member holds what it holds, committed."""
+        """Return whether there is a leader, and every member has its whole log, committed."""
         node = self.leader()
         if node is None or node.raft.leadership is None or node.raft.commit_index < node.disk.last_index:
             return False
@@ -648,23 +640,18 @@ class World:
         ) and all(r.readable_index == goal[0] for r in rafts)
 
     def settle(self, seconds: float = 60.0) -> None:
-        """Waits for ``settled``.
-
-        :raises ViolationError: it takes too long
-        """
+        """Wait for ``settled``, and raise `ViolationError` after `seconds`."""
         if not self.run_until(self.settled, seconds):
             state = {n.address: self.describe(n) for n in self.nodes.values()}
-            raise ViolationError(
-                f"liveness: {seconds:g} s after everything was repaired the cluster is not one: {state}"
-            )
+            raise ViolationError(f"liveness: the cluster has not converged {seconds:g} s after the last fault: {state}")
 
     def describe(self, node: Node) -> str:
-        """One line about a node."""
+        """Describe a node in one line."""
         raft = node.raft
         progress = f"last {node.disk.last_index} commit {raft.commit_index} readable {raft.readable_index}"
         return f"{raft.role.value} term {raft.term} {progress}"
 
     def members(self) -> Mapping[str, Member]:
-        """The members as the newest leader sees them."""
+        """Return the members as the newest leader sees them."""
         node = self.leader()
         return {m.address: m for m in node.raft.configuration.members} if node else {}
