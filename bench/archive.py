@@ -1,6 +1,6 @@
-"""``make bench-archive``: what an archive costs, each figure beside the same without one; and how fast a restore is.
+"""``make bench-archive``: the cost of archiving, compared with the same work without it, and the speed of a restore.
 
-A real MySQL and a real S3 server. ``restore crowd`` measures only those.
+Uses a real MySQL and a real S3 server. Arguments select measurements, for example ``restore crowd``.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ _MINUTE = 60
 
 
 def _filled(pool: Pool, transactions: int, rows: int) -> Server:
-    """A source whose clients have written so many transactions, each of so many rows with some 200 bytes."""
+    """Start a source and write `transactions` to it, each with `rows` rows of about 200 bytes."""
     source = pool.server(_MYSQL)
     values = ", ".join(["(UUID(), RAND() * 1e6, CONCAT(HEX(RANDOM_BYTES(24)), REPEAT(' as usual', 12)))"] * rows)
     source.sql(
@@ -80,7 +80,7 @@ def _tell(found: dict[str, list[float]], say: Say) -> None:
 
 
 def restore(pool: Pool, store: ObjectStore, say: Say) -> None:
-    """From the bucket, the start of the command included; beside files that lie on the disk already."""
+    """Time a restore from the bucket, including start-up, against ``mysqlbinlog | mysql`` from local files."""
     source = _filled(pool, 20_000, 3)
     node = pool.node(source, _settings(store))
     Chain(pool, Workload(source), node).wait_node()
@@ -107,7 +107,7 @@ def restore(pool: Pool, store: ObjectStore, say: Say) -> None:
 
 
 def ingest(pool: Pool, store: ObjectStore, say: Say) -> None:
-    """One node catches up."""
+    """Time the catch-up of one node, with and without an archive."""
     source = _filled(pool, 4_000, 400)
     size = sum(int(text(row[1])) for row in source.sql("SHOW BINARY LOGS"))
     found: dict[str, list[float]] = defaultdict(list)
@@ -136,7 +136,7 @@ def ingest(pool: Pool, store: ObjectStore, say: Say) -> None:
 
 
 def requests(pool: Pool, store: ObjectStore, say: Say) -> None:
-    """What a node asks of the store in a day, by a minute of it. At rest all goes by the interval, which is shorter."""
+    """Extrapolate a day's S3 requests from one minute. The idle case uses a shorter interval and is scaled to match."""
     source = pool.server(_MYSQL)
     source.sql("CREATE DATABASE sink", "CREATE TABLE sink.t (data MEDIUMBLOB) ENGINE=BLACKHOLE")
     with closing(Gate(store.port)) as gate:
@@ -161,7 +161,7 @@ def _kinds(gate: Gate) -> dict[str, int]:
 
 
 def cluster(pool: Pool, store: ObjectStore, say: Say) -> None:
-    """Three nodes: commits that wait for them, and the loss of their leader."""
+    """Measure semi-sync commits and the loss of the leader on three nodes, with and without an archive."""
     found: dict[str, list[float]] = defaultdict(list)
     for name in ("without", "with", "with", "without"):
         source, replica = pool.server(_MYSQL, semi_sync.OPTIONS[Flavor.MYSQL]), pool.server(_MYSQL)
@@ -183,7 +183,7 @@ def cluster(pool: Pool, store: ObjectStore, say: Say) -> None:
 
 
 def crowd(pool: Pool, store: ObjectStore, say: Say) -> None:
-    """How late a row is at a replica while 200 readers read an old file of 30 MB, from the disk or from the archive."""
+    """Measure a replica's lag while 200 readers read an old 30 MB file, from disk or from the archive."""
     source, replica = _filled(pool, 400, 400), pool.server(_MYSQL)
     Workload(source).create().blobs()
     source.sql("FLUSH BINARY LOGS")
@@ -224,7 +224,7 @@ def crowd(pool: Pool, store: ObjectStore, say: Say) -> None:
 
 
 def files(pool: Pool, _store: ObjectStore, say: Say) -> None:
-    """A node with one binlog, and with 100,000 made-up ones more, each in an object of its own, in a folder."""
+    """Time a node's start with one binlog, and with 100,000 synthetic ones, each in its own object in a directory."""
     (folder := pool.folder / "bucket").mkdir()
     archive = {"url": f"file://{folder}", "interval": "100ms"}
     node = pool.node(pool.server(_MYSQL), {"archive": archive})
@@ -257,7 +257,6 @@ def files(pool: Pool, _store: ObjectStore, say: Say) -> None:
 
 
 def main() -> None:
-    """The command line."""
     known: dict[str, Callable[[Pool, ObjectStore, Say], None]]
     known = {one.__name__: one for one in (restore, ingest, requests, cluster, crowd, files)}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)

@@ -1,8 +1,8 @@
-"""Three nodes catch up with a real MySQL, beside ``mysqlbinlog --raw`` to the same disk in the same run.
+"""Compare three nodes catching up with a real MySQL against ``mysqlbinlog --raw`` to the same disk, in the same run.
 
-The leader of three fresh nodes reads all of the source's binlog; measured is the time until all of it is committed,
-which is fsynced on a majority. mysqlbinlog does not sync. Workloads are those of `bench.ingest`; each round begins
-with an empty log. Memory is that of each process at most, with the log's three threads, Raft and the reader in it.
+The leader of three new nodes reads the source's whole binlog. The time ends when everything is committed, that is,
+fsynced on a majority; mysqlbinlog does not sync. The workloads are those of `bench.ingest`, and each round starts with
+an empty log. Memory is the peak of each process, which runs the log's three threads, Raft and the source reader.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ from kingbus_node.demo.servers.releases import ensure
 ROUNDS = 3
 WANTED = {"small": 0.6, "rows": 0.5}
 MEMORY = 200.0
-"""MB that the core may take."""
+"""The memory target of the core process, in MB."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Round:
-    """Seconds that it took, processor seconds of each node and peak memory in bytes, the leader's first; events."""
+    """Elapsed seconds, each node's CPU seconds and peak bytes (the leader first), and the number of events."""
 
     took: float
     processor: list[float]
@@ -38,7 +38,7 @@ def _catch_up(server: Server, folder: Path) -> _Round:
     last, end = end_of(server)
     nodes = Nodes(folder)
     try:
-        settle()  # now that they run: a machine does not wait long before it takes memory back
+        settle()  # after the nodes have started, because a VM host soon reclaims free memory
         answer, processor = nodes.order("fetch", port=server.port, last=last, end=end)
         return _Round(answer["took"], processor, [memory for _, memory in nodes.tell()], answer["events"])
     finally:
@@ -46,7 +46,7 @@ def _catch_up(server: Server, folder: Path) -> _Round:
 
 
 def report(workload: str, megabytes: int, directory: Path) -> None:
-    """Measures and prints one workload."""
+    """Measure and print one workload."""
     with (
         tempfile.TemporaryDirectory(dir=directory) as work,
         Server(ensure("mysql-9.7"), Path(work) / "server", server_id=1, options=_OPTIONS) as server,

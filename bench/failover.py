@@ -1,8 +1,8 @@
-"""How long a replica waits when the leader is lost: killed, or told to hand over.
+"""Measure how long a replica waits when the leader is killed or transfers leadership.
 
-Three nodes and a real source and replica on this machine; the replica is connected to a node that survives. Measured
-is the time from the loss to the moment when the replica has a row that the source wrote right after it. Also: what the
-processes of a node use meanwhile, from proc(5).
+Three nodes and a real source and replica run on this machine. The replica is connected to a surviving node. The time
+runs from the loss until the replica has a row that the source wrote right after it. The idle CPU and memory use of each
+node is also reported, from proc(5).
 """
 
 from __future__ import annotations
@@ -34,21 +34,21 @@ _TICKS = os.sysconf("SC_CLK_TCK")
 
 @dataclass(frozen=True, slots=True)
 class Usage:
-    """Of all processes of a node: seconds of processor time since their start, bytes resident."""
+    """The totals of a node's processes: CPU seconds since they started, and resident bytes."""
 
     cpu: float
     resident: int
 
 
 def usage(node: NodeProcess) -> Usage:
-    """What a node's processes, which are a session of their own, have used."""
+    """Sum the usage of a node's processes, which form their own session."""
     cpu, resident = 0.0, 0
     for process in Path("/proc").glob("[0-9]*"):
         try:
             fields = (process / "stat").read_text().rpartition(") ")[2].split()
             status = (process / "status").read_text()
         except (FileNotFoundError, ProcessLookupError):
-            continue  # it has ended since
+            continue  # it has exited meanwhile
         if int(fields[3]) != node.pid:
             continue
         cpu += (int(fields[11]) + int(fields[12])) / _TICKS
@@ -57,7 +57,7 @@ def usage(node: NodeProcess) -> Usage:
 
 
 class Failover:
-    """The cluster with its ends, running."""
+    """A running cluster with its source and a replica."""
 
     def __init__(self, source: Server, replica: Server, cluster: ClusterProcess) -> None:
         self._source = source
@@ -67,7 +67,7 @@ class Failover:
         source.sql("CREATE DATABASE f", "CREATE TABLE f.t (id INT PRIMARY KEY)")
 
     def measure(self, lose: Callable[[NodeProcess], None]) -> float:
-        """Seconds from the loss of the leader to the next row at a replica of another node."""
+        """Return the seconds from the loss of the leader until the next row reaches a replica of another node."""
         leader = self._cluster.wait_leader()
         replicate(self._replica, Upstream(self._cluster.followers(leader)[0].port))
         self._write()
@@ -94,12 +94,11 @@ class Failover:
 
 
 def hand_over(leader: NodeProcess) -> None:
-    """To whom the leader chooses."""
+    """Transfer leadership to a node that the leader chooses."""
     leader.order("POST", "/v1/leader/transfer", {})
 
 
 def main() -> None:
-    """The command line."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=9)
     rounds = parser.parse_args().rounds

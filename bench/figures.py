@@ -1,4 +1,4 @@
-"""What all measurements have in common: how a figure is printed, and a machine that is ready."""
+"""Helpers of all benchmarks: print a result, and prepare the machine for a measurement."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ _PAGE: Final = 4096
 
 
 def figure(name: str, value: str, measured: float, wanted: float, unit: str, *, least: bool) -> None:
-    """One line for one figure that is wanted: ``figure: name: value, ratio, wanted, holds or misses``.
+    """Print a result and its target: ``figure: name: value, ratio, wanted, holds or misses``.
 
-    `measured` and `wanted` are in `unit`; `least`: it is to be at least so much, otherwise less than that.
+    `measured` and `wanted` are in `unit`. With `least` the target is a minimum; otherwise the result must be below it.
     """
     good = measured >= wanted if least else measured < wanted
     sign = ">=" if least else "<"
@@ -25,11 +25,11 @@ def figure(name: str, value: str, measured: float, wanted: float, unit: str, *, 
 
 
 def settle() -> None:
-    """Have the disk take what the run before left, and the machine give out memory once, and take it back.
+    """Flush the previous run's dirty pages, and touch free memory once in a separate process.
 
-    A virtual machine often gets its memory from the host when it is first used, and gives it back when it is free: then
-    writing a file of fresh pages costs several times what it costs with used ones, and whoever comes first pays. Done
-    before each run, of both sides of a comparison, in a process of its own.
+    A VM often gets memory from its host on first use, and returns it when it is free. Writing a file to fresh pages
+    then costs several times more, which penalises the first run. Call this before each run of both sides of a
+    comparison.
     """
     os.sync()
     available = int(Path("/proc/meminfo").read_text().partition("MemAvailable:")[2].split()[0]) << 10

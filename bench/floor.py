@@ -1,7 +1,7 @@
-"""What a machine gives for the bytes of an ingest alone: receive, sum up, write, sync, in three threads.
+"""The machine's limit for ingest: receive, checksum, write and sync the bytes, in three threads.
 
-No event is looked at, and nothing is done per transaction: what is left is what the kernel and the checksums cost, and
-how three threads and the server share the processors. A node cannot be faster than this with the same system calls.
+No event is parsed, and nothing is done per transaction. This leaves the cost of the kernel and the checksums, and of
+three threads sharing the CPUs with the server. A node cannot be faster with the same system calls.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class _Disk:
 
 
 def floor_seconds(server: Server, path: Path) -> tuple[float, float]:
-    """Seconds until all of the server's binlog is received, summed up, written and synced, and of processor time."""
+    """Return the elapsed and CPU seconds to receive, checksum, write and sync the server's whole binlog."""
     flags = DumpFlag.NON_BLOCK
     command = struct.pack("<BIHI", Command.BINLOG_DUMP, 4, flags, 0)
     free: queue.SimpleQueue[memoryview] = queue.SimpleQueue()

@@ -1,9 +1,9 @@
-"""Whether those who read move the heartbeats of a leader: ``make bench-heartbeats``.
+"""``make bench-heartbeats``: measure whether readers delay the leader's heartbeats.
 
-A real node leads, and a second member, which does nothing else, notes when the leader's heartbeats come. How much later
-than one heartbeat interval each came after the one before is measured with no reader; with hundreds that are connected,
-and one that has stopped reading; and while all but that one read a long log as fast as they can. Beside it stands the
-processor time that the core and the serve processes took meanwhile.
+A real node leads, and an otherwise idle second member records when its heartbeats arrive. The delay is the time between
+two heartbeats minus the interval. It is measured with no reader; with hundreds of idle readers and one stalled reader;
+and while all but the stalled one read a long log at full speed. The CPU time of the core and serve processes is shown
+too.
 """
 
 from __future__ import annotations
@@ -42,19 +42,19 @@ from kingbus_node.store.log import Log
 from kingbus_node.util.addresses import Address
 
 ELECTION_TIMEOUT = 4.0
-"""Long enough that nobody else is elected on a busy machine; a heartbeat comes eight times as often."""
+"""Long enough to avoid elections on a busy machine. The heartbeat interval is an eighth of this."""
 _PATIENCE = 120.0
 _READ = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)
 class Lateness:
-    """Of heartbeats, in seconds, sorted."""
+    """Heartbeat delays in seconds, sorted."""
 
     values: Sequence[float]
 
     def share(self, share: float) -> float:
-        """So many are not later than this."""
+        """Return the quantile for a `share` between 0 and 1."""
         return self.values[min(len(self.values) - 1, int(len(self.values) * share))]
 
     def __str__(self) -> str:
@@ -64,7 +64,7 @@ class Lateness:
 
 
 class Observer:
-    """A member that notes when it hears from the leader. Owns its log; close it."""
+    """A member that records when it hears from the leader. Close it to release its log."""
 
     def __init__(self, directory: Path, port: int, election_timeout: float) -> None:
         self._log = Log.open(directory)
@@ -88,7 +88,7 @@ class Observer:
         raft.step = noting  # type: ignore[method-assign]
 
     def measure(self, seconds: float) -> Lateness:
-        """How late heartbeats come, for so long. Nothing is written meanwhile, so all that comes is heartbeats."""
+        """Record heartbeat delays for `seconds`. Nothing is written meanwhile, so every message is a heartbeat."""
         interval = self.cluster._raft.settings.heartbeat_interval
         self._times.clear()
         threading.Event().wait(seconds)
@@ -105,7 +105,7 @@ class Observer:
 
 
 class Stage:
-    """A node that leads and has a log of many megabytes, and its observer."""
+    """A leader with a log of many megabytes, and its observer."""
 
     def __init__(self, pool: Pool, folder: Path, megabytes: int, *, election_timeout: float = ELECTION_TIMEOUT) -> None:
         source = pool.server("mysql-8.4")
@@ -134,7 +134,7 @@ class Stage:
             return False
 
     def processor_seconds(self) -> tuple[float, float]:
-        """What the core has taken of a processor so far, and what the serve processes have."""
+        """Return the CPU seconds so far of the core process, and of the serve processes."""
         pid = self.node.pid
         return processor_seconds(pid), sum(processor_seconds(child) for child in children(pid))
 
@@ -145,8 +145,8 @@ class Stage:
 
 @contextmanager
 def readers(port: int, count: int, *, greedy: bool) -> Iterator[None]:
-    """A process with so many readers, and one more that has stopped reading. `greedy`: they read all of the log, over
-    and over; else they wait for what comes.
+    """Run `count` readers and one stalled reader in another process. With `greedy` they read the whole log repeatedly;
+    otherwise they wait for new events.
     """
     flags = ["--greedy"] * greedy
     command = [sys.executable, "-m", "bench.heartbeats", "--read", str(port), str(count), *flags]
@@ -163,7 +163,7 @@ def readers(port: int, count: int, *, greedy: bool) -> Iterator[None]:
 
 
 def _read(port: int, count: int, *, greedy: bool) -> None:
-    """The process of `readers`."""
+    """Run the readers, in the process that `readers` starts."""
     stuck = _begin_dump(port, greedy=True)
     with selectors.DefaultSelector() as selector:
         for _ in range(count):
@@ -189,7 +189,7 @@ _kept: list[object] = []  # connections live as long as this process
 
 
 def _begin_dump(port: int, *, greedy: bool) -> socket.socket:
-    """A dump from the beginning, or from the end."""
+    """Start a dump from the beginning of the log if `greedy`, otherwise from its end."""
     connection = connect(port, user=REPLICATION_USER, password=REPLICATION_PASSWORD)
     _kept.append(connection)
     with connection.cursor() as cursor:
@@ -206,7 +206,6 @@ def _begin_dump(port: int, *, greedy: bool) -> socket.socket:
 
 
 def main() -> None:
-    """The command line."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--readers", type=int, default=500)
     parser.add_argument("--seconds", type=float, default=20.0)
@@ -214,7 +213,7 @@ def main() -> None:
     parser.add_argument("--read", nargs=2, help=argparse.SUPPRESS)
     parser.add_argument("--greedy", action="store_true", help=argparse.SUPPRESS)
     chosen = parser.parse_args()
-    logging.getLogger("kingbus_node.raft").setLevel(logging.ERROR)  # that the other does not listen yet is no news here
+    logging.getLogger("kingbus_node.raft").setLevel(logging.ERROR)  # a peer that is not listening yet is expected
     if chosen.read:
         _read(int(chosen.read[0]), int(chosen.read[1]), greedy=chosen.greedy)
         return

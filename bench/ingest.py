@@ -1,9 +1,9 @@
-"""Speed of ingest: one node's source reader and log, beside ``mysqlbinlog --raw`` to the same disk in the same run.
+"""Compare one node's source reader and log with ``mysqlbinlog --raw`` to the same disk, in the same run.
 
 ``python -m bench.ingest [--release mysql-9.7|mariadb-10.11] [--small MB] [--rows MB] [--folder DIR]``. A real server
-is filled once per workload; then both read all of its binlog, each from the beginning, alternating. Ingest ends when
-all is fsynced and committed; mysqlbinlog does not sync, so its files are synced behind it, and both times told. Without
-TLS, as a replica's default is. Workloads:
+is filled once per workload; then both take turns reading its whole binlog. Ingest ends when everything is fsynced and
+committed. mysqlbinlog does not sync, so its files are synced afterwards, and both times are reported. TLS is off, as
+it is by default for a replica. Workloads:
 
 small   transactions of 5 events of about 100 bytes, one row each
 rows    transactions of one row of 200 kB
@@ -45,7 +45,7 @@ _MARIADB_OPTIONS: Options = {"max-binlog-size": "256M", "innodb-log-file-size": 
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """The best of the rounds. `bytes` and `events` of binlog; seconds each took, and seconds of processor time."""
+    """The best of the rounds: the binlog's `bytes` and `events`, then elapsed seconds, then CPU seconds."""
 
     workload: str
     bytes: int
@@ -60,17 +60,17 @@ class Result:
 
     @property
     def speed(self) -> float:
-        """Of ingest, MB/s."""
+        """The ingest speed in MB/s."""
         return self.bytes / 1e6 / self.ingest
 
     @property
     def ratio(self) -> float:
-        """Speed of ingest as a multiple of the tool's."""
+        """The ingest speed as a multiple of mysqlbinlog's."""
         return self.tool / self.ingest
 
     @property
     def durable_ratio(self) -> float:
-        """The same, until the tool's files are as durable as the log is."""
+        """The same ratio, including the time to sync mysqlbinlog's files."""
         return self.durable / self.ingest
 
     def __str__(self) -> str:
@@ -83,13 +83,13 @@ class Result:
             f"       with its files synced after it{speed(self.durable)}   {self.durable_ratio:5.2f} x\n"
             f"       processor time {self.ingest_processor / gigabytes:.1f} s a GB, mysqlbinlog "
             f"{self.tool_processor / gigabytes:.1f}, beside that of the server\n"
-            f"       its bytes alone, received, summed up, written and synced: {speed(self.floor)}, "
+            f"       lower bound (only receive, checksum, write and sync): {speed(self.floor)}, "
             f"{self.floor_processor / gigabytes:.1f} s a GB"
         )
 
 
 def fill_small(server: Server, megabytes: int) -> None:
-    """Transactions of one small row, by a procedure."""
+    """Write transactions of one small row each."""
     server.sql(
         "CREATE DATABASE bench_small",
         "CREATE TABLE bench_small.t (id INT PRIMARY KEY AUTO_INCREMENT, v VARCHAR(100))",
@@ -101,7 +101,7 @@ def fill_small(server: Server, megabytes: int) -> None:
 
 
 def fill_rows(server: Server, megabytes: int) -> None:
-    """Transactions of one row of 200 kB."""
+    """Write transactions of one 200 kB row each."""
     server.sql(
         "CREATE DATABASE bench_rows",
         "CREATE TABLE bench_rows.t (id INT PRIMARY KEY AUTO_INCREMENT, v LONGBLOB)",
@@ -117,9 +117,9 @@ WORKLOADS = {"small": fill_small, "rows": fill_rows}
 
 
 def tool_seconds(server: Server, folder: Path) -> tuple[float, float, float]:
-    """Let the flavour's own tool fetch all files.
+    """Fetch all files with the server's own mysqlbinlog.
 
-    Returns how long it took, how much processor time, and how long until the files are synced, too.
+    Return the elapsed seconds, the CPU seconds, and the elapsed seconds including a sync of the files.
     """
     command = [
         str(server.binaries.binlog), "--no-defaults", "--raw", f"--result-file={folder}/", "--host=127.0.0.1",
@@ -139,7 +139,7 @@ def tool_seconds(server: Server, folder: Path) -> tuple[float, float, float]:
 
 
 def source_settings(port: int, folder: Path) -> SourceSettings:
-    """How to reach a server of ours; `folder` gets a file with the password."""
+    """Return the settings for a local test server, and write its password file into `folder`."""
     password = folder / "password"
     password.write_text(REPLICATION_PASSWORD)
     return SourceSettings.model_validate(
@@ -154,9 +154,9 @@ def source_settings(port: int, folder: Path) -> SourceSettings:
 
 
 def fetch(log: Log, node: Cluster, settings: SourceSettings, last: str, end: int) -> tuple[float, int]:
-    """Let a reader of the leader `node` fetch all, up to position `end` of the file `last`.
+    """Run a source reader on the leader `node`, up to position `end` of the file `last`.
 
-    Returns the seconds until it is committed, and the number of events.
+    Return the seconds until that is committed, and the number of events.
     """
     sys.setswitchinterval(0.0005)  # as a node does
     reader = SourceReader(settings, log, node.reign(), Replica(4242, _UUID))
@@ -178,13 +178,13 @@ def fetch(log: Log, node: Cluster, settings: SourceSettings, last: str, end: int
 
 
 def end_of(server: Server) -> tuple[str, int]:
-    """The last file of a server's binlog, and how long it is."""
+    """Return the name and size of a server's last binlog file."""
     last = server.table("SHOW BINARY LOGS")[-1]
     return str(last["Log_name"]), int(str(last["File_size"]))
 
 
 def ingest_seconds(server: Server, folder: Path) -> tuple[float, float, int]:
-    """Let a reader fetch all into a log: seconds until all is committed, processor time, number of events."""
+    """Ingest the whole binlog. Return the seconds until it is committed, the CPU seconds and the number of events."""
     settings = source_settings(server.port, folder)
     log = Log.open(folder / "log")
     node = lead_alone(log)
@@ -198,7 +198,7 @@ def ingest_seconds(server: Server, folder: Path) -> tuple[float, float, int]:
 
 
 def measure(workload: str, release: str, megabytes: int, folder: Path) -> Result:
-    """Fill a server, read it by both ways."""
+    """Fill a server, and read its binlog in each way."""
     with tempfile.TemporaryDirectory(dir=folder) as work:
         options = _OPTIONS if release.startswith("mysql") else _MARIADB_OPTIONS
         with Server(ensure(release), Path(work) / "server", server_id=1, options=options) as server:

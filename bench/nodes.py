@@ -1,6 +1,6 @@
-"""Three nodes on this machine, each a process with its own log, that do what a measurement tells them.
+"""Three local nodes for benchmarks. Each is a process with its own log that takes commands on standard input.
 
-``python -m bench.nodes --node I --ports P P P --directory D`` is one of them; `Nodes` starts all three.
+``python -m bench.nodes --node I --ports P P P --directory D`` runs one of them; `Nodes` starts all three.
 """
 
 from __future__ import annotations
@@ -35,26 +35,26 @@ PATIENCE = 600.0
 
 
 def processor_seconds(pid: int) -> float:
-    """That a process has used so far."""
+    """Return the CPU seconds that a process has used so far."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
 def peak_memory() -> int:
-    """Bytes that this process has had in memory at most."""
+    """Return this process's peak resident memory in bytes."""
     status = Path("/proc/self/status").read_text()
     return int(status.partition("VmHWM:")[2].split()[0]) << 10
 
 
 class Work:
-    """The entries of one source file, one behind the other."""
+    """A generator of the consecutive entries of one source file."""
 
     def __init__(self) -> None:
         self.position = 4
         self.number = 0
 
     def begin(self) -> list[Entry]:
-        """What a log must begin with."""
+        """Return the entries that a log must start with."""
         first = make_entry(4, 1, 1, 100)
         self.position = first.end_pos
         names = SourceFile("binlog.000001", "binlog.000001")
@@ -64,7 +64,7 @@ class Work:
         return [Entry(Kind.STATE, meta=Meta(json={"flavor": "mysql"})), header]
 
     def entries(self, size: int) -> Callable[[], Entry]:
-        """Makes entries of about `size` bytes, with few copies: their payload is one and the same buffer."""
+        """Return a factory for entries of about `size` bytes. They share one payload buffer, to avoid copies."""
         shape = make_entry(4, 1, 1, size - 200)
 
         def make() -> Entry:
@@ -76,7 +76,7 @@ class Work:
 
 
 def _found(cluster: Cluster, others: Sequence[str]) -> None:
-    """A cluster of all nodes, some of which may not listen yet."""
+    """Bootstrap the cluster and add the other nodes, which may not be listening yet."""
     deadline = time.monotonic() + PATIENCE
     cluster.begin_cluster(voters=1 + len(others), deadline=deadline)
     for address in others:
@@ -91,7 +91,7 @@ def _found(cluster: Cluster, others: Sequence[str]) -> None:
 
 
 def run_node(directory: Path, number: int, ports: Sequence[int]) -> None:
-    """One of the three: says when it leads, and does what it is told in lines on its standard input."""
+    """Run one node: report when it becomes leader, and execute the JSON commands on standard input."""
     addresses = [f"127.0.0.1:{port}" for port in ports]
     commits: list[float] = []
     seen: dict[int, float] = {}
@@ -181,7 +181,7 @@ class Nodes:
         return self._answers[number].get(timeout=PATIENCE)
 
     def order(self, do: str, **how: int | str) -> tuple[dict[str, Any], list[float]]:
-        """What the leader answers, and each node's seconds of processor time, the leader's first."""
+        """Send the leader a command. Return its response and each node's CPU seconds, the leader's first."""
         before = [processor_seconds(one.pid) for one in self._runs]
         answer = self._ask(self._leader, {"do": do, **how})
         spent = [processor_seconds(one.pid) - was for one, was in zip(self._runs, before, strict=True)]
@@ -189,13 +189,13 @@ class Nodes:
         return answer, spent
 
     def tell(self) -> list[tuple[dict[int, float], int]]:
-        """When each node saw which commit (one clock for all), and its peak memory in bytes; the leader first."""
+        """Return each node's commit times by index (on one clock) and peak memory in bytes, the leader's first."""
         others = [number for number in range(NODES) if number != self._leader]
         answers = [self._ask(number, {"do": "tell"}) for number in (self._leader, *others)]
         return [({int(index): at for index, at in one["seen"].items()}, one["memory"]) for one in answers]
 
     def stop(self) -> None:
-        """Ends them."""
+        """Stop all nodes."""
         for run in self._runs:
             assert run.stdin is not None
             print(json.dumps({"do": "stop"}), file=run.stdin, flush=True)
@@ -204,13 +204,13 @@ class Nodes:
 
 
 def main() -> None:
-    """One node."""
+    """Run one node."""
     parser = argparse.ArgumentParser(description="One node of a measurement.")
     parser.add_argument("--directory", type=Path, required=True)
     parser.add_argument("--node", type=int, required=True)
     parser.add_argument("--ports", type=int, nargs="*", required=True)
     given = parser.parse_args()
-    logging.getLogger("kingbus_node.raft").setLevel(logging.ERROR)  # that others do not listen yet is no news here
+    logging.getLogger("kingbus_node.raft").setLevel(logging.ERROR)  # peers that are not listening yet are expected
     run_node(given.directory, given.node, given.ports)
 
 

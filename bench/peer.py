@@ -1,7 +1,7 @@
-"""Three nodes of pysyncobj on this machine, each a process with its journal, for `bench.raft` to stand beside.
+"""Three local pysyncobj nodes, each a process with its own journal, as a baseline for `bench.raft`.
 
-It is used as its documentation has it: with a journal file, batches for many entries at once, and none for entries one
-by one. It syncs nothing, so what it calls committed is in the memory of a majority.
+The library is used as its documentation recommends: with a journal file, with batching for streams of entries, and
+without it for single entries. It never syncs, so its committed entries are only in the memory of a majority.
 """
 
 from __future__ import annotations
@@ -21,18 +21,17 @@ from kingbus_node.demo.ports import ReservedPort
 
 
 class Taker(SyncObj):  # type: ignore[misc]
-    """Takes entries, and counts them."""
+    """A replicated counter of entries."""
 
     count = 0
 
     @replicated  # type: ignore[untyped-decorator]
     def take(self, data: bytes) -> None:
-        """One more."""
         self.count += bool(data)
 
 
 def run_node(directory: Path, number: int, ports: Sequence[int], size: int, count: int, *, one_by_one: bool) -> None:
-    """One of the three. The one that leads measures, and says how many seconds it took; all end with standard input."""
+    """Run one node until standard input closes. The leader runs the measurement and prints the seconds."""
     addresses = [f"127.0.0.1:{port}" for port in ports]
     directory.mkdir(parents=True, exist_ok=True)
     conf = SyncObjConf(journalFile=str(directory / f"journal-{number}"), appendEntriesUseBatch=not one_by_one)
@@ -52,7 +51,7 @@ def run_node(directory: Path, number: int, ports: Sequence[int], size: int, coun
 
 
 def _measure(node: Taker, size: int, count: int, *, one_by_one: bool) -> list[float]:
-    """Seconds of each entry one by one, or of all together."""
+    """Return the seconds for each entry if `one_by_one`, otherwise for all together."""
     data, took = bytes([1]) * size, []
     if one_by_one:
         for _ in range(count):
@@ -76,7 +75,7 @@ def _measure(node: Taker, size: int, count: int, *, one_by_one: bool) -> list[fl
 
 
 def measured(directory: Path, size: int, count: int, *, one_by_one: bool) -> list[float]:
-    """What the leader of three new nodes measures."""
+    """Start three new nodes, and return the leader's measurement."""
     reserved = [ReservedPort() for _ in range(NODES)]
     ports = [str(one.number) for one in reserved]
     command = [sys.executable, "-m", "bench.peer", str(directory), *ports, str(size), str(count), str(int(one_by_one))]

@@ -1,7 +1,7 @@
-"""How long nobody can write while another server takes the source's place, and what it costs a commit to wait for us.
+"""Measure the write downtime of a switchover, and the cost of semi-sync commits through Kingbus.
 
-A real source and replica, three nodes, clients that write all the time. Promotions go there and back. Then the same
-clients commit at a source that waits for the cluster, and at one that waits for an ordinary semi-sync replica, in turn.
+A real source and replica and three nodes run under continuous writes, and the two servers are promoted in turn. Then
+the same clients alternate between a source that waits for the cluster and one that waits for a MySQL semi-sync replica.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ _SEMI_SYNC = "plugin-load-add"
 
 
 def say(text: str) -> None:
-    """A line at once."""
+    """Print a line and flush it."""
     sys.stdout.write(text + "\n")
     sys.stdout.flush()
 
 
 def promotions(managed: Managed, rounds: int) -> None:
-    """There and back, under load; the steps by name, without whose server it is."""
+    """Switch over back and forth under load, and print the duration of each step."""
     steps: dict[str, list[float]] = defaultdict(list)
     with Ledger(managed.way, APPLICATION) as ledger:
         for _ in range(rounds):
@@ -66,7 +66,7 @@ def _add(steps: dict[str, list[float]], told: Mapping[str, object]) -> None:
 
 
 def commits(port: int, clients: int) -> float:
-    """In a second."""
+    """Return the commits per second."""
     with Ledger(port, APPLICATION, clients=clients, pause=0.0) as ledger:
         wait_until(lambda: ledger.progress > 2, 60, "all clients to write")
         begun, before = time.monotonic(), ledger.told["OK"]
@@ -75,7 +75,7 @@ def commits(port: int, clients: int) -> float:
 
 
 def beside(binaries: ServerBinaries, folder: Path, cleanup: ExitStack) -> Server:
-    """A source that waits for a MySQL."""
+    """Start the baseline: a source that waits for a MySQL semi-sync replica."""
     options = {_SEMI_SYNC: "semisync_source.so;semisync_replica.so", "loose-rpl-semi-sync-replica-enabled": "ON"}
     source, replica = (
         cleanup.enter_context(Server(binaries, folder / f"beside-{number}", server_id=number, options=options))
@@ -88,7 +88,6 @@ def beside(binaries: ServerBinaries, folder: Path, cleanup: ExitStack) -> Server
 
 
 def main() -> int:
-    """The command line."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=50)
     parser.add_argument("--flavor", type=Flavor, choices=list(Flavor), default=Flavor.MYSQL)

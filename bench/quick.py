@@ -1,8 +1,8 @@
-"""All the figures of one machine, each beside the same work done without Kingbus: ``make bench-quick``.
+"""``make bench-quick``: the single-node benchmarks, each compared with the same work without Kingbus.
 
-``python -m bench.quick [--small MB] [--rows MB]``: the scanner on made-up streams (`bench.scanner`), ingest of one node
-beside ``mysqlbinlog --raw`` (`bench.ingest`), and serving one raw reader beside the source's own dump (`bench.serve`).
-Ratios hold on other machines sooner than the figures do; both sides of a ratio are measured in turn, in the same run.
+``python -m bench.quick [--small MB] [--rows MB]`` runs the scanner on synthetic streams (`bench.scanner`), ingest
+against ``mysqlbinlog --raw`` (`bench.ingest`), and one raw reader against the source's own dump (`bench.serve`). Ratios
+carry over to other machines better than absolute figures; both sides are measured in turn, in the same run.
 """
 
 from __future__ import annotations

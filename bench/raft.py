@@ -1,10 +1,9 @@
-"""What consensus costs: three nodes on this machine, each a process with its own log, every entry synced on all disks.
+"""Measure the cost of consensus on three local nodes, each a process with its own log, with every entry synced.
 
-``python -m bench.raft [--megabytes N] [--one-by-one N] [--small N] [--rows N] [--directory D]``. Beside each figure
-stands what the machine gives without Raft, measured in the same run: three processes that only write and sync the same
-bytes, one socket over loopback, one fdatasync after another (of one process, and of three at once), and ``mysqlbinlog
---raw`` for catching up with a real source (`bench.catchup`). The ratios hold on other machines sooner than the figures
-do.
+``python -m bench.raft [--megabytes N] [--one-by-one N] [--small N] [--rows N] [--directory D]``. Each figure has a
+baseline without Raft from the same run: three processes that only write and sync the same bytes, one loopback socket,
+consecutive fdatasync calls (of one process, and of three at once), and ``mysqlbinlog --raw`` for catching up with a
+real source (`bench.catchup`). Ratios carry over to other machines better than absolute figures.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ ROUNDS = 2
 
 
 def percentile(values: Sequence[float], share: float) -> float:
-    """In milliseconds."""
+    """Return a percentile (`share` from 0 to 1) of durations in seconds, in milliseconds."""
     return 1000 * sorted(values)[min(len(values) - 1, int(len(values) * share))]
 
 
@@ -40,7 +39,7 @@ def percentile(values: Sequence[float], share: float) -> float:
 
 
 def write_alone(path: Path, size: int, count: int) -> float:
-    """Seconds to write `count` blocks of `size` bytes while another thread syncs all the time, as a node does."""
+    """Return the seconds to write `count` blocks of `size` bytes while another thread keeps syncing, as in a node."""
     block = os.urandom(size)
     written = synced = 0
     changed = threading.Condition()
@@ -78,7 +77,7 @@ def write_alone(path: Path, size: int, count: int) -> float:
 
 
 def three_alone(directory: Path, size: int, count: int) -> float:
-    """Seconds until three processes have done it, side by side."""
+    """Return the seconds that three concurrent processes take for `write_alone`."""
     command = [sys.executable, "-m", "bench.raft", "--alone", str(size), str(count)]
     runs = [
         subprocess.Popen([*command, "--directory", str(directory / f"plain-{i}")], stdout=subprocess.PIPE, text=True)
@@ -88,7 +87,7 @@ def three_alone(directory: Path, size: int, count: int) -> float:
 
 
 def sync_alone(path: Path, size: int, count: int) -> list[float]:
-    """Seconds of each of `count` writes behind one another in a new file, with an fdatasync behind each."""
+    """Return the seconds of each of `count` appends to a new file, each followed by an fdatasync."""
     fd = os.open(path, os.O_RDWR | os.O_CREAT)
     block = os.urandom(size)
     took = []
@@ -103,7 +102,7 @@ def sync_alone(path: Path, size: int, count: int) -> list[float]:
 
 
 def three_syncing(directory: Path, size: int, count: int) -> list[float]:
-    """The same of three processes that do it at the same time, each in a file of its own, as three nodes do."""
+    """Run `sync_alone` in three concurrent processes, each with its own file, and return all their times."""
     command = [sys.executable, "-m", "bench.raft", "--syncing", str(size), str(count)]
     runs = [
         subprocess.Popen([*command, "--directory", str(directory / f"sync-{i}")], stdout=subprocess.PIPE, text=True)
@@ -113,7 +112,7 @@ def three_syncing(directory: Path, size: int, count: int) -> list[float]:
 
 
 def loopback(total: int) -> float:
-    """Bytes a second over one connection of this machine with itself."""
+    """Return the bytes per second of one loopback connection."""
     block = memoryview(os.urandom(1 << 20))
     with socket.create_server(("127.0.0.1", 0)) as server:
         taken = threading.Event()
@@ -137,7 +136,7 @@ def loopback(total: int) -> float:
 
 
 def stream(nodes: Nodes, directory: Path, size: int, total: int) -> None:
-    """Entries of `size` bytes as fast as they go, beside three processes without Raft."""
+    """Append entries of `size` bytes at full speed, and compare with three processes without Raft."""
     count = total // size
     big = size > 4096
     took = alone = 1e9
@@ -175,7 +174,7 @@ def stream(nodes: Nodes, directory: Path, size: int, total: int) -> None:
 
 
 def one_by_one(nodes: Nodes, directory: Path, count: int) -> None:
-    """Entries of 1 KiB, each once the one before is committed, beside an fdatasync of the same."""
+    """Append 1 KiB entries, each after the previous one is committed, and compare with a plain fdatasync."""
     size = 1024
     answer, cpu = nodes.order("one by one", size=size, count=count)
     commits = answer["commits"]
@@ -200,7 +199,7 @@ def one_by_one(nodes: Nodes, directory: Path, count: int) -> None:
 
 
 def report(directory: Path, megabytes: int, entries: int) -> None:
-    """Measures and prints."""
+    """Run the consensus measurements and print them."""
     total = megabytes << 20
     if total:
         print(f"\nloopback, one connection            {loopback(total) / 1e6:8.0f} MB/s")
@@ -218,7 +217,6 @@ def report(directory: Path, megabytes: int, entries: int) -> None:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """The command."""
     parser = argparse.ArgumentParser(description="Consensus of three nodes, beside the same work without Raft.")
     parser.add_argument("--megabytes", type=int, default=512, help="of big entries; a sixteenth of that of small ones")
     parser.add_argument("--one-by-one", type=int, default=1000, metavar="N", help="entries of 1 KiB, 0 for none")

@@ -1,8 +1,8 @@
-"""Speed of the way of a block from packets to GTIDs. ``python -m bench.scanner``
+"""``python -m bench.scanner``: measure the speed of scanning a block, from packets to GTIDs.
 
-For several kinds of stream, in blocks of 1 MiB: finding packets, gathering event headers, verifying checksums, finding
-transaction boundaries, and encoding the GTIDs, each in nanoseconds of processor time an event, and all of it in events
-and bytes a second.
+Several kinds of stream are scanned in blocks of 1 MiB. The stages are finding packets, gathering event headers,
+verifying checksums, finding transaction boundaries, and encoding the GTIDs. Each is reported in CPU nanoseconds per
+event, and the total in events and bytes per second.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ STAGES = ("packets", "headers", "checksums", "boundaries", "GTIDs")
 
 
 def event(kind: EventType, body: bytes, size: int = 100) -> bytes:
-    """An event of `size` bytes, if its body is not longer."""
+    """Build an event, padded to `size` bytes."""
     return make_event(kind, body.ljust(size - 23, b"x"), server_id=1, checksum=True, timestamp=1, log_pos=4)
 
 
@@ -50,7 +50,7 @@ def tagged(number: int) -> bytes:
 
 
 def mysql_rows(head: Callable[[int], bytes], size: int) -> Iterator[bytes]:
-    """GTID, BEGIN, TABLE_MAP, WRITE_ROWS, XID."""
+    """Yield transactions of GTID, BEGIN, TABLE_MAP, WRITE_ROWS and XID."""
     rest = (query(b"BEGIN"), event(EventType.TABLE_MAP, b""), event(EventType.WRITE_ROWS, b"", size))
     for number in itertools.count(1):
         yield head(number)
@@ -65,7 +65,7 @@ def mysql_ddl() -> Iterator[bytes]:
 
 
 def mariadb_rows() -> Iterator[bytes]:
-    """GTID, ANNOTATE_ROWS, TABLE_MAP, WRITE_ROWS_V1, XID."""
+    """Yield transactions of GTID, ANNOTATE_ROWS, TABLE_MAP, WRITE_ROWS_V1 and XID."""
     rest = (event(EventType.ANNOTATE_ROWS, b""), event(EventType.TABLE_MAP, b""), event(EventType.WRITE_ROWS_V1, b""))
     for number in itertools.count(1):
         yield event(EventType.MARIADB_GTID, struct.pack("<QIB", number, 0, 12), 42)
@@ -75,23 +75,23 @@ def mariadb_rows() -> Iterator[bytes]:
 
 @dataclass(frozen=True, slots=True)
 class Figures:
-    """What one stream cost."""
+    """The cost of scanning one stream."""
 
     name: str
     events: int
     size: int
     """Bytes of packets."""
     seconds: tuple[float, ...]
-    """Of each of STAGES."""
+    """The CPU time of each of `STAGES`."""
 
     @property
     def rate(self) -> float:
-        """Events a second, through all stages."""
+        """Events per second, over all stages."""
         return self.events / sum(self.seconds)
 
 
 def measure(name: str, flavor: Flavor, stream: Iterable[bytes], events: int = EVENTS) -> Figures:
-    """Scan the first `events` events of a stream, the best of three times."""
+    """Scan the first `events` events of a stream three times, and return the best result."""
     data = bytearray(b"".join(packetize(event) for event in itertools.islice(stream, events)))
     best = min((_scan(data, flavor) for _ in range(3)), key=sum)
     return Figures(name, events, len(data), best)
@@ -122,7 +122,7 @@ def _scan(data: bytearray, flavor: Flavor) -> tuple[float, ...]:
 
 
 def streams() -> list[Figures]:
-    """All kinds of streams, measured."""
+    """Measure every kind of stream."""
     return [
         measure("MySQL, rows", Flavor.MYSQL, mysql_rows(gtid, 100)),
         measure("MySQL, rows, tagged GTIDs", Flavor.MYSQL, mysql_rows(tagged, 100)),

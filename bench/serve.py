@@ -1,14 +1,14 @@
-"""Speed of serving: one raw reader of a node, beside the same reader of the real source in the same run.
+"""Compare the speed at which a node and the real source serve one raw reader, in the same run.
 
 ``python -m bench.serve [--release mysql-9.7|mariadb-10.11] [--small MB] [--rows MB] [--folder DIR]``. A real server is
-filled once per workload and a node (its own processes, as in production) fetches its binlog; then both are asked for
-all of it, alternating, by a client that only receives. Both send from the page cache. Both must send the same number of
-bytes, so neither can leave something out. Workloads are those of `bench.ingest`. Modes:
+filled once per workload, and a node (with its own processes, as in production) fetches its binlog. A client that only
+receives then dumps the whole binlog from each in turn. Both send from the page cache, and must send the same number of
+bytes. The workloads are those of `bench.ingest`. Modes:
 
-file    by file and position, from the first file on
-gtid    by an empty GTID set (MySQL), an empty position (MariaDB): nothing is left out
-held    by what was executed half-way (MySQL): the reader has a random half of the GTIDs behind that already
-plain   MariaDB without ANNOTATE_ROWS, as its replicas ask: one event in each transaction is left out
+file    by file and position, from the first file
+gtid    by an empty GTID set (MySQL) or position (MariaDB), so nothing is skipped
+held    by GTID set (MySQL): the reader already has the first half of the GTIDs, and a random half of the rest
+plain   MariaDB without ANNOTATE_ROWS, as its replicas request: one event in each transaction is skipped
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class Request:
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """The best of the rounds. `bytes` of packets; seconds that each of the two servers took to send them."""
+    """The best of the rounds: the `bytes` of packets, and the seconds that each server took to send them."""
 
     workload: str
     mode: str
@@ -64,7 +64,7 @@ class Result:
 
     @property
     def speed(self) -> float:
-        """The node's, MB/s."""
+        """The node's speed in MB/s."""
         return self.bytes / 1e6 / self.node
 
     @property
@@ -78,18 +78,18 @@ class Result:
 
 
 def file_command(flags: int = DumpFlag.NON_BLOCK) -> bytes:
-    """COM_BINLOG_DUMP of everything, beginning with the oldest file."""
+    """Build a COM_BINLOG_DUMP that starts at the oldest file."""
     return struct.pack("<BIHI", Command.BINLOG_DUMP, 4, flags, 0)
 
 
 def gtid_command(held: GtidSet) -> bytes:
-    """COM_BINLOG_DUMP_GTID for a replica that has `held`."""
+    """Build a COM_BINLOG_DUMP_GTID for a replica that has `held`."""
     encoded = held.encode()
     return struct.pack("<BHIIQI", Command.BINLOG_DUMP_GTID, DumpFlag.NON_BLOCK, 0, 0, 4, len(encoded)) + encoded
 
 
 def requests(server: Server) -> Iterator[Request]:
-    """What is measured with this server."""
+    """Yield the requests to measure for this server's flavour."""
     if server.flavor is Flavor.MYSQL:
         yield Request("file", file_command(), (_CHECKSUM,))
         yield Request("gtid", gtid_command(GtidSet()), (_CHECKSUM,))
@@ -103,7 +103,7 @@ def requests(server: Server) -> Iterator[Request]:
 
 
 def _half(everything: GtidSet) -> GtidSet:
-    """The first half of the GTIDs, and of the others a half at random, in runs."""
+    """Return the first half of the GTIDs, and random runs that make up half of the rest."""
     choose = random.Random(1)
     out = GtidSet()
     for (uuid, tag), intervals in everything.sources():
@@ -119,7 +119,7 @@ def _half(everything: GtidSet) -> GtidSet:
 
 
 def read(port: int, request: Request) -> tuple[int, float]:
-    """Ask for a dump and take what comes. Returns (bytes, seconds)."""
+    """Request a dump and receive all of it. Return the bytes and the seconds."""
     with closing(connect(port, user=REPLICATION_USER, password=REPLICATION_PASSWORD)) as connection:
         with connection.cursor() as cursor:
             for statement in request.statements:
@@ -135,12 +135,12 @@ def read(port: int, request: Request) -> tuple[int, float]:
 
 
 def measure(workload: str, release: str, megabytes: int, folder: Path) -> Iterator[Result]:
-    """Fill a server, let a node fetch it, read both."""
+    """Fill a server, let a node fetch its binlog, and read from both."""
     with tempfile.TemporaryDirectory(dir=folder) as work:
         options = _OPTIONS if release.startswith("mysql") else _MARIADB_OPTIONS
         with Server(ensure(release), Path(work) / "server", server_id=1, options=options) as server:
             WORKLOADS[workload](server, megabytes)
-            # The same server id, so that invented events are equal, too.
+            # Use the same server id, so that artificial events are equal too.
             with NodeProcess(server, Path(work) / "node", settings={"serve": {"server_id": 1}}) as node:
                 wait_until(lambda: _holds_all(node, server), 600, "the node to fetch everything", found=node.log_tail)
                 for request in requests(server):

@@ -1,8 +1,8 @@
-"""Three sites, 60 and 150 ms apart, on lines that lose a packet in a thousand: ``make bench-sites``, root only.
+"""``make bench-sites`` (root only): three sites with round trips of 60 and 150 ms, and 0.1 % packet loss.
 
-How long the cluster takes to bring transactions of a stopped source to the second site (which makes the majority) and
-to the third, beside one plain TCP connection that carries as many bytes over the same line in the same run. Also run as
-``python -m bench.sites --receive`` and ``--send HOST:PORT BYTES`` in namespaces: the plain connection.
+Measure how long the cluster takes to replicate a backlog to the second site, which completes the majority, and to the
+third. The baseline is one TCP connection that carries as many bytes over the same link. Its two ends run in the
+namespaces as ``python -m bench.sites --receive`` and ``--send HOST:PORT BYTES``.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ _NEED_NOT_WAIT = "SET GLOBAL rpl_semi_sync_source_wait_no_replica = OFF"
 
 @contextmanager
 def far_apart() -> Iterator[Sites]:
-    """Three sites with such lines."""
+    """Create the three sites and the links between them."""
     with Sites(NAMES) as sites:
         for (one, other), seconds in ROUND_TRIPS.items():
             sites.line(one, other, replace(LINE, delay=seconds / 2))
@@ -54,8 +54,8 @@ def far_apart() -> Iterator[Sites]:
 
 
 def ensemble(pool: Pool, sites: Sites) -> Ensemble:
-    """A source that waits for its cluster, and a node in each site. The election timeout would be too short for the
-    distances, if nodes did not lengthen it by themselves.
+    """Start a semi-sync source and a node in each site. The election timeout is too short for these distances, so the
+    nodes must raise it themselves.
     """
     places: list[Place] = [replace(sites.places[name], priority=PRIORITIES[name]) for name in NAMES]
     options = {**OPTIONS[Flavor.MYSQL], "bind-address": f"127.0.0.1,{sites.source_address}"}
@@ -70,7 +70,7 @@ def ensemble(pool: Pool, sites: Sites) -> Ensemble:
 
 
 def commit_seconds(ensemble: Ensemble, count: int = 20) -> list[float]:
-    """How long commits take that wait for the cluster, one after another; also while another node comes to lead."""
+    """Return the durations of consecutive semi-sync commits. This also works during a change of leader."""
     took = []
     source = ensemble.source
     wait_without_replicas(source)
@@ -87,7 +87,7 @@ def commit_seconds(ensemble: Ensemble, count: int = 20) -> list[float]:
 
 @dataclass(frozen=True, slots=True)
 class Speed:
-    """Bytes in a second to a site: of the cluster, and of a plain TCP connection; most on its way there."""
+    """Bytes per second to a site, of the cluster and of plain TCP, and the peak bytes in flight."""
 
     site: str
     cluster: float
@@ -100,7 +100,7 @@ class Speed:
 
 
 def catch_up(ensemble: Ensemble, sites: Sites, megabytes: int) -> list[Speed]:
-    """Of the two sites that follow the preferred one, which leads."""
+    """Measure the catch-up speed from the preferred site, which leads, to the other two."""
     near = ensemble.cluster.nodes[0]
     source = ensemble.source
     source.sql(_NEED_NOT_WAIT)
@@ -129,7 +129,7 @@ def catch_up(ensemble: Ensemble, sites: Sites, megabytes: int) -> list[Speed]:
 
 
 def members(node: NodeProcess) -> dict[str, dict[str, object]]:
-    """The members whose names a node knows by now, as it sees them, by the names of their sites."""
+    """Return the members that a node knows by name so far, keyed by site."""
     found = node.status(local=True)["members"]
     assert isinstance(found, list)
     sites = {f"node-{number}": name for number, name in enumerate(NAMES, 1)}
@@ -137,12 +137,12 @@ def members(node: NodeProcess) -> dict[str, dict[str, object]]:
 
 
 def size(ensemble: Ensemble) -> int:
-    """Bytes of the source's binary logs."""
+    """Return the total size of the source's binary logs in bytes."""
     return sum(int(text(row[1])) for row in ensemble.source.sql("SHOW BINARY LOGS"))
 
 
 def plain(sites: Sites, source: str, target: str, count: int) -> float:
-    """Bytes in a second of a TCP connection that carries `count`, from its beginning to its end."""
+    """Return the bytes per second of one TCP connection that carries `count` bytes."""
 
     def command(site: str, *arguments: str) -> list[str]:
         return [*sites.places[site].command, sys.executable, "-m", "bench.sites", *arguments]
@@ -177,7 +177,6 @@ def _send(where: str, count: int) -> None:
 
 
 def main() -> None:
-    """The command line."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--megabytes", type=int, default=100)
     parser.add_argument("--receive", action="store_true")

@@ -1,7 +1,7 @@
-"""Speed of the store: append, commit and reading of blocks, at several entry sizes.
+"""Measure the store's append, commit and block reads at several entry sizes.
 
 ``python -m bench.store [directory]``. Reads come from the page cache, as they do for replicas that keep up. `disk` is
-what the same bytes cost with plain writes and one fdatasync at the end, in the same run.
+the baseline from the same run: the same bytes with plain writes and one final fdatasync.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ def _append(log: Log, entries: Sequence[Entry], term: int) -> int:
 
 
 def make_entry(position: int, number: int, events: int, size: int) -> Entry:
-    """One transaction of `events` events of `size` bytes each."""
+    """Build an entry with one transaction of `events` events, each of `size` bytes."""
     packet = struct.pack("<I", size + 1)[:3] + b"\0\0" + struct.pack("<IBIIIH", 1, 30, 1, size, position, 0)
     payload = packet.ljust(size + 5, b"x") * events
     gtids = GtidSet.parse(f"{UUID}:{number}").encode()
@@ -41,7 +41,7 @@ def make_entry(position: int, number: int, events: int, size: int) -> Entry:
 
 
 def plain_writes(directory: Path, payload: bytes, count: int) -> float:
-    """Seconds for the same bytes in one file, without a log."""
+    """Return the seconds to write and sync the same bytes in a plain file."""
     path = directory / "plain"
     start = time.perf_counter()
     with path.open("wb", buffering=0) as file:
@@ -54,7 +54,7 @@ def plain_writes(directory: Path, payload: bytes, count: int) -> float:
 
 
 def measure(directory: Path, name: str, events: int, size: int, total: int) -> None:
-    """Writes `total` bytes as entries of `events` events and reads them back."""
+    """Write `total` bytes as entries of `events` events, and read them back."""
     log = Log.open(directory / name)
     _append(log, [Entry(Kind.STATE, meta=Meta(json={"flavor": "mysql"}))], 1)
     first = make_entry(4, 1, 1, 100)
@@ -119,7 +119,7 @@ def measure(directory: Path, name: str, events: int, size: int, total: int) -> N
 
 
 def main() -> None:
-    """Runs all sizes in a temporary directory, in the given one or where temporary files go."""
+    """Run all sizes in a temporary directory, under the given directory if there is one."""
     with tempfile.TemporaryDirectory(dir=sys.argv[1] if len(sys.argv) > 1 else None) as directory:
         for name, events, size, total in (
             ("tiny", 5, 100, 128 << 20),

@@ -1,9 +1,7 @@
-"""Everything that a release consists of, in one folder; from the same commit and base image the same bytes each time.
+"""Build all files of a release into one directory. The same commit and base image always give the same bytes.
 
-`python -m scripts.release.build dist` (with `tests` on the path; `make release`). docs/releasing.md says what to do
-with it.
-Files have no owners and times of their own: what packs them here leaves both out, since neither setuptools' source
-distribution nor `helm package` does.
+Run `make release`, or `python -m scripts.release.build dist` with `tests` on the path. See docs/releasing.md. Archives
+are packed here, without file owners or times, because setuptools' sdist and `helm package` keep both.
 """
 
 from __future__ import annotations
@@ -30,10 +28,10 @@ _MACHINES = {"x86_64": "amd64", "aarch64": "arm64"}
 
 
 def distributions(folder: Path) -> None:
-    """The wheel and the source distribution."""
+    """Build the wheel and the source distribution."""
     code = "from setuptools import build_meta as b; b.build_sdist('../made'); b.build_wheel('../made')"
     with tempfile.TemporaryDirectory() as new:
-        # A copy: setuptools takes what an earlier build has left for part of this one, and keeps the modes of files.
+        # Build in a copy: setuptools includes leftovers of earlier builds, and keeps file modes.
         tree, made = Path(new, "tree"), Path(new, "made")
         tree.mkdir()
         for name in ("LICENSE", "README.md", "pyproject.toml"):
@@ -54,7 +52,7 @@ def distributions(folder: Path) -> None:
 
 
 def manifests(folder: Path, repository: str) -> None:
-    """The chart, what `kubectl apply` takes in its place, the CRD, and this version's part of the list of changes."""
+    """Write the chart, the manifest for `kubectl apply`, the CRD, and this version's changelog."""
     with tempfile.TemporaryDirectory() as new:
         chart = Path(new, "kingbus")
         shutil.copytree(ROOT / "deploy/helm/kingbus", chart)
@@ -71,7 +69,7 @@ def manifests(folder: Path, repository: str) -> None:
 
 
 def changes() -> str:
-    """What CHANGELOG.md says of this version, without the heading."""
+    """Return this version's section of CHANGELOG.md, without the heading."""
     for section in (ROOT / "CHANGELOG.md").read_text().split("\n## "):
         heading, _, text = section.partition("\n")
         if re.match(rf"{re.escape(VERSION)}\b", heading):
@@ -80,7 +78,7 @@ def changes() -> str:
 
 
 def image(folder: Path, repository: str, base: str | None) -> None:
-    """The image as an OCI archive, and the bill of what is in it."""
+    """Write the image as an OCI archive, and its SBOM."""
     buildah = Buildah()
     buildah.build(base)
     name = f"{NAME}-image-{_MACHINES.get(platform.machine(), platform.machine())}"
@@ -92,13 +90,13 @@ def image(folder: Path, repository: str, base: str | None) -> None:
 
 
 def materials(layout: Path, repository: str) -> str:
-    """What is in the image, with the hashes of the lock files that it is built from."""
+    """Return the image's SBOM, with the package hashes from the lock files."""
     locks = "\n".join((ROOT / "requirements" / f"{lock}.txt").read_text() for lock in ("node", "operator"))
     return bill(layout, repository, VERSION, locks)
 
 
 def pack(source: Path, inside: str, file: Path) -> None:
-    """A tar file of a folder, in which that is called `inside`; compressed unless `file` ends with .tar."""
+    """Pack `source` into a tar file under the name `inside`. Compress it unless `file` ends with .tar."""
 
     def plain(member: tarfile.TarInfo) -> tarfile.TarInfo:
         made = tarfile.TarInfo(member.name)
@@ -114,7 +112,7 @@ def pack(source: Path, inside: str, file: Path) -> None:
 
 
 def sums(folder: Path) -> None:
-    """SHA256SUMS of all that is there, for `sha256sum -c`."""
+    """Write SHA256SUMS for all release files, for `sha256sum -c`."""
     lines = []
     for path in sorted(folder.glob(f"{NAME}*")):
         with path.open("rb") as file:
@@ -128,11 +126,10 @@ def _replaced(text: str, old: str, new: str, times: int) -> str:
 
 
 def main() -> int:
-    """Makes it."""
-    parser = argparse.ArgumentParser(prog="tools.release", description="makes the files of a release")
-    parser.add_argument("folder", type=Path, help="where they go; files of an earlier release are deleted there")
-    parser.add_argument("--base", help="the image's base (BASE_IMAGE); the default is made from Debian packages, once")
-    parser.add_argument("--only-python", action="store_true", help="nothing but the wheel and the source distribution")
+    parser = argparse.ArgumentParser(prog="make release", description="build the files of a release")
+    parser.add_argument("folder", type=Path, help="output directory; files of an earlier release in it are deleted")
+    parser.add_argument("--base", help="base image (BASE_IMAGE); the default is built once from Debian packages")
+    parser.add_argument("--only-python", action="store_true", help="build only the wheel and the source distribution")
     options = parser.parse_args()
     repository = f"{os.environ.get('REGISTRY', '').rstrip('/')}/kingbus".lstrip("/")
     folder: Path = options.folder.resolve()

@@ -1,12 +1,11 @@
-"""The container image, made from the project's own Dockerfile where there is no Docker and no registry; and run.
+"""Build and run the container image from the project's Dockerfile, even without Docker or a registry.
 
-`python -m scripts.release.image` (with `tests` on the path; `make image`) builds it with Docker when Docker answers.
-Otherwise,
-as root on Debian: buildah and debootstrap from Debian's packages, unpacked into the cache and not installed, and a base
-image of Debian's own Python 3.13 in the place of python:3.13-slim-bookworm. Nothing outside the cache is changed: the
-libraries that buildah needs are laid over /usr/lib in a mount namespace that ends with it.
+`make image` (`python -m scripts.release.image`, with `tests` on the path) uses Docker if its daemon responds. Otherwise
+it needs root on Debian. It unpacks buildah and debootstrap from Debian's packages into the cache, and replaces
+python:3.13-slim-bookworm with a base image of Debian's own Python 3.13. Nothing outside the cache changes: buildah's
+libraries are overlaid on /usr/lib in a private mount namespace.
 
-The build reads the machine's certificates and pip.conf, so that package mirrors work; neither is part of the image.
+The build reads the machine's certificates and pip.conf, so that package mirrors work. Neither is part of the image.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ NAME = f"localhost/kingbus:{VERSION}"
 USER = 10001
 
 EPOCH = 315532800
-"""The time that everything in it has, as in the Dockerfile: the same sources make the same bytes."""
+"""The timestamp of every file, as in the Dockerfile, which makes builds reproducible."""
 
 _BASE = "localhost/kingbus-base:trixie-2"
 _TOOLS_SUITE, _BASE_SUITE = "bookworm", "trixie"
@@ -47,17 +46,17 @@ _LIBRARIES = f"/usr/lib/{os.uname().machine}-linux-gnu"
 
 
 def docker_answers() -> bool:
-    """Whether a Docker daemon is there."""
+    """Return whether a Docker daemon responds."""
     if shutil.which("docker") is None:
         return False
     return subprocess.run(["docker", "info"], capture_output=True, check=False).returncode == 0
 
 
 class Buildah:
-    """Debian's buildah with a storage of its own. Root only."""
+    """Debian's buildah with its own storage. Needs root."""
 
     def __init__(self) -> None:
-        """Fetches what is missing. ToolMissing says what to do when that is impossible."""
+        """Download the tools if they are missing. Raise `ToolMissing` if that is impossible."""
         if os.geteuid() != 0:
             raise ToolMissing(
                 "buildah takes root: run this as root (for `make image` a Docker that answers does as well)"
@@ -74,7 +73,7 @@ class Buildah:
                 partial.rename(self._tools)
 
     def command(self, *arguments: str) -> list[str]:
-        """A command line that runs buildah in a mount namespace of its own."""
+        """Return a command line that runs buildah in its own mount namespace."""
         lay = f'mount -t overlay overlay -o lowerdir="$0{_LIBRARIES}:{_LIBRARIES}" {_LIBRARIES} && exec "$@"'
         return ["unshare", "--mount", "sh", "-c", lay, str(self._tools), *self._program(), *arguments]
 
@@ -84,22 +83,22 @@ class Buildah:
         return [*program, "--registries-conf", str(self._tools / "etc/containers/registries.conf")]
 
     def run(self, *arguments: str) -> str:
-        """What buildah printed. CalledProcessError when it failed; what it has to say goes to stderr."""
+        """Run buildah and return its output. Its errors go to stderr, and raise CalledProcessError."""
         done = subprocess.run(
             self.command(*arguments), check=True, stdout=subprocess.PIPE, text=True, env=self._environment()
         )
         return done.stdout.strip()
 
     def policy(self) -> list[str]:
-        """The option that commands need which take or make images."""
+        """Return the signature policy option, which commands that read or write images need."""
         return ["--signature-policy", str(self._tools / "etc/containers/policy.json")]
 
     def has(self, name: str) -> bool:
-        """Whether an image is in the storage."""
+        """Return whether an image is in the storage."""
         return any(name in (image.get("names") or []) for image in json.loads(self.run("images", "--json") or "[]"))
 
     def base(self) -> str:
-        """The name of the base image, made if need be: a minimal Debian with Python."""
+        """Return the name of the base image, a minimal Debian with Python. Build it if it is missing."""
         if self.has(_BASE):
             return _BASE
         folder = self._storage / "base"
@@ -116,7 +115,7 @@ class Buildah:
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL, env=environment)
         (folder / "usr/bin/python").symlink_to("python3")
         wastes = ["var/cache/apt/archives/*.deb", "var/lib/apt/lists/*_*"]
-        wastes += ["etc/hostname", "etc/resolv.conf", "var/log/*.log"]  # which tell of this machine
+        wastes += ["etc/hostname", "etc/resolv.conf", "var/log/*.log"]  # these describe the build machine
         for waste in (file for pattern in wastes for file in folder.glob(pattern)):
             waste.unlink()
         container = self.run("from", "scratch")
@@ -131,11 +130,11 @@ class Buildah:
         return _BASE
 
     def build(self, base: str | None = None, *options: str, sources: Path = ROOT, name: str = NAME) -> str:
-        """The image's name, built from the Dockerfile. `base`: an image in the storage, or one to be pulled."""
+        """Build the Dockerfile and return the image's name. `base` is an image in the storage, or one to pull."""
         arguments = ["build", *self.policy(), "--isolation", "chroot", "--network", "host", "--layers"]
         arguments += ["--timestamp", str(EPOCH), *options]
         arguments += ["--build-arg", f"BASE_IMAGE={base or self.base()}", "--tag", name]
-        # Where something is mounted a file stays in the image, an empty one: so on each machine something is.
+        # A mount point leaves an empty file in the image. Always mount something, so that all machines agree.
         nothing = self._storage / "empty"
         nothing.touch()
         settings = Path("/etc/pip.conf")
@@ -159,14 +158,15 @@ class Buildah:
         self.run("push", "--quiet", *self.policy(), "--format", "oci", NAME, f"oci:{folder}:{name}")
 
     def inspect(self) -> Mapping[str, object]:
-        """The image's configuration (OCI)."""
+        """Return the image's OCI configuration."""
         found: Mapping[str, object] = json.loads(self.run("inspect", "--type", "image", NAME))["OCIv1"]
         return found
 
     def start(self, command: Sequence[str], *, config: Path | None = None) -> subprocess.Popen[str]:
-        """Run a command in the image as Kubernetes would: the image's user, a read-only root, /tmp and the data
-        directory empty and writable. `config` is mounted as /etc/kingbus. Its output is both of the command's."""
-        # The container must be mounted in the mount namespace of what runs in it.
+        """Run a command in the image as Kubernetes would: as the image's user, with a read-only root, and with /tmp and
+        the data directory empty and writable. `config` is mounted as /etc/kingbus. stderr is merged into stdout.
+        """
+        # The container must be mounted in the mount namespace of the command.
         mount = [*self._program(), "mount", self.run("from", "--pull-never", *self.policy(), NAME)]
         places = {"TOOLS": str(self._tools), "LIBRARIES": _LIBRARIES, "MOUNT": shlex.join(mount)}
         return subprocess.Popen(
@@ -176,7 +176,7 @@ class Buildah:
         )  # fmt: skip
 
     def remove_containers(self) -> None:
-        """Those that `start` made."""
+        """Remove the containers that `start` created."""
         self.run("umount", "--all")
         self.run("rm", "--all")
 
@@ -204,10 +204,8 @@ def _say(text: str) -> None:
 
 
 def main() -> int:
-    """Builds it, and writes an archive when asked to."""
-    parser = argparse.ArgumentParser(
-        prog="make image", description="builds the container image from the Dockerfile"
-    )
+    """Build the image, and write an archive if requested."""
+    parser = argparse.ArgumentParser(prog="make image", description="builds the container image from the Dockerfile")
     parser.add_argument("--archive", type=Path, help="also write it to this file, for docker load and ctr import")
     parser.add_argument(
         "--base", help="base image (BASE_IMAGE); without Docker the default is made from Debian packages"

@@ -1,7 +1,7 @@
-"""What is in the image: a bill of materials in CycloneDX 1.6 (cyclonedx.org), read from the image's own layers.
+"""The image's software bill of materials (SBOM) in CycloneDX 1.6 (cyclonedx.org), read from its layers.
 
-Debian's packages are in dpkg's status, Python's in their metadata. The usual tools read the same, and are ten times the
-size of the product.
+Debian packages come from dpkg's status file, and Python packages from their metadata. The usual tools read the same
+files, and are ten times the size of the product.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ Component = dict[str, object]
 
 
 def bill(layout: Path, name: str, version: str, locks: str) -> str:
-    """The bill of the only image of an OCI layout, as JSON. `locks`: the lock files' text, for hashes of packages."""
+    """Return the SBOM of an OCI layout's only image, as JSON. `locks` is the lock files' text, for package hashes."""
     configuration, files = _read(layout)
     system = dict(re.findall(r'^(\w+)="?([^"\n]*)', files.get(_SYSTEM, ""), re.MULTILINE))
     found = [*_debian(files.get(_STATUS, ""), system), *_python(files, _hashes(locks)), *_interpreter(configuration)]
@@ -40,7 +40,7 @@ def bill(layout: Path, name: str, version: str, locks: str) -> str:
 
 
 def _read(layout: Path) -> tuple[Mapping[str, object], dict[str, str]]:
-    """The image's configuration, and those of its files that say what there is: the uppermost layer's word counts."""
+    """Return the image's configuration and its package metadata files. Upper layers override lower ones."""
 
     def blob(digest: str) -> Path:
         return layout / "blobs" / digest.replace(":", "/")
@@ -92,7 +92,7 @@ def _python(files: Mapping[str, str], hashes: Mapping[str, list[str]]) -> Iterat
 
 
 def _licence(package: Message) -> Component | None:
-    """An SPDX expression where the package has one, else what it says in words."""
+    """Return the package's SPDX expression if it has one, otherwise the name of its licence."""
     if expression := package["License-Expression"]:
         return {"expression": expression}
     said = [line.rpartition(" :: ")[2] for line in package.get_all("Classifier", []) if line.startswith("License ::")]
@@ -101,7 +101,7 @@ def _licence(package: Message) -> Component | None:
 
 
 def _interpreter(configuration: Mapping[str, object]) -> Iterator[Component]:
-    """Python itself, where the base has built it and dpkg knows nothing of it: as the images called `python` do."""
+    """Yield Python itself if the base image built it outside dpkg, as the official `python` images do."""
     variables = configuration.get("Env")
     for variable in variables if isinstance(variables, list) else ():
         if variable.startswith("PYTHON_VERSION="):
@@ -114,7 +114,7 @@ def _component(kind: str, name: str, version: str, where: str = "") -> Component
 
 
 def _hashes(locks: str) -> dict[str, list[str]]:
-    """Those that the lock files accept, by `name==version`."""
+    """Return the hashes that the lock files accept, by `name==version`."""
     joined = locks.replace("\\\n", " ")
     lines = (line.split() for line in joined.splitlines() if "--hash=sha256:" in line)
     return {

@@ -44,7 +44,7 @@ _SETTINGS = Settings(election_timeout=0.0, append_bytes=1 << 20, window_bytes=1 
 class Bounds(NamedTuple):
     """How often each event may happen, over all nodes."""
 
-    births: int = 0
+    bootstraps: int = 0
     joins: int = 0
     elections: int = 0
     proposals: int = 0
@@ -393,8 +393,8 @@ class Scenario:
 
     def _misfortunes(self, state: State, node: int, raft: Raft) -> Iterator[tuple[str, State | str]]:
         left = state.left
-        if left.births and raft.disk.is_new and self._may_order(state, node):
-            yield from self._next(state, node, "is founded", left=left._replace(births=left.births - 1))
+        if left.bootstraps and raft.disk.is_new and self._may_order(state, node):
+            yield from self._next(state, node, "is founded", left=left._replace(bootstraps=left.bootstraps - 1))
         if left.power_failures:
             yield from self._next(
                 state, node, "loses power", left=left._replace(power_failures=left.power_failures - 1), dies=True
@@ -619,7 +619,7 @@ _BORN = ("n1 is founded", "n1 stands")
 _JOINED = (*_BORN, "n1 takes in", "n1 tends", "n1 takes in", "n1 tends")
 _GROWN = (*_JOINED, "n1 tends")
 SCENARIOS = {
-    "a bootstrap, and a second one": Scenario(Bounds(births=2, elections=1, joins=2)),
+    "a bootstrap, and a second one": Scenario(Bounds(bootstraps=2, elections=1, joins=2)),
     "growth from one to three": Scenario(Bounds(joins=2, elections=1), _BORN),
     "growth from one to three, and the first one loses power": Scenario(
         Bounds(elections=1, power_failures=1), _JOINED, slow=0

@@ -206,7 +206,7 @@ class World:
         self.run_until(lambda: False, seconds)
 
     def run_until(self, condition: Callable[[], bool], seconds: float) -> bool:
-        """Run until `condition` holds, for at most `seconds`, and return whether it did. It is checked after each step."""
+        """Run for at most `seconds`, until `condition` holds now or after a step. Return whether it did."""
         if condition():
             return True
         end = self.now + seconds
@@ -421,7 +421,7 @@ class World:
             self.start(address)
 
     def _greet_anew(self, node: Node) -> None:
-        """Reconnect to removed peers, and to all peers if this node's incarnation or cluster changed, as `loop` does."""
+        """As `loop` does, reconnect to removed peers, and to all if the local incarnation or cluster changed."""
         for peer in node.raft.dismiss():
             if peer in node.peers:
                 self._break(node, peer)

@@ -1,9 +1,9 @@
-"""``make archives``: three nodes store binlogs in a real S3 server, by a way on which every fourth request goes wrong.
+"""``make archives``: three nodes archive binlogs to a real S3 server, through a proxy that fails one request in four.
 
-In each round the leader is killed, or hangs until another one stores, at one step of an upload. In the end each object
-was created once, nothing is missing between them, and what nodes serve from there has the source's bytes.
+Each round kills the leader at one step of an upload, or pauses it until another leader uploads. At the end each object
+must have been created once, the archive must have no gap, and nodes must serve the source's bytes from it.
 
-With ``--away 60`` the store is of no use for so many minutes instead, and commits have to go on all the while.
+``--away 60`` instead makes the object store unusable for 60 minutes. Commits must continue throughout.
 """
 
 from __future__ import annotations
@@ -36,11 +36,11 @@ from kingbus_node.demo.waiting import wait_until
 
 _BAD = (Fate.LOST, Fate.UNANSWERED, Fate.CUT, Fate.LATE, Fate.CONFLICT, Fate.THROTTLED)
 _AWAY = (Fate.HANGS, Fate.THROTTLED, Fate.FULL, Fate.LOST)
-_STEPS = ("before the store has it", "before it hears the answer", "while it looks what is there")
+_STEPS = ("before the store has the object", "before it receives the response", "while it reads the bucket")
 
 
 class _Trap:
-    """Deals out fates, and holds the next request that comes to a step."""
+    """A fault injector for the proxy, which can also hold the next request that reaches a given step."""
 
     def __init__(self, gate: Gate, dice: random.Random) -> None:
         self.dealt: Counter[str] = Counter()
@@ -80,7 +80,7 @@ def _created(gate: Gate) -> Counter[str]:
 
 
 def _lose_leader(cluster: ClusterProcess, gate: Gate, trap: _Trap, step: str, *, killed: bool) -> None:
-    """Its request goes on when the next leader has stored something."""
+    """Kill or pause the leader at `step`. Its held request continues once the next leader has uploaded an object."""
     trap.hold(step)
     leader, before = cluster.wait_leader(), len(_created(gate))
     if killed:
@@ -109,7 +109,7 @@ def _check_whole(pool: Pool, workload: Workload, cluster: ClusterProcess, gate: 
 
 
 def play(pool: Pool, store: ObjectStore, flavor: Flavor, rounds: int, seed: int, say: Say) -> None:
-    """See the module. AssertionError."""
+    """Lose the leader during an upload in each round, and then check the archive."""
     workload = Workload(pool.server(SOURCE[flavor])).create()
     with closing(Gate(store.port)) as gate:
         settings = {"archive": store.settings(gate.port, url=f"s3://binlogs/rough-{flavor}"), "storage": LITTLE}
@@ -129,7 +129,7 @@ def play(pool: Pool, store: ObjectStore, flavor: Flavor, rounds: int, seed: int,
 
 
 def _commits(workload: Workload, cluster: ClusterProcess, seconds: float) -> str:
-    """Two a second, and a new binlog: how long they took, and the most memory of the leader so far."""
+    """Commit twice a second, then rotate the binlog. Describe the commit latency and the leader's peak memory."""
     ends, took = time.monotonic() + seconds, []
     while (begun := time.monotonic()) < ends:
         workload.small(1)
@@ -142,7 +142,7 @@ def _commits(workload: Workload, cluster: ClusterProcess, seconds: float) -> str
 
 
 def stay_away(pool: Pool, store: ObjectStore, flavor: Flavor, minutes: float, say: Say) -> None:
-    """The store hangs, throttles, is full and loses requests, a quarter of the time each. AssertionError."""
+    """Make the store hang, throttle, fill up and lose requests, each for a quarter of the time."""
     workload = Workload(pool.server(SOURCE[flavor], semi_sync.OPTIONS[flavor])).create()
     with closing(Gate(store.port)) as gate:
         archive = store.settings(gate.port, url=f"s3://binlogs/away-{flavor}", interval="10s")
@@ -167,7 +167,6 @@ def stay_away(pool: Pool, store: ObjectStore, flavor: Flavor, minutes: float, sa
 
 
 def main() -> None:
-    """The command line."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=30)
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 20))

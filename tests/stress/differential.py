@@ -1,21 +1,22 @@
-"""The same dump requests to a living source and to a node that reads from it: whoever asks, the answers are the same.
+"""Send the same dump requests to a real source and to a node that replicates from it, and compare the responses.
 
-``make differential MINUTES=30 ARGS="--seed 7 --flavor mariadb"``. Each seed is a story: transactions of many kinds, new
-binlog files, purges, restarts; then a replica takes over as the source; then something happens that no binlog tells.
-After each chapter come requests at random (`requests`).
+Example: ``make differential MINUTES=30 ARGS="--seed 7 --flavor mariadb"``. Each seed generates a history in phases:
+transactions of many kinds, new binlog files, purges and restarts; then a switch to a replica as the new source; then a
+GTID change that is in no binlog. Random requests (`requests`) follow each phase.
 
-Under one source answers are equal byte by byte. After a switch they can not be: the new source wrote its own binlog,
-while the node goes on with the old one. Then the same transactions come in the same order, and the same refusals; files
-that were begun since are equal byte by byte again, under names of the node's own series. Permitted differences:
+With one source the responses are equal byte for byte. After a switch they cannot be, because the new source wrote its
+own binlog while the node continues the old one. They must then have the same transactions in the same order, and the
+same errors. Files begun after the switch are again equal, under the node's own file names. Permitted differences:
 
 1. The order of the domains in an artificial GTID_LIST (`requests.in_order`).
-2. Which GTID MariaDB names when it refuses a position of which several are wrong: the order of a hash table again.
-3. MariaDB ends a dump UNTIL a position one transaction late if it begins at the same one and that transaction ends in
-   COMMIT instead of an XID: it looks for the COMMIT in the packet that it has just used for a GTID_LIST. The late one
-   is not sent; only the last event, a GTID_LIST, counts it. If none follows, the dump goes on to the binlog's end.
-4. A node that has purged files refuses what a new source could still serve from its own: retention is the node's own.
-5. The ROTATE that ends a file names the next one as the source calls it. Under another name that would lead astray, and
-   is not sent: the artificial one that begins the next file says it.
+2. Which GTID MariaDB names when it rejects a position with several wrong ones. This is also hash table order.
+3. MariaDB ends a dump UNTIL a position one transaction late if the dump starts at that same position and that
+   transaction ends in COMMIT instead of an XID: it looks for the COMMIT in the packet that it has just reused for a
+   GTID_LIST. The extra transaction is not sent; only the final GTID_LIST counts it. If no transaction follows, the dump
+   continues to the end of the binlog.
+4. A node that has purged files rejects requests that a new source could still serve. The node has its own retention.
+5. The ROTATE at the end of a file has the source's name for the next file. If the node's name differs, that event would
+   mislead and is not sent. The artificial ROTATE at the start of the next file has the right name.
 """
 
 from __future__ import annotations
@@ -56,24 +57,24 @@ from kingbus_node.demo.servers.replication import Upstream, executed, replicate,
 from kingbus_node.demo.waiting import wait_until
 
 Look = Callable[[Dump], object]
-"""What of an answer has to be equal."""
+"""A function that extracts the part of a response that must be equal."""
 
 _UNTIL_REACHED = 0x10
-"""In the highest byte of a GTID_LIST's count."""
+"""A flag in the highest byte of a GTID_LIST's count."""
 _WRONG_GTID = re.compile(rb"(connecting slave requested to start from GTID ).*", re.DOTALL)
 _ELSEWHERE = "8a94f357-aab4-11df-86ab-c80aa9429562:1-100"
 
 
 @dataclass
 class Binlog:
-    """What a server has in its binlog files: by name where events begin, and all GTIDs of MariaDB."""
+    """A server's binlog: the event positions in each file, and all MariaDB GTIDs."""
 
     places: dict[str, list[int]] = field(default_factory=dict)
     gtids: list[str] = field(default_factory=list)
 
     @classmethod
     def of(cls, port: int) -> Binlog:
-        """As a dump of everything shows it."""
+        """Read them from a complete dump."""
         out, places = cls(), [4]
         capable = ["SET @master_binlog_checksum = 'CRC32'", "SET @mariadb_slave_capability = 4"]
         for packet in dump(port, file_command("", 4, NON_BLOCK | SEND_ANNOTATE_ROWS), capable).events:
@@ -100,7 +101,7 @@ def _gtid_of(event: bytes) -> str:
 
 
 def every_byte(answer: Dump) -> object:
-    """All but the permitted differences 1 to 3."""
+    """Return the whole response, except for permitted differences 1 to 3."""
     events = [in_order(packet.payload) for packet in answer.events]
     if events and events[-1][4] == EventType.GTID_LIST and events[-1][HEADER_LENGTH + 3] & _UNTIL_REACHED:
         events[-1] = b"until here"
@@ -108,7 +109,7 @@ def every_byte(answer: Dump) -> object:
 
 
 def but_names(answer: Dump) -> object:
-    """The bytes that are in files, and the positions between them, but for permitted difference 5."""
+    """Return the stored events and their positions, without file names and permitted difference 5."""
     events = [packet.payload for packet in answer.events]
     events = [event for event in events if event[4] != EventType.ROTATE or _is_artificial(event)]
     end = re.sub(rb"binlog\.\d+", b"", _end(answer))
@@ -116,7 +117,7 @@ def but_names(answer: Dump) -> object:
 
 
 def transactions(answer: Dump) -> object:
-    """Which come, in their order, and the number of the refusal."""
+    """Return the GTIDs in order, and the error number."""
     return _gtids(answer), code_of(answer)
 
 
@@ -126,18 +127,18 @@ def _gtids(answer: Dump) -> list[str]:
 
 
 def _end(answer: Dump) -> bytes:
-    """The last packet, but for permitted difference 2."""
+    """Return the last packet, except for permitted difference 2."""
     return b"" if answer.end is None else re.sub(_WRONG_GTID, rb"\1", answer.end.payload)
 
 
 def code_of(answer: Dump) -> int:
-    """The number of the error that a dump ended with, 0 for none."""
+    """Return the number of the error that ended a dump, or 0."""
     end = _end(answer)
     return int.from_bytes(end[1:3], "little") if end[:1] == b"\xff" else 0
 
 
 def _shown(one: Dump, other: Dump) -> str:
-    """For people: how much came, from where on it differs, and the end."""
+    """Describe a response: its length, its first difference from `other`, and its end."""
     events, others = ([in_order(packet.payload) for packet in answer.events] for answer in (one, other))
     gtids, other_gtids = _gtids(one), _gtids(other)
     event, gtid = _differ(events, others), _differ(gtids, other_gtids)
@@ -147,7 +148,7 @@ def _shown(one: Dump, other: Dump) -> str:
 
 
 def _goes_on(request: Request, native: Dump, answer: Dump) -> bool:
-    """Permitted difference 3, when no other transaction follows."""
+    """Return whether this is permitted difference 3, in the case where no transaction follows."""
     begin, end = (request.variables.get(name, b"") for name in ("slave_connect_state", "slave_until_gtid"))
     if not isinstance(begin, bytes) or not isinstance(end, bytes) or not set(begin.split(b",")) & set(end.split(b",")):
         return False
@@ -158,13 +159,13 @@ def _goes_on(request: Request, native: Dump, answer: Dump) -> bool:
 
 
 def _differ(one: Sequence[object], other: Sequence[object]) -> int:
-    """From where on."""
+    """Return the index of the first difference."""
     pairs = enumerate(zip(one, other, strict=False))
     return next((number for number, (mine, its) in pairs if mine != its), min(len(one), len(other)))
 
 
 class Story:
-    """See the module. `say` is told of every chapter before it is written."""
+    """The history and comparisons of one seed. `say` announces each phase."""
 
     def __init__(self, pool: Pool, flavor: Flavor, seed: int, say: Say) -> None:
         self._pool = pool
@@ -189,7 +190,7 @@ class Story:
         return self._source.flavor is Flavor.MYSQL
 
     def tell(self, chapters: int, requests: int) -> None:
-        """So many chapters before the switch; `requests` after each chapter."""
+        """Run `chapters` write phases and then the switch, with `requests` requests after each phase."""
         for _ in range(chapters):
             self._write()
             self._chain.wait_node()
@@ -205,7 +206,7 @@ class Story:
         self._happen_silently()
         self._compare(requests, transactions, positions=False)
 
-    # What happens
+    # Changes at the source
 
     def _write(self) -> None:
         dice, workload = self._dice, self._chain.workload
@@ -231,15 +232,15 @@ class Story:
             self._purge()
 
     def _write_out_of_order(self) -> None:
-        """MariaDB lets any session number its transactions as it likes. When it does, no replica can go on with another
-        server: it would get again what follows a lower number. So there is no switch in such a story.
+        """Write out-of-order sequence numbers, which MariaDB lets any session choose. A replica could then not switch
+        servers: it would receive everything after a lower number again. So such a history has no switch.
         """
         for _ in range(5):
             domain, server, number = self._dice.randint(0, 2), self._dice.randint(11, 13), self._dice.randint(1, 500)
             self._chain.workload.numbered(domain, server, number)
 
     def _purge(self) -> None:
-        """The same files at both."""
+        """Purge the same files at the source and the node."""
         self._chain.wait_node()
         self._source.sql(f"PURGE BINARY LOGS TO '{self._dice.choice(self._source.binary_logs())}'")
         oldest = self._source.binary_logs()[0]
@@ -247,11 +248,11 @@ class Story:
         self._chain.node.order("POST", "/v1/binlogs/purge", {"to": oldest})
 
     def _switch(self) -> None:
-        """The spare server takes over, and begins two files that it sends from their beginning to their end."""
+        """Make the spare server the source, and write two files that the node receives from start to end."""
         self._say("another server becomes the source")
         old, new = self._source, self._spare
         wait_caught_up(old, new)
-        if not self._mysql:  # numbers may have gone back
+        if not self._mysql:  # sequence numbers may have decreased
             at = set(executed(old).split(","))
             wait_until(
                 lambda: set(text(new.value("SELECT @@gtid_slave_pos")).split(",")) == at, 60, f"{new!r} to be at {at}"
@@ -263,8 +264,8 @@ class Story:
         self._begin_two_files()
 
     def _begin_anew(self) -> None:
-        """As after a RESET, of which people put the GTIDs back: whatever was before is purged."""
-        self._say("the source's binlogs begin anew, and the node's")
+        """Reset the source's binlog but restore its GTIDs, so that everything earlier counts as purged."""
+        self._say("the binlogs of the source and the node are reset")
         begin_binlogs_anew(self._source)
         self._chain.node.order("POST", "/v1/source/switch", {"endpoints": [f"127.0.0.1:{self._source.port}"]})
         self._begin_two_files()
@@ -294,7 +295,7 @@ class Story:
         wait_until(self._has_all, 60, "the node to have all that was logged", found=self._chain.node.executed)
 
     def _has_all(self) -> bool:
-        """Whether the node has what the source has logged; what it knows besides, nobody tells the node."""
+        """Return whether the node has everything that the source logged. It cannot know of unlogged GTIDs."""
         theirs, ours = executed(self._source), self._chain.node.executed()
         if self._mysql:
             return GtidSet.parse(theirs) - GtidSet.parse(_ELSEWHERE) == GtidSet.parse(ours)
@@ -308,7 +309,7 @@ class Story:
             return False
         return ",8-" not in "," + text(self._source.value("SELECT @@gtid_binlog_state"))
 
-    # What is asked
+    # Requests
 
     def _compare(self, requests: int, look: Look, *, positions: bool = True) -> None:
         binlog = Binlog.of(self._source.port)
@@ -332,7 +333,7 @@ class Story:
             yield mysql_by_gtid(self._dice, everything, purged, {"": [4]})
 
     def _compare_new_files(self, requests: int) -> None:
-        """Those that the new source began after the switch: the last two."""
+        """Compare the last two files, which the new source began after the switch."""
         theirs, ours = Binlog.of(self._source.port).places, Binlog.of(self._chain.node.port).places
         files = list(zip(list(theirs)[-2:], list(ours)[-2:], strict=True))
         make = mysql_by_position if self._mysql else mariadb_by_position
@@ -358,12 +359,12 @@ class Story:
         self.differences.append(f"{ours}\n  source: {_shown(native, answer)}\n  node:   {_shown(answer, native)}")
 
     def _is_retention(self, native: Dump, answer: Dump) -> bool:
-        """Permitted difference 4."""
+        """Return whether this is permitted difference 4."""
         return self._purges and b"purged" in _end(answer) and b"purged" not in _end(native)
 
 
 def check(pool: Pool, flavor: Flavor, seed: int, say: Say, *, chapters: int = 3, requests: int = 100) -> int:
-    """Tell a story. How many requests were made; AssertionError with all that were answered differently."""
+    """Run one seed, and return the number of requests. Raise AssertionError if any responses differ."""
     story = Story(pool, flavor, seed, say)
     story.tell(chapters, requests)
     found = story.differences
@@ -372,7 +373,6 @@ def check(pool: Pool, flavor: Flavor, seed: int, say: Say, *, chapters: int = 3,
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """The command line."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--minutes", type=float, default=10.0)
     parser.add_argument("--seed", type=int, default=randrange(1 << 20))

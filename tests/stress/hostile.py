@@ -1,7 +1,7 @@
-"""All that means harm, again and again, in another order each time: ``make hostile MINUTES=30 ARGS="--seed 7"``.
+"""Repeat the security tests in random order: ``make hostile MINUTES=30 ARGS="--seed 7"``.
 
-Each seed is a source that lies to a node, clients that bother another one, and, now and then, a cluster whose secrets
-are looked for. It ends with what was done, how much memory a node took at most, and how long an honest client waited.
+Each seed runs a malicious source against one node and malicious clients against another. Some seeds also search a
+cluster for leaked secrets. The summary has the counts, a node's peak memory, and an honest client's longest wait.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _SECRETS_EVERY = 4
 
 
 class Run:
-    """Figures, and the deadline."""
+    """The counters and the deadline of a run."""
 
     def __init__(self, minutes: float, say: Say) -> None:
         self.done: Counter[str] = Counter()
@@ -44,7 +44,7 @@ class Run:
         return time.monotonic() >= self._end
 
     def source(self, seed: int, flavor: Flavor) -> None:
-        """All lies, and noise."""
+        """Send every malformed stream in `LIES`, and random noise, from a fake source."""
         random = Random(seed)
         lies = [*LIES, *(noise(random.randrange(1 << 32)) for _ in range(_NOISES))]
         with own_pool("hostile") as pool:
@@ -63,7 +63,7 @@ class Run:
                 assert_files_equal(chain)
 
     def clients(self, seed: int, flavor: Flavor) -> None:
-        """All harms."""
+        """Run every misbehaving client in `HARMS` three times."""
         random = Random(seed)
         with own_pool("hostile") as pool, TemporaryDirectory() as folder:
             chain = bothered(pool, flavor, Path(folder))
@@ -79,7 +79,7 @@ class Run:
                 self.done["harms"] += 1
 
     def secrets(self, flavor: Flavor) -> None:
-        """See `live_and_look`."""
+        """Search a cluster for leaked secrets. See `live_and_look`."""
         with own_pool("hostile") as pool, TemporaryDirectory() as folder:
             live_and_look(pool, flavor, Path(folder))
         self.done["searches for secrets"] += 1

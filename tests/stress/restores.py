@@ -1,9 +1,9 @@
-"""A server is restored to random moments and GTIDs, and has the tables that the source had then: `make restores` does
-that for long, and tests for a moment.
+"""Restore a server to random times and GTIDs, and compare its tables with the source's at that point. `make restores`
+runs many rounds, and the tests run a few.
 
-Clients write at the same time, with long statements and any SET TIMESTAMP. For a snapshot only their commits are held
-back, so transactions are open across each. The first third is written before there is a node, which gets it in big
-entries and late.
+Clients write concurrently, with slow statements and arbitrary SET TIMESTAMP values. A snapshot blocks only their
+commits, so transactions stay open across it. The first third is written before the node starts, so the node receives it
+late and in large entries.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ CLIENTS = 4
 
 
 class Snapshot(NamedTuple):
-    """end: the option that names it."""
+    """The source's state at one point. `end` is the restore option that selects that point."""
 
     end: str
     gtids: str
@@ -43,19 +43,19 @@ class Snapshot(NamedTuple):
 
 
 def last_gtid(source: Server, later: int = 0) -> str:
-    """Of a server that is the only one that has written; or the one that will come so much `later`."""
+    """Return the last GTID of a server that is the only writer, or the one `later` transactions after it."""
     head, dash, number = executed(source).rpartition("-")
     return f"{head}{dash}{int(number) + later}".replace(":1-", ":")
 
 
 def stored(source: Server, node: NodeProcess) -> None:
-    """Waits until the archive has all that the source has written."""
+    """Wait until the archive has everything that the source has written."""
     wait_until(lambda: node.executed() == executed(source), 90, "the node to have all", found=node.executed)
     wait_stored(node)
 
 
 def wait_applied(server: Server, gtids: str) -> None:
-    """Until a replica has those, and has applied all else that it has fetched."""
+    """Wait until a replica has `gtids`, and has applied everything else that it has fetched."""
 
     def is_done() -> bool:
         now = status(server)
@@ -84,13 +84,13 @@ class Restores:
         )
 
     def run(self, rounds: int, tell: Callable[[str], object]) -> None:
-        """So many restores; AssertionError, or Timeout, after one that is wrong."""
+        """Run `rounds` restores. Raise AssertionError or Timeout at the first wrong one."""
         with ThreadPoolExecutor(CLIENTS) as threads:
             clients = [threads.submit(self._write, one, random.Random(self._dice.random())) for one in self._commits]
             try:
                 snapshots = [self._snapshot(number, None) for number in range(rounds // 3)]
                 node = self._pool.node(self._source, self._settings)
-                wait_stored(node)  # from now on moments are noted
+                wait_stored(node)  # from now on the node records timestamps
                 snapshots += [self._snapshot(number, node) for number in range(rounds // 3, rounds)]
                 self._go_on()
             finally:
@@ -122,7 +122,7 @@ class Restores:
                     cursor.execute("COMMIT")
 
     def _go_on(self) -> None:
-        """Waits for some commits."""
+        """Wait for a few more commits."""
         sold = "(SELECT SUM(n) FROM shop.stock)"
         enough = f"SELECT {sold} > {self._source.value(sold)!s} + {self._dice.randrange(40)}"
         wait_until(lambda: self._source.value(enough), 90, "clients to commit")
@@ -138,13 +138,12 @@ class Restores:
             end = f"--until-gtid={last_gtid(source)}" if number % 4 < 2 else f"--before-gtid={last_gtid(source, 1)}"
             if number % 2 and (node is not None or source.flavor is Flavor.MYSQL):
                 if node is not None and source.flavor is Flavor.MARIADB:
-                    stored(source, node)  # its moments are the cluster's
+                    stored(source, node)  # MariaDB restores use the cluster's timestamps
                 end = f"--until={datetime.now(UTC).isoformat()}"
             return Snapshot(end, executed(source), table_sums(source))
 
 
 def main() -> None:
-    """The command line."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=50)
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 20))

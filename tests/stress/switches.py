@@ -1,8 +1,8 @@
-"""The source changes again and again between three servers, under load, and leaders are killed in the middle of it:
-`make switches` does that for long, and tests for a moment.
+"""Switch the source repeatedly between three servers under load, and kill leaders during the switches. `make switches`
+runs many rounds, and the tests run a few.
 
-Each switch is one command, to a node that follows. A replica that reads from the cluster is never touched: it may not
-stop, and has the same tables after each of them.
+Each switch is one command, sent to a follower. A replica of the cluster is never reconfigured: it must not stop, and
+must have the source's tables after each switch.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ WRITERS = 3
 
 
 class Switches:
-    """A cluster, one of three servers that is its source now, and a replica."""
+    """A cluster, three servers of which one is its source, and a replica."""
 
     def __init__(self, pool: Pool, flavor: Flavor, seed: int, tell: Callable[[str], object]) -> None:
         self._dice = random.Random(seed)
@@ -43,7 +43,7 @@ class Switches:
         self.replica = self.ensemble.replica(self.ensemble.follower)
 
     def run(self, rounds: int) -> None:
-        """So many switches; AssertionError, or Timeout, after one that was noticed."""
+        """Run `rounds` switches. Raise AssertionError or Timeout if the replica is affected."""
         for number in range(1, rounds + 1):
             old = self.ensemble.source
             new = self._dice.choice([server for server in self._servers if server is not old])
@@ -61,14 +61,14 @@ class Switches:
             assert not now.broken, now.broken
 
     def _load(self) -> ExitStack:
-        """Some who write at the same time."""
+        """Start concurrent writers."""
         with ExitStack() as writers:
             for _ in range(WRITERS):
                 writers.enter_context(self.ensemble.workload.in_background())
             return writers.pop_all()
 
     def _promote(self, old: Server, new: Server) -> None:
-        """As people do it: when it has everything, and then all others follow it."""
+        """Promote `new` as an administrator would: wait until it has caught up, then repoint the others to it."""
         wait_caught_up(old, new, 90)
         promote(new)
         for server in self._servers:
@@ -95,7 +95,6 @@ class Switches:
 
 
 def main() -> None:
-    """The command line."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=20)
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 20))

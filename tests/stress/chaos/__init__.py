@@ -1,1 +1,1 @@
-"""Faults of a real cluster under load, alone and in pairs, and what became of every transaction: ``make chaos``."""
+"""``make chaos``: inject faults into a real cluster under load, alone and in pairs, and check every transaction."""

@@ -1,9 +1,9 @@
-"""Faults of a real cluster under load, one or two at a time, and after each the proof that nothing came of it.
+"""Inject faults into a real cluster under load, one or two at a time, and check after each that no data was harmed.
 
-``make chaos ARGS="--minutes 30 --seed 7 --flavor mariadb"``. The seed decides what is done in which order, and to
-whom; how long things take is the machine's. In a round clients write, faults come and go, the cluster becomes whole.
-Then what the clients were told is compared with the rows of a replica, all tables with the source's, and every node's
-binlog files with the source's, byte for byte.
+Example: ``make chaos ARGS="--minutes 30 --seed 7 --flavor mariadb"``. The seed decides the faults, their order and
+their targets; timing depends on the machine. In each round clients write, faults start and end, and the cluster
+recovers. Then the clients' commit results are compared with a replica's rows, all tables with the source's, and every
+node's binlog files with the source's, byte for byte.
 """
 
 from __future__ import annotations
@@ -31,21 +31,21 @@ from stress.chaos.play import deck, play, select
 from stress.chaos.report import Round, Run, table, write_into
 from stress.chaos.stage import Stage
 
-_ROUNDS_OF_A_CLUSTER = 40  # then another one begins: binlogs get long, and comparing them, too
+_ROUNDS_OF_A_CLUSTER = 40  # then start a new cluster, because comparing ever longer binlogs gets slow
 
 
 def main() -> int:
-    """The command line; 1 when anything was wrong."""
+    """Run the command line. Return 1 if any round failed."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--minutes", type=float, default=10.0)
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 20))
     parser.add_argument("--flavor", type=Flavor, choices=list(Flavor), default=Flavor.MYSQL)
     parser.add_argument("--nodes", type=int, choices=(3, 5), default=3)
-    parser.add_argument("--only", default="", help="faults whose names hold this text, and no pairs")
-    parser.add_argument("--rounds", type=int, help="play each fault this many times, instead of for --minutes")
+    parser.add_argument("--only", default="", help="only faults whose names contain this text, and no pairs")
+    parser.add_argument("--rounds", type=int, help="inject each fault this many times, instead of for --minutes")
     parser.add_argument("--kills", action="store_true", help="only kills, pauses and partitions, and no pairs")
     parser.add_argument("--report", type=Path, help="a file for the results, as JSON")
-    parser.add_argument("--write", type=Path, help="play nothing: put the figures of REPORTS into this document")
+    parser.add_argument("--write", type=Path, help="run nothing: write the figures of REPORTS into this document")
     parser.add_argument("reports", type=Path, nargs="*")
     chosen = parser.parse_args()
     if chosen.write:
@@ -63,12 +63,12 @@ def main() -> int:
     run = Run(f"make chaos ARGS='{arguments}'", begun, str(chosen.flavor), chosen.nodes, chosen.seed)
     say = teller()
     say(run.command)
-    for number in (signal.SIGTERM, signal.SIGINT):  # ends what was started, too
+    for number in (signal.SIGTERM, signal.SIGINT):  # unwind, which stops the servers and nodes
         signal.signal(number, signal.default_int_handler)
     begin = time.monotonic()
     dice = random.Random(chosen.seed)
     if not root:
-        say("network namespaces can be made by root only: nodes are not cut off from one another")
+        say("skipping network partitions: only root can create network namespaces")
     plan = deck(dice, names, pairs=not (chosen.only or chosen.kills or chosen.rounds))
 
     def is_over() -> bool:
@@ -89,7 +89,7 @@ def main() -> int:
 def _rounds(
     plan: Iterator[list[str]], dice: random.Random, chosen: argparse.Namespace, say: Say, is_over: Callable[[], bool]
 ) -> Iterator[Round]:
-    """Those of one cluster, which a round that fails is the last of."""
+    """Yield the rounds of one cluster, up to the first that fails."""
     with ExitStack() as stack:
         pool = stack.enter_context(own_pool("chaos"))
         sites = stack.enter_context(Sites("abcdefg"[: chosen.nodes])) if os.geteuid() == 0 else None
@@ -114,7 +114,7 @@ def _rounds(
 
 
 def _keep(stage: Stage, report: Path | None, say: Say) -> None:
-    """What nodes and servers leave, for whoever looks for the cause."""
+    """Keep the files of all nodes and servers for debugging."""
     kept = Path(tempfile.mkdtemp(prefix="failed-", dir=report.parent if report else None))
     shutil.copytree(
         stage.ensemble.source.folder.parent, kept, dirs_exist_ok=True, ignore=shutil.ignore_patterns("*.sock")

@@ -1,4 +1,4 @@
-"""Clients that write to the source and note what they are told, and a watcher that notes when it is at a replica."""
+"""Clients that write to the source and record each result, and a monitor that records arrivals at a replica."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ from kingbus_node.demo.servers.instance import Server, text
 from stress.chaos.record import Row, Told, Transaction
 
 TABLE = "CREATE TABLE chaos.told (client INT, number INT, part INT, t VARCHAR(4000), KEY (client, number))"
-"""Without a unique key: what comes twice is to be seen."""
+"""No unique key, so that duplicates show up as rows."""
 
 _TOO_LONG = "REPEAT('x', 4001)"
-_PAUSE = 0.01  # leaves the processors to what is tested
+_PAUSE = 0.01  # leaves CPU time for the system under test
 _GONE = (pymysql.err.OperationalError, pymysql.err.InterfaceError)
 
 
 class Clients:
-    """Each has a session of its own, and a number that no client had before; the record is that of all."""
+    """Concurrent writers, each with its own session and a number that is never reused. They share one record."""
 
     def __init__(self, source: Server, seed: int, count: int = 3) -> None:
         self.record: list[Transaction] = []
@@ -35,18 +35,18 @@ class Clients:
         self._stop = threading.Event()
 
     def begin(self, first: int) -> None:
-        """A new record, of clients with the numbers from `first` on."""
+        """Start a new record, with client numbers from `first` on."""
         self.record = []
         self._first = first
 
     @property
     def numbers(self) -> range:
-        """The clients of the present record."""
+        """The client numbers of the current record."""
         return range(self._first, self._first + len(self._dice))
 
     @contextmanager
     def writing(self) -> Iterator[None]:
-        """They write meanwhile. At the end each waits for its last answer."""
+        """Write during the block. On exit, each client waits for its last response."""
         self._stop.clear()
         threads = [
             threading.Thread(target=self._run, args=(client, dice), name=f"client-{client}")
@@ -57,7 +57,7 @@ class Clients:
         try:
             yield
         except BaseException:
-            self._source.kill()  # who waits for a cluster that does not come back would wait for ever
+            self._source.kill()  # otherwise a commit would wait forever for a cluster that does not recover
             raise
         finally:
             self._stop.set()
@@ -66,7 +66,7 @@ class Clients:
 
     @property
     def write(self) -> bool:
-        """Whether they do."""
+        """Whether the clients are still writing."""
         return not self._stop.is_set()
 
     def _run(self, client: int, dice: random.Random) -> None:
@@ -86,7 +86,7 @@ class Clients:
 
 
 def _write(connection: Connection[Cursor], client: int, number: int, dice: random.Random) -> Transaction:
-    """One transaction of some rows; the connection is not open any more when it has ended on the way."""
+    """Write one transaction of a few rows. After a connection error, `connection` is left closed."""
     size = dice.choice((10, 100, 1_000))
     rows = tuple(Row(client, number, part, dice.randbytes(size).hex()) for part in range(dice.choice((1, 1, 2, 5))))
     told, sent = Told.REFUSED, time.monotonic()
@@ -103,13 +103,13 @@ def _write(connection: Connection[Cursor], client: int, number: int, dice: rando
                 cursor.execute("COMMIT")
                 told = Told.COMMITTED
     except _GONE:
-        if connection.open:  # an error that the source has told, while it goes on
+        if connection.open:  # the source returned an error, but kept the connection
             connection.close()
     return Transaction(rows, told, sent, time.monotonic())
 
 
 class Arrivals:
-    """When a replica had what: it is asked again and again how far each client's transactions have come."""
+    """The arrival times of transactions at a replica, found by polling each client's latest transaction."""
 
     def __init__(self, replica: Server, interval: float = 0.02) -> None:
         self._replica = replica
@@ -117,13 +117,13 @@ class Arrivals:
         self._seen: dict[int, list[tuple[int, float]]] = {}
 
     def newest(self, client: int) -> int:
-        """The last transaction of that client that the replica was seen to have."""
+        """Return the client's latest transaction seen at the replica."""
         seen = self._seen.get(client)
         return seen[-1][0] if seen else 0
 
     @contextmanager
     def watched(self, clients: range) -> Iterator[None]:
-        """Of these clients, from now on."""
+        """Poll for these clients during the block."""
         self._seen = {client: [] for client in clients}
         statement = (
             "SELECT client, MAX(number) FROM chaos.told"
@@ -142,7 +142,7 @@ class Arrivals:
                 yield
 
     def waits(self, record: list[Transaction]) -> list[float]:
-        """For each acknowledged transaction the seconds from its COMMIT to the replica; the time is an upper bound."""
+        """Return an upper bound of the seconds from COMMIT to the replica, for each acknowledged transaction."""
         waits = []
         places = dict.fromkeys(self._seen, 0)
         for transaction in record:
@@ -156,7 +156,7 @@ class Arrivals:
 
 
 def rows_of(server: Server, clients: range) -> list[Row]:
-    """What a server has of these clients."""
+    """Return the server's rows of these clients."""
     statement = (
         f"SELECT client, number, part, t FROM chaos.told WHERE client BETWEEN {clients.start} AND {clients.stop - 1}"
     )

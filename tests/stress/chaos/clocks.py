@@ -1,4 +1,4 @@
-"""The clock of a single node goes wrong, while the machine's stays right."""
+"""Clock faults that affect one node, not the machine."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.waiting import wait_until
 
 _HOUR = 3600
-_STEPS = (_HOUR, -_HOUR, 0, 1000 * _HOUR, -1000 * _HOUR)  # more than retention keeps binlogs for
+_STEPS = (_HOUR, -_HOUR, 0, 1000 * _HOUR, -1000 * _HOUR)  # longer than the retention period
 
 
 @contextmanager
 def stepping(node: NodeProcess, patience: float) -> Iterator[None]:
-    """The node starts anew, and leads if it can, while its clock steps forth and back; then it starts with the right
-    time.
+    """Restart the node with a clock that steps back and forth, and try to make it leader. On exit, restart it with the
+    correct time.
     """
     place, wrong = node.place, node.folder / "clock"
     wrong.write_text("0")

@@ -1,4 +1,4 @@
-"""What can happen to a node's disk: lost, damaged, and system calls that fail or take long, made by strace(1)."""
+"""Disk faults: loss, corruption, and system calls that strace(1) delays or makes fail."""
 
 from __future__ import annotations
 
@@ -18,30 +18,30 @@ _PATIENCE = 30.0
 
 
 def empty(node: NodeProcess) -> None:
-    """The node does not run, and finds an empty disk when it does."""
+    """Wipe the data directory of a stopped node."""
     shutil.rmtree(node.data)
     node.data.mkdir()
 
 
 def some_file(node: NodeProcess, pattern: str, dice: random.Random) -> Path:
-    """One of the files of its log that match; empty ones have nothing to damage."""
+    """Choose a non-empty file in the node's log directory that matches `pattern`."""
     return dice.choice(sorted(path for path in (node.data / "log").glob(pattern) if path.stat().st_size))
 
 
 def flipped(data: bytes, dice: random.Random) -> bytes:
-    """With one bit changed."""
+    """Return `data` with one random bit flipped."""
     at = dice.randrange(len(data))
     return data[:at] + bytes([data[at] ^ 1 << dice.randrange(8)]) + data[at + 1 :]
 
 
 def halved(data: bytes, dice: random.Random) -> bytes:
-    """Without its end."""
+    """Return `data` truncated at a random point."""
     return data[: dice.randrange(len(data))]
 
 
 @contextmanager
 def injected(node: NodeProcess, inject: str, calls: str) -> Iterator[None]:
-    """In all processes of the node, `calls` are answered as strace's option `--inject` says, until the end."""
+    """Apply strace's `--inject` to the system calls `calls` in all processes of the node, during the block."""
     processes = [node.pid, *children(node.pid)]
     options = ["-f", "-qq", "-o", "/dev/null", "-e", f"trace={calls}", "-e", f"inject={calls}:{inject}"]
     with subprocess.Popen(
@@ -60,5 +60,5 @@ def _is_traced(pid: int) -> bool:
     try:
         lines = Path(f"/proc/{pid}/status").read_text().splitlines()
     except (FileNotFoundError, ProcessLookupError):
-        return True  # it has ended, over the first call perhaps
+        return True  # it has exited, perhaps at the first injected error
     return "TracerPid:\t0" not in lines

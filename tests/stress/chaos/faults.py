@@ -1,6 +1,6 @@
-"""The faults. Each is a context manager: it is made at the beginning and has gone at the end.
+"""The faults. Each is a context manager that starts the fault on entry and ends it on exit.
 
-Whoever is hit is chosen while all is well, so that two faults at a time don't wait for one another.
+Targets are chosen while the cluster is healthy, so that two concurrent faults do not wait for each other.
 """
 
 from __future__ import annotations
@@ -28,22 +28,22 @@ from stress.chaos.stage import PATIENCE, Stage, members
 
 
 class Touches(Flag):
-    """What a fault has to do with, as far as that decides which others it may meet."""
+    """The effects of a fault that decide which other faults it may be combined with."""
 
     NOTHING = 0
     LINES = auto()
-    """Between the nodes."""
+    """The network between the nodes."""
     SOURCE = auto()
     TRACED = auto()
-    """A process that strace follows, which only one can."""
+    """A process is traced, and only one strace can attach to it."""
     DISK = auto()
-    """What one node had is gone: a second one at the same time may be a majority."""
+    """One node loses data. Two such faults at a time may destroy a majority."""
     PAST = auto()
-    """A disk goes back in time, and the others have to remember how far it was."""
+    """A disk is rolled back, which its peers must remember in order to detect it."""
     RUNNING = auto()
-    """A process, which must not have been killed before."""
+    """The target process must still be running, so this fault starts first."""
     RESTARTS = auto()
-    """Nodes start anew, and remember nothing of others' disks."""
+    """Nodes restart, and forget their peers' progress."""
 
 
 _ONE_AT_A_TIME = Touches.LINES | Touches.SOURCE | Touches.TRACED | Touches.DISK
@@ -51,7 +51,7 @@ _ONE_AT_A_TIME = Touches.LINES | Touches.SOURCE | Touches.TRACED | Touches.DISK
 
 @dataclass(slots=True)
 class Scene:
-    """One round: who is who at its beginning, and what is to be done when all faults have gone."""
+    """The roles at the start of a round, and the clean-up to run after all its faults have ended."""
 
     stage: Stage
     dice: random.Random
@@ -61,7 +61,7 @@ class Scene:
 
     @classmethod
     def now(cls, stage: Stage, dice: random.Random) -> Scene:
-        """With the leader of this moment."""
+        """Capture the current leader and followers."""
         leader = stage.ensemble.leader
         followers = stage.ensemble.cluster.followers(leader)
         dice.shuffle(followers)
@@ -72,7 +72,7 @@ class Scene:
         return [self.leader, *self.followers]
 
     def someone(self) -> NodeProcess:
-        """The leader as often as somebody else."""
+        """Choose the leader or a follower, with equal probability."""
         return self.dice.choice((self.leader, self.followers[0]))
 
 
@@ -81,17 +81,17 @@ Play = Callable[[Scene], AbstractContextManager[None]]
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """Something that can happen."""
+    """An injectable fault."""
 
     play: Play
     touches: Touches = Touches.NOTHING
     root: bool = False
-    """It needs network namespaces."""
+    """It needs root, for network namespaces."""
     alone: bool = False
-    """It is about a moment in which all else is well."""
+    """It requires an otherwise healthy cluster, and is never paired."""
 
     def may_meet(self, other: Fault) -> bool:
-        """Whether nothing is promised only of one of them at a time: docs/operations.md says what is."""
+        """Return whether Kingbus promises to survive both faults at once. See docs/operations.md."""
         if self.alone or other.alone or self.touches & other.touches & _ONE_AT_A_TIME:
             return False
         both = self.touches | other.touches
@@ -121,7 +121,7 @@ def _a_serve_process_killed(scene: Scene) -> Iterator[None]:
 
 @contextmanager
 def _stopped(node: NodeProcess, *, core_only: bool = False) -> Iterator[None]:
-    """SIGSTOP until the end. It may be killed meanwhile: what is left of it goes on then, and ends."""
+    """Pause the node with SIGSTOP. If it is killed meanwhile, its remaining processes resume on exit and then end."""
     group = node.pid
     (node.pause_core if core_only else node.pause)()
     yield
@@ -138,7 +138,7 @@ def _source_killed(scene: Scene) -> Iterator[None]:
 
 @contextmanager
 def _source_and_leader_killed(scene: Scene) -> Iterator[None]:
-    """At the same moment. What a client was told is with the others, before either comes back."""
+    """Kill both at once, and check that the other nodes have every acknowledged commit before either returns."""
     stage = scene.stage
     victims = [stage.ensemble.source.kill, scene.leader.kill]
     scene.dice.shuffle(victims)
@@ -153,18 +153,18 @@ def _source_and_leader_killed(scene: Scene) -> Iterator[None]:
         }
 
     wait_until(
-        lambda: not missing(), PATIENCE, "promise 3: what clients were told, at a replica of who is left",
+        lambda: not missing(), PATIENCE, "all acknowledged commits to reach the replica from the surviving nodes",
         interval=0.2, found=lambda: str(sorted(missing())[:10]),
     )  # fmt: skip
     stage.ensemble.source.start()
     scene.leader.launch()
 
 
-# Lines
+# Network partitions
 
 
 def _cut(cuts: Callable[[Scene], Sequence[tuple[Sequence[NodeProcess], Sequence[NodeProcess]]]]) -> Play:
-    """No packet of the first nodes of a pair arrives at the others."""
+    """Return a fault that drops all packets from the first nodes of each pair to the second."""
 
     @contextmanager
     def play(scene: Scene) -> Iterator[None]:
@@ -183,7 +183,7 @@ def _cut(cuts: Callable[[Scene], Sequence[tuple[Sequence[NodeProcess], Sequence[
 
 
 def _minority(scene: Scene) -> tuple[list[NodeProcess], list[NodeProcess]]:
-    """The leader with as many others as leave a majority on the other side."""
+    """Split the nodes into the largest minority that contains the leader, and the majority."""
     size = (len(scene.nodes) - 1) // 2
     return scene.nodes[:size], scene.nodes[size:]
 
@@ -193,7 +193,7 @@ _leader_parted = _cut(lambda scene: [_minority(scene), _minority(scene)[::-1]])
 
 @contextmanager
 def _flapping(scene: Scene) -> Iterator[None]:
-    """Cut off and back, again and again."""
+    """Partition the leader and heal the partition, repeatedly."""
     lasting = threading.Event()
 
     def once() -> None:
@@ -207,13 +207,13 @@ def _flapping(scene: Scene) -> Iterator[None]:
 
 @contextmanager
 def _source_and_leader_lost_to_the_others(scene: Scene) -> Iterator[None]:
-    """The leader reads from the source while it is cut off, and may acknowledge nothing; then both are killed.
+    """Partition the leader, which still reads from the source but must acknowledge nothing. Then kill both.
 
-    Without the cut an acknowledgement that comes too early would go unnoticed: what a process has sent arrives although
-    it is killed.
+    Without the partition a premature acknowledgement would go unnoticed, because data that a process has sent still
+    arrives after it is killed.
     """
     with _leader_parted(scene):
-        time.sleep(scene.dice.uniform(0.2, 2.0))  # not a wait for anything: clients go on writing
+        time.sleep(scene.dice.uniform(0.2, 2.0))  # let the clients write for a while
         with _source_and_leader_killed(scene):
             yield
 
@@ -223,7 +223,7 @@ def _source_and_leader_lost_to_the_others(scene: Scene) -> Iterator[None]:
 
 @contextmanager
 def _source_connection_cut(scene: Scene) -> Iterator[None]:
-    """After a number of bytes that nobody chose, whatever they are the middle of."""
+    """Cut the connections to the source at random byte offsets."""
     proxy = scene.stage.proxy
     proxy.cut_after([scene.dice.randrange(1, 100_000) for _ in range(1_000)])
     proxy.cut_now()
@@ -241,7 +241,7 @@ def _replica_connection_cut(scene: Scene) -> Iterator[None]:
 
 
 def _traced(inject: str, calls: str) -> Play:
-    """System calls of a node end otherwise than they would. It starts anew if it has ended over that."""
+    """Return a fault that injects errors or delays into a node's system calls, and restarts the node if it exits."""
 
     @contextmanager
     def play(scene: Scene) -> Iterator[None]:
@@ -254,7 +254,7 @@ def _traced(inject: str, calls: str) -> Play:
 
 
 def _damaged(pattern: str, damage: Callable[[bytes, random.Random], bytes]) -> Play:
-    """A file of a node that was killed is not what it was when the node starts again."""
+    """Return a fault that kills a node, corrupts one of its files, and restarts it."""
 
     @contextmanager
     def play(scene: Scene) -> Iterator[None]:
@@ -270,15 +270,15 @@ def _damaged(pattern: str, damage: Callable[[bytes, random.Random], bytes]) -> P
 
 
 def _comes_back(scene: Scene, node: NodeProcess) -> None:
-    """A node that has ended is started again; one that refuses its disk gets an empty one."""
-    if not _starts(node) and not _starts(node):  # the first time it may have been about to end
+    """Restart the node if it has exited. If it refuses its data directory, wipe that."""
+    if not _starts(node) and not _starts(node):  # on the first try it may have been about to exit
         scene.stage.say(f"{node.name} refuses its disk: {node.log_tail().strip().splitlines()[-1]}")
         disks.empty(node)
         node.start()
 
 
 def _starts(node: NodeProcess) -> bool:
-    """Whether it serves at last; it runs already, maybe."""
+    """Start the node unless it is running, and return whether it becomes ready."""
     node.launch()
     try:
         wait_until(node.is_ready, PATIENCE, f"{node!r} to be ready", found=node.log_tail)
@@ -299,7 +299,7 @@ def _disk_lost(scene: Scene) -> Iterator[None]:
 
 @contextmanager
 def _disk_rolled_back(scene: Scene) -> Iterator[None]:
-    """To a copy from a moment ago: it lacks what the node has promised since."""
+    """Restore a node's disk from a recent copy, which lacks what the node has acknowledged since."""
     node = scene.someone()
     node.kill()
     copy = node.folder / "copy"
@@ -316,24 +316,24 @@ def _disk_rolled_back(scene: Scene) -> Iterator[None]:
 
 
 def node_executed(node: NodeProcess) -> str:
-    """What it holds; '' while it does not answer."""
+    """Return the node's executed GTID set, or '' if it does not respond."""
     try:
         return node.executed()
     except OSError:
         return ""
 
 
-# Orders
+# Administrative commands
 
 
 @contextmanager
 def _leadership_moves(scene: Scene) -> Iterator[None]:
-    """From one node to the next, all the while."""
+    """Transfer leadership once a second."""
 
     def move() -> None:
         leader = scene.stage.ensemble.cluster.leader(scene.stage.ensemble.cluster.running)
         if leader is not None:
-            with suppress(OSError):  # refused, or gone: the next one may be luckier
+            with suppress(OSError):  # refused or unreachable: try again next time
                 leader.order("POST", "/v1/leader/transfer", {})
 
     with repeating(move, 1.0):
@@ -342,14 +342,14 @@ def _leadership_moves(scene: Scene) -> Iterator[None]:
 
 @contextmanager
 def _member_replaced(scene: Scene) -> Iterator[None]:
-    """A follower is removed, and comes back as a new member with an empty disk. Orders that another fault makes fail
-    are given again afterwards: nobody knows then whether they were carried out.
+    """Remove a follower and add it back with an empty disk. Another fault may leave a command's outcome unknown, so the
+    commands are repeated afterwards.
     """
     node, cluster = scene.followers[0], scene.stage.ensemble.cluster
 
     def ordered(method: str, path: str, body: Mapping[str, object] | None, *, member: bool) -> bool:
         for other in cluster.nodes:
-            other.launch()  # another fault may have ended one, and a removal that would lose the quorum is refused
+            other.launch()  # another fault may have stopped it, and a removal that would lose the quorum is refused
         leader = cluster.wait_leader(PATIENCE)
         if (node.raft_address in {one["address"] for one in members(leader)}) is member:
             return True
@@ -378,13 +378,13 @@ def _member_replaced(scene: Scene) -> Iterator[None]:
 
 @contextmanager
 def _certificates_renewed(scene: Scene) -> Iterator[None]:
-    """All the while, and a node that starts meanwhile uses them."""
+    """Renew the certificates continuously, and restart one node so that it loads new ones."""
     with repeating(scene.stage.renew_certificates, 0.3), _killed([scene.followers[-1]]):
         yield
 
 
 _PAST = Touches.DISK | Touches.PAST
-_TRACED = Touches.TRACED | Touches.RUNNING | Touches.RESTARTS  # a node may end over what it is answered
+_TRACED = Touches.TRACED | Touches.RUNNING | Touches.RESTARTS  # an injected error may make the node exit
 
 FAULTS: Mapping[str, Fault] = {
     "kill -9 of the leader": Fault(lambda scene: _killed([scene.leader]), Touches.RESTARTS),
@@ -428,4 +428,4 @@ FAULTS: Mapping[str, Fault] = {
     ),
     "certificates renewed all the while": Fault(_certificates_renewed, Touches.RESTARTS),
 }
-"""By what a report calls them."""
+"""All faults, by their names in reports."""

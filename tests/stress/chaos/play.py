@@ -1,4 +1,4 @@
-"""Rounds: which faults, and what each comes to."""
+"""Choose the faults of each round, run the round, and check its result."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from stress.chaos.record import Told, Verdict, compare
 from stress.chaos.report import Round
 from stress.chaos.stage import PATIENCE, Stage
 
-_LEAST = 40  # transactions that a round is about: a slow machine takes longer for them
-_HOLD = (0.5, 3.0, 7.0)  # seconds: less than an election takes, and more than until a node that is cut off says so
+_LEAST = 40  # minimum transactions per round, however slow the machine is
+_HOLD = (0.5, 3.0, 7.0)  # seconds: from shorter than an election to longer than an isolated node keeps serving
 
 
 def select(only: str = "", *, kills: bool = False, root: bool = True) -> list[str]:
@@ -42,13 +42,13 @@ def deck(dice: random.Random, names: Sequence[str], *, pairs: bool = True) -> It
 
 
 def play(stage: Stage, names: Sequence[str], number: int, dice: random.Random) -> Round:
-    """One round, the `number`-th of this stage. Its failure is told in what is returned, and ends the stage."""
+    """Run round `number` on this testbed. A failure is recorded in the result, and leaves the testbed unusable."""
     result = Round(list(names), 0.0)
     try:
         _play(stage, result, number, dice)
-    except Exception as error:  # noqa: BLE001 - whatever it is, it belongs into the report
+    except Exception as error:  # noqa: BLE001 - every failure belongs in the report
         result.failure = f"{type(error).__name__}: {error}"
-        result.verdict = _judged(stage)  # what has not come by now counts as lost
+        result.verdict = _judged(stage)  # what has not arrived by now counts as lost
     return result
 
 
@@ -66,7 +66,7 @@ def _play(stage: Stage, result: Round, number: int, dice: random.Random) -> None
             with ExitStack() as faults:
                 for name in sorted(result.faults, key=lambda name: Touches.RUNNING not in FAULTS[name].touches):
                     faults.enter_context(FAULTS[name].play(scene))
-                    time.sleep(dice.uniform(0.0, 1.0))  # not a wait for anything: it lasts so long
+                    time.sleep(dice.uniform(0.0, 1.0))  # stagger the faults
                 time.sleep(dice.choice(_HOLD))
             result.lasted = time.monotonic() - begun
             for work in scene.afterwards:
@@ -86,7 +86,7 @@ def _judged(stage: Stage) -> Verdict:
 
 
 def _wait_arrived(stage: Stage, result: Round) -> None:
-    """Until each client has been told of a commit after now, if they still write, and the replica has the last ones."""
+    """Wait until each client has committed again, if it still writes, and the replica has its latest commit."""
     clients, arrivals = stage.clients, stage.arrivals
     begun = time.monotonic()
 

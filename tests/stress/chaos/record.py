@@ -1,6 +1,6 @@
-"""What clients of the source were told, and what a replica's rows say about it.
+"""Compare the commit results that clients saw with the rows at a replica.
 
-No database here: both sides are plain values, so that the comparison can be tested by itself.
+Both sides are plain values, so the comparison can be tested without a database.
 """
 
 from __future__ import annotations
@@ -15,22 +15,22 @@ _EXAMPLES = 5
 
 
 class Told(Enum):
-    """What a client knows of a transaction."""
+    """The outcome of a transaction, as its client saw it."""
 
     COMMITTED = "committed"
-    """Its COMMIT has returned."""
+    """COMMIT succeeded."""
     UNKNOWN = "unknown"
-    """The connection ended while it waited for that: all of it is there, or nothing."""
+    """The connection ended during COMMIT. The transaction must be complete or absent."""
     REFUSED = "refused"
-    """It never was: the source refused a statement, or the connection ended before the COMMIT was sent."""
+    """Never committed: the source rejected a statement, or the connection ended before COMMIT was sent."""
 
 
 class Row(NamedTuple):
-    """One row, as it was written and as it is read."""
+    """One row, as written or as read back."""
 
     client: int
     number: int
-    """Of the transaction; each client's are in order."""
+    """The transaction's number, which increases for each client."""
     part: int
     text: str
 
@@ -39,8 +39,8 @@ class Row(NamedTuple):
 class Transaction:
     """One transaction of a client.
 
-    :param sent: when its COMMIT was sent, by the clock `time.monotonic`
-    :param told_at: when the client knew what it knows
+    :param sent: when COMMIT was sent, by `time.monotonic`
+    :param told_at: when the client learned the outcome
     """
 
     rows: tuple[Row, ...]
@@ -51,21 +51,21 @@ class Transaction:
 
 @dataclass(slots=True)
 class Verdict:
-    """Numbers of transactions. `lost`, `repeated` and `differing` have to be 0."""
+    """Transaction counts. `lost`, `repeated` and `differing` must be 0."""
 
     written: int = 0
-    """Their COMMIT was sent."""
+    """COMMIT was sent."""
     acknowledged: int = 0
     unknown: int = 0
     refused: int = 0
     lost: int = 0
-    """Acknowledged, and not at the replica, or not all of it."""
+    """Acknowledged, but missing or incomplete at the replica."""
     repeated: int = 0
     """More than once at the replica."""
     differing: int = 0
-    """Other rows than were written, half of an unknown one, or rows of a refused one or of nobody."""
+    """Altered rows, an incomplete transaction of unknown outcome, or rows that no client committed."""
     examples: list[str] = field(default_factory=list)
-    """The first few that are wrong."""
+    """The first few wrong transactions."""
 
     @property
     def wrong(self) -> int:
@@ -73,7 +73,7 @@ class Verdict:
 
 
 def compare(record: Iterable[Transaction], rows: Iterable[Row]) -> Verdict:
-    """Judge the rows of a replica that has everything."""
+    """Compare the record with the rows of a replica that has caught up."""
     found: defaultdict[tuple[int, int], list[Row]] = defaultdict(list)
     for row in rows:
         found[row.client, row.number].append(row)
@@ -92,7 +92,7 @@ def compare(record: Iterable[Transaction], rows: Iterable[Row]) -> Verdict:
 
 
 def _judge(verdict: Verdict, transaction: Transaction, there: list[Row]) -> str:
-    """Count it; what is wrong with it, in words."""
+    """Count the transaction, and describe what is wrong with it, if anything."""
     told = transaction.told
     verdict.written += told is not Told.REFUSED
     verdict.acknowledged += told is Told.COMMITTED

@@ -1,4 +1,4 @@
-"""Reports of runs: JSON, a table for people, and the figures of docs/reliability.md."""
+"""Reports of chaos runs: JSON, a Markdown table, and the figures of docs/reliability.md."""
 
 from __future__ import annotations
 
@@ -17,25 +17,25 @@ BEGIN, END = "<!-- figures: written by `make chaos`; see testing.md -->", "<!-- 
 
 @dataclass(slots=True)
 class Round:
-    """What was played, and what came of it."""
+    """The faults and results of one round."""
 
     faults: list[str]
     lasted: float
     """Seconds from the first fault to the end of the last."""
     longest_wait: float = 0.0
-    """Seconds until a row that was committed in the round was at the replica: the slowest one's."""
+    """The longest time from a commit to its arrival at the replica, in seconds."""
     usual_wait: float = 0.0
-    """The median of all of them."""
+    """The median of those times."""
     restarts: int = 0
-    """How often the replica had to be started again: see `Stage.restart_replica`."""
+    """How often the replica had to be restarted: see `Stage.restart_replica`."""
     verdict: Verdict = field(default_factory=Verdict)
     failure: str = ""
-    """What did not come to an end as it should."""
+    """The error that aborted the round, if any."""
 
 
 @dataclass(slots=True)
 class Run:
-    """One call of the program."""
+    """One run of ``make chaos``."""
 
     command: str
     begun: str
@@ -46,12 +46,12 @@ class Run:
     rounds: list[Round] = field(default_factory=list)
 
     def write(self, path: Path) -> None:
-        """As JSON, with a summary by fault."""
+        """Write the run as JSON, with a summary by fault."""
         path.write_text(json.dumps({**asdict(self), "faults": by_fault([self])}, indent=1) + "\n")
 
     @classmethod
     def read(cls, path: Path) -> Run:
-        """What `write` has written."""
+        """Load a file that `write` wrote."""
         value = json.loads(path.read_text())
         del value["faults"]
         rounds = [Round(**{**one, "verdict": Verdict(**one["verdict"])}) for one in value.pop("rounds")]
@@ -59,7 +59,7 @@ class Run:
 
 
 def by_fault(runs: Iterable[Run]) -> dict[str, dict[str, float]]:
-    """A summary of the rounds with each fault alone, with how often it was one of two; and one of all pairs."""
+    """Summarise each fault's single rounds and count its paired ones. All pairs share one more summary."""
     groups: dict[str, list[Round]] = {}
     paired: Counter[str] = Counter()
     for run in runs:
@@ -106,14 +106,14 @@ _COLUMNS = {
 
 
 def table(runs: Sequence[Run], order: Sequence[str]) -> str:
-    """The summary in Markdown, in the order of the faults' names; pairs are last."""
+    """Render the summary in Markdown, with the faults in the given order and the pairs last."""
     found = by_fault(runs)
     lines = [f"| fault | {' | '.join(_COLUMNS.values())} |", "|---|" + "---:|" * len(_COLUMNS)]
     everything: Mapping[str, float | str] = {"paired": "", **_summary([one for run in runs for one in run.rounds])}
     rows: list[tuple[str, Mapping[str, float | str]]] = [(name, found[name]) for name in order if name in found]
     rows += [(name, {**found[name], "paired": ""}) for name in (_PAIRS,) if name in found]
     for name, figures in [*rows, ("**all**", everything)]:
-        shown = _COLUMNS if figures["rounds"] else ("rounds", "paired")  # of none there is nothing to measure
+        shown = _COLUMNS if figures["rounds"] else ("rounds", "paired")  # no rounds, no figures
         lines.append(f"| {name} | " + " | ".join(str(figures[one]) if one in shown else "" for one in _COLUMNS) + " |")
     return "\n".join(lines)
 

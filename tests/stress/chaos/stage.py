@@ -1,8 +1,8 @@
-"""What faults are played on: a source that waits for its cluster, the cluster, and a replica that reads from it.
+"""The system under test: a semi-sync source, a Kingbus cluster, and a replica of the cluster.
 
-The replica comes to the cluster as on Kubernetes, by an address that leads to some node that is ready. The nodes reach
-the source through a proxy that can cut connections. As root they live in network namespaces, so that they can be cut
-off from one another while source and replica still reach them.
+As on Kubernetes, the replica connects through one address that forwards to any ready node. The nodes reach the source
+through a proxy that can cut connections. When run as root, the nodes are in network namespaces, so that they can be
+partitioned from each other while the source and the replica still reach them.
 """
 
 from __future__ import annotations
@@ -32,21 +32,21 @@ from kingbus_node.demo.waiting import wait_until
 from stress.chaos.clients import TABLE, Arrivals, Clients
 
 PATIENCE = 120.0
-_NET_TIMEOUT = 10  # seconds of silence after which the replica connects anew; servers come with 60
+_NET_TIMEOUT = 10  # seconds of silence after which the replica reconnects; the default is 60
 _READY_SECONDS = 1.0
 _NO_CHECKSUMS = b"can not handle replication events with the checksum"
 
 
 @dataclass(frozen=True, slots=True)
 class _Front:
-    """The source, as nodes see it."""
+    """The source's endpoint as the nodes see it, through the proxy."""
 
     port: int
     public_key: Path | None
 
 
 class Stage:
-    """All of it, running. It ends with its pool, but for `close`."""
+    """A running testbed. Call `close`; the pool stops the servers and nodes."""
 
     def __init__(
         self,
@@ -59,7 +59,7 @@ class Stage:
         sites: Sites | None = None,
         raft: Mapping[str, object] | None = None,
     ) -> None:
-        """`sites`: one for each node; `raft`: settings of that section."""
+        """`sites` has one site for each node. `raft` adds to the nodes' `raft` settings."""
         self.say = say
         self._refusals = 0
         self.sites = sites
@@ -93,30 +93,30 @@ class Stage:
         self.wait_whole()
 
     def close(self) -> None:
-        """The way to the cluster ends."""
+        """Stop the forwarder in front of the cluster."""
         self.service.close()
 
     def renew_certificates(self) -> None:
-        """Those of all nodes, while they use them."""
+        """Replace the certificates of all running nodes."""
         self._authority.issue("nodes", self._hosts)
 
     def wait_strict(self) -> None:
-        """Until the source tells no client "committed" before a majority has it."""
+        """Wait until the source acknowledges commits only after a majority of the nodes has them."""
         wait_for_node(self.ensemble.source)
         wait_without_replicas(self.ensemble.source)
 
     def wait_whole(self) -> None:
-        """Until all nodes are up and vote, and nodes and replica have what the source has."""
+        """Wait until all nodes are up and are voters, and they and the replica have caught up with the source."""
         self.ensemble.settle()
         wait_caught_up(self.ensemble.source, self.replica)
         leader = self.ensemble.leader
         wait_until(lambda: _all_vote(leader), PATIENCE, "all nodes to vote", found=lambda: str(members(leader)))
 
     def restart_replica(self) -> bool:
-        """Restart the replica if it has stopped by a defect of its own, which MariaDB and MySQL 8.4 both have.
+        """Restart the replica if a bug of its own has stopped it. MariaDB and MySQL 8.4 both have this bug.
 
-        When the connection is reset between two of its statements, it connects again and goes on with the next one.
-        What it had set is forgotten: its checksums, where it stands. It is refused for that, or cannot read what comes.
+        If the connection is reset between two handshake statements, the replica reconnects and continues with the next
+        one. It has then lost its checksum and position variables, and is refused or cannot parse the events.
         """
         now = status(self.replica)
         if now is None or not now.broken:
@@ -136,7 +136,7 @@ class Stage:
 
 
 def _is_ready(node: NodeProcess) -> bool:
-    """Told soon: a node that hangs is none."""
+    """Probe readiness with a short timeout, so that a hung node counts as not ready."""
     try:
         with urllib.request.urlopen(node._request("/readyz"), timeout=_READY_SECONDS):
             return True
@@ -145,7 +145,7 @@ def _is_ready(node: NodeProcess) -> bool:
 
 
 def members(node: NodeProcess) -> list[dict[str, object]]:
-    """What a node tells of the cluster's members."""
+    """Return the cluster's members as this node sees them."""
     told = node.status(local=True)["members"]
     assert isinstance(told, list)
     return told

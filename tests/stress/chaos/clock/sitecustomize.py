@@ -1,5 +1,5 @@
-"""A wall clock that is wrong by as many seconds as a file says: Python imports this when it starts, if PYTHONPATH has
-this folder. Monotonic time goes on as it is, as it does where somebody sets a machine's clock.
+"""Offset the wall clock by the number of seconds in a file. Python imports this at start-up if PYTHONPATH includes this
+directory. Monotonic time is unaffected, as when a machine's clock is set.
 """
 
 from __future__ import annotations
