@@ -35,7 +35,7 @@ from unit.store.samples import Source, write
 
 from kingbus_node.archive import uploader
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.config import ArchiveSettings
+from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.demo.nodes.node_process import NodeProcess, Settings
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import Server, text
@@ -249,7 +249,7 @@ def files(pool: Pool, _store: ObjectStore, say: Say) -> None:
             write(log, *(made.file() for _ in range(1000)), term=log.state.term)
         parcels = parcels_of(ArchiveSettings.model_validate(archive))
         writer = uploader.Writer(log.directory, watermark, parcels, uploader.Moments(watermark), 0)
-        with mock.patch.object(uploader, "MOST", 1), mock.patch.object(os, "fsync", id):
+        with mock.patch.object(uploader, "MAX_OBJECT_BYTES", 1), mock.patch.object(os, "fsync", id):
             while writer.step():
                 pass
         log.make_room(log.last_index)

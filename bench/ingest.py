@@ -28,7 +28,7 @@ from support.single_node import lead_alone
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster.cluster import Cluster
-from kingbus_node.config import SourceSettings
+from kingbus_node.config.schema import SourceSettings
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, Server
 from kingbus_node.demo.servers.releases import ensure
 from kingbus_node.demo.waiting import wait_until

@@ -32,7 +32,8 @@ from kingbus_node.admin.serve_backend import ServeBackend
 from kingbus_node.admin.server import AdminError, AdminServer
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.options import ClusterOptions, PeerTlsError
-from kingbus_node.config import Config, ConfigError, load
+from kingbus_node.config.loader import ConfigError, load
+from kingbus_node.config.schema import Config
 from kingbus_node.failover.controller import Failover
 from kingbus_node.failover.state import is_primary
 from kingbus_node.ingest.manager import LeaderWork

@@ -17,7 +17,7 @@ from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.openapi import document
 from kingbus_node.admin.server import AdminServer
 from kingbus_node.archive import format as archive_format
-from kingbus_node.config import AdminSettings
+from kingbus_node.config.schema import AdminSettings
 from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.store.catalogue import FileInfo

@@ -15,7 +15,7 @@ from compatibility.observe import MYSQL, TIMEOUT, binlog_digests, call, has_copi
 from compatibility.recording import ARCHIVES, SOURCE_PORT, UTC, Manifest, archive_settings, extract, recorded_nodes
 from compatibility.versions import Version, cluster_of
 from kingbus_node.archive.verify import walk
-from kingbus_node.config import load_reading
+from kingbus_node.config.loader import load_reading
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER

@@ -17,6 +17,8 @@ from scripts.release.image import ROOT, VERSION, Buildah
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.waiting import wait_until
 
+pytestmark = pytest.mark.on_request
+
 
 @pytest.fixture(scope="module")
 def buildah() -> Iterator[Buildah]:

@@ -29,7 +29,7 @@ from kingbus_node.demo.servers.managed import ADMINISTRATOR, APPLICATION, accoun
 from kingbus_node.demo.servers.replication import Upstream, executed, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.ledger import TABLE, Ledger
-from kingbus_node.failover.managed import SERVERS
+from kingbus_node.failover.server.connect import SERVERS
 
 UNGUARDED = Path(__file__).parent / "unguarded"
 FAULTS = ("planned", "killed-with-the-leader", "frozen", "restarted-while-cut-off", "leader-paused-meanwhile")

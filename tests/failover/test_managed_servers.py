@@ -13,11 +13,13 @@ from support.servers.documents import statements
 from support.servers.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.config import Failover, SourceSettings
+from kingbus_node.config.schema import Failover, SourceSettings
 from kingbus_node.demo.servers.instance import Server, connect
 from kingbus_node.demo.servers.managed import ADMINISTRATOR, ADMINISTRATORS_PASSWORD, APPLICATION, accounts
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
-from kingbus_node.failover.managed import Door, ManagedServer
+from kingbus_node.failover.server.base import ManagedServer
+from kingbus_node.failover.server.connect import connect_admin
+from kingbus_node.failover.server.status import Door
 from kingbus_node.util.addresses import Address
 
 
@@ -28,7 +30,7 @@ def managed(server: Server, folder: Path) -> ManagedServer:
     settings = SourceSettings(
         endpoints=(endpoint,), user=ADMINISTRATOR, password_file=password, public_key_file=server.public_key
     )
-    return ManagedServer.connect(endpoint, settings, "")
+    return connect_admin(endpoint, settings, "")
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 from support.servers.processes import children
 
-from kingbus_node.config import load
+from kingbus_node.config.loader import load
 from kingbus_node.demo.nodes.node_process import NodeFailed, NodeProcess, Settings
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.waiting import wait_until
@@ -200,8 +200,8 @@ def test_in_a_pod_of_another_cluster_it_does_not_lead(node: NodeProcess, monkeyp
     again = Node(load(node.folder / "kingbus.yaml"))
     again.start()
     try:
-        wait_until(lambda: again.status().suspended, 60, "it says why it does not lead")
-        status = again.status()
+        wait_until(lambda: again.backend.status().suspended, 60, "it says why it does not lead")
+        status = again.backend.status()
         assert status.role == "candidate"
         assert str(status.suspended).endswith("is assigned to cluster ours")
         assert status.suspended in status.reasons, "nor does it serve"

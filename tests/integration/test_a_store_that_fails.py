@@ -30,7 +30,7 @@ from support.servers.workload import Workload
 from kingbus_node.archive.bucket import Bucket, BucketError
 from kingbus_node.archive.format import name_of
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.config import ArchiveSettings
+from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, connect
 from kingbus_node.demo.servers.replication import FilePosition, Upstream, executed, replicate, status

@@ -47,7 +47,7 @@ def test_who_is_cut_off_serves_no_longer_than_the_isolation_timeout_however_far_
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, size: int, away: int
 ) -> None:
     measured = Link.measured
-    monkeypatch.setattr(Link, "measured", lambda link, _: measured(link, ROUND_TRIP))
+    monkeypatch.setattr(Link, "add_round_trip", lambda link, _: measured(link, ROUND_TRIP))
     with Lab(tmp_path) as lab:
         nodes = lab.begin_cluster(size, election_timeout=1.0)
         until(lambda: all(n.cluster._raft.settings.election_timeout >= 2.9 for n in nodes), "timeouts to grow")

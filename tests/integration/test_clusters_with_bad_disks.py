@@ -121,7 +121,7 @@ def test_a_damaged_entry_that_nobody_else_has_yet_stops_no_cluster(lab: Lab, mon
     third.stop()
     journal = follower.cluster._journal
     monkeypatch.setattr(type(journal), "writable", property(lambda self: self is not journal))
-    monkeypatch.setattr(Leadership, "crowded", lambda _: False)  # so that it is sent nothing
+    monkeypatch.setattr(Leadership, "quorum_lacks_space", lambda _: False)  # so that it is sent nothing
     leadership = leader.cluster._raft.leadership
     assert leadership is not None
     until(lambda: leadership.progress[follower.address].full, "the other one to take nothing")
@@ -144,7 +144,7 @@ def test_an_order_that_found_no_room_is_given_again(lab: Lab, monkeypatch: pytes
     lab.begin_cluster(3, election_timeout=CALM)
     leader = lab.write("before")
     journal = leader.cluster._journal
-    monkeypatch.setattr(type(journal), "low", property(lambda _: True))
+    monkeypatch.setattr(type(journal), "low_on_space", property(lambda _: True))
     with monkeypatch.context() as worse:
         worse.setattr(type(journal), "writable", property(lambda self: self is journal))
         index = leader.cluster.reign().propose([note("an order")])

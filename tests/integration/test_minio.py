@@ -18,7 +18,7 @@ from support.servers.minio import Minio, make_certificates
 from kingbus_node.archive.bucket import Bucket, BucketError
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cli.app import main
-from kingbus_node.config import ArchiveSettings
+from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.replication import Upstream, executed, replicate
 from kingbus_node.demo.waiting import wait_until

@@ -16,7 +16,7 @@ from unit.store.samples import Source
 
 from kingbus_node.admin.commands import Orders
 from kingbus_node.cluster.transport.hello import Hello
-from kingbus_node.config import AdminSettings
+from kingbus_node.config.schema import AdminSettings
 from kingbus_node.retention import connected_replicas
 from kingbus_node.retention.connected_replicas import EVERYTHING, ReplicaFloors
 from kingbus_node.retention.controller import RetentionKeeper
@@ -141,7 +141,7 @@ def test_what_a_replica_of_any_node_needs_stays(lab: Lab) -> None:
 
 def test_a_node_that_does_not_answer_counts_as_needing_everything(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     released = threading.Event()
-    monkeypatch.setattr(connected_replicas, "_SECONDS", 1.0)
+    monkeypatch.setattr(connected_replicas, "_TIMEOUT", 1.0)
     story = Keepers(lab)
     leader = lab.leader()
     follower = next(node for node in story.nodes if node is not leader)

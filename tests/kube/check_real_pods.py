@@ -26,6 +26,8 @@ from kingbus_node.demo.waiting import wait_until
 from kingbus_operator.api.types import Json
 from kingbus_operator.planning.observed import dig
 
+pytestmark = pytest.mark.on_request
+
 PATIENCE = 240.0
 
 

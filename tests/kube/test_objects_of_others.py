@@ -38,7 +38,7 @@ def test_services_of_others_take_no_memory(account: Configuration, namespace: Na
 
 
 def test_long_lists_come_in_pages(namespace: Namespace, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(client, "_PAGE", "2")
+    monkeypatch.setattr(client, "_PAGE_SIZE", "2")
 
     async def story(api: Api) -> list[list[object]]:
         names = ["ours-0", "ours-1", "theirs-0", "theirs-1", "ours-2"]

@@ -9,7 +9,7 @@ from pathlib import Path
 import yaml
 from support.kube.api import Namespace, changed, plain
 
-from kingbus_node.config import ConfigError, parse
+from kingbus_node.config.loader import ConfigError, parse
 from kingbus_operator.api.types import Cluster, Json
 from kingbus_operator.build.certificates import host_names, renewed
 from kingbus_operator.build.common import Inputs, Names

@@ -9,7 +9,7 @@ import yaml
 from support.kube.api import Namespace, changed, plain
 from support.servers.documents import ROOT, blocks
 
-from kingbus_node.config import load_reading
+from kingbus_node.config.loader import load_reading
 from kingbus_operator.api.types import Cluster
 from kingbus_operator.build.common import Certificates, Inputs
 from kingbus_operator.build.configmap import FILE, node_config

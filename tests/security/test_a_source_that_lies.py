@@ -18,7 +18,7 @@ from support.servers.semi_sync import OPTIONS
 from support.servers.workload import Workload
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.config import SourceSettings
+from kingbus_node.config.schema import SourceSettings
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.source import connection

@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from support.clusters.certificates import Authority
 from support.servers.fixtures import Pool
 
-from kingbus_node.config import SourceSettings, TlsMode
+from kingbus_node.config.schema import SourceSettings, TlsMode
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.source.connection import SourceConnection

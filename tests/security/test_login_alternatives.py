@@ -6,7 +6,7 @@ import itertools
 
 import pytest
 
-from kingbus_node.config import SourceSettings
+from kingbus_node.config.schema import SourceSettings
 from kingbus_node.source.connection import SourceConnection
 from kingbus_node.source.errors import SourceError
 from kingbus_node.util.wakeup import Wakeup

@@ -28,7 +28,8 @@ import yaml
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kingbus_node.config import Config, ConfigError, SourceSettings, parse
+from kingbus_node.config.loader import ConfigError, parse
+from kingbus_node.config.schema import Config, SourceSettings
 from kingbus_node.serve.dump.semisync import Acknowledgements
 from kingbus_node.serve.users import UsersError, load_users
 from kingbus_node.source.checks import Replica, introduce

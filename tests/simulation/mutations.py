@@ -477,7 +477,7 @@ def _leadership(leadership: type[Leadership]) -> Rules:
 
 
 def _disk(disk: type[OwnDisk]) -> Rules:
-    return _raft(type(disk.__name__, (Raft,), {"disk_class": disk}))
+    return _raft(type(disk.__name__, (Raft,), {"data_dir_class": disk}))
 
 
 def _progress(progress: type[Progress]) -> Rules:
@@ -544,7 +544,7 @@ MUTATIONS: dict[str, Mutation] = {
     "read-at-once": Mutation(Rules(reader_class=ReadAtOnce), 10, SAFETY),
     "read-on": Mutation(Rules(reader_class=ReadOn), 24, SAFETY),
     "commit-by-index": Mutation(
-        Rules(reigns_class=type("Believing", (Reigns,), {"reign_class": BelieveTheIndex})), 7, ("honest answers",)
+        Rules(reigns_class=type("Believing", (Reigns,), {"leader_term_class": BelieveTheIndex})), 7, ("honest answers",)
     ),
     "serve-while-behind": Mutation(Rules(fence_class=ServeWhenInTouch), 3, ("late, never wrong",)),
     "count-from-now": Mutation(Rules(fence_class=CountFromNow), 40, ("late, never wrong",)),

@@ -35,7 +35,7 @@ from kingbus_node.admin.views import (
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
-from kingbus_node.config import Config
+from kingbus_node.config.schema import Config
 from kingbus_node.failover.controller import Failover
 from kingbus_node.failover.state import is_primary
 from kingbus_node.ingest.manager import LeaderWork

@@ -10,11 +10,12 @@ from dataclasses import replace
 from http import HTTPStatus
 from typing import Final
 
-from kingbus_node.cluster.cluster import Born, Cluster
+from kingbus_node.cluster.bootstrap import Born
+from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.forwarding import ByLeader, LeaderlessError, leading
 from kingbus_node.cluster.leader_term import Reign
 from kingbus_node.cluster.members import MemberKind
-from kingbus_node.config import Config
+from kingbus_node.config.schema import Config
 from kingbus_node.failover.controller import Failover
 from kingbus_node.failover.state import Primary, Promoted
 from kingbus_node.ingest.manager import LeaderWork
@@ -25,9 +26,9 @@ from kingbus_node.retention.controller import RetentionKeeper
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.source import settings
 from kingbus_node.source.reader import SourceState
-from kingbus_node.source.resume import ReadableLog
 from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import LaterError
+from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.state import FACT_SETTINGS
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import Declined

@@ -9,7 +9,7 @@ from kingbus_node.admin import status as admin_status
 from kingbus_node.admin.commands import Orders
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
-from kingbus_node.config import Config
+from kingbus_node.config.schema import Config
 from kingbus_node.ingest.manager import LeaderWork
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.serve.sql.view import PurgeOutcome

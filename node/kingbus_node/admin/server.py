@@ -30,7 +30,7 @@ from kingbus_node.admin.problems import Handler, keep_requests_out_of_the_log, p
 from kingbus_node.admin.query_handlers import QueryHandlers
 from kingbus_node.admin.verify import VerifyHandler
 from kingbus_node.admin.views import Node
-from kingbus_node.config import AdminSettings
+from kingbus_node.config.schema import AdminSettings
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.store.errors import StoreError
 from kingbus_node.util import pem

@@ -14,7 +14,7 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.members import MemberStatus
-from kingbus_node.config import Config
+from kingbus_node.config.schema import Config
 from kingbus_node.ingest.status import Source, source_view
 from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.source.reader import SourceState, SourceStatus

@@ -21,7 +21,7 @@ from obstore.exceptions import AlreadyExistsError, BaseError, PreconditionError
 from obstore.store import LocalStore, S3Store
 
 from kingbus_node.archive.s3_errors import describe, error_code
-from kingbus_node.config import ArchiveSettings
+from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.store.durable import fsync_directory
 from kingbus_node.store.errors import StoreError
 from kingbus_node.util.reloading import Followed

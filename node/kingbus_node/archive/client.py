@@ -17,7 +17,7 @@ from typing import Final, Literal
 from kingbus_node.archive.catalog import Part
 from kingbus_node.archive.timeline import FileStart
 from kingbus_node.archive.worker import FOLDER, Task
-from kingbus_node.config import ArchiveSettings
+from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.errors import LaterError
 from kingbus_node.store.state import LogState

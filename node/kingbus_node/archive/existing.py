@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from kingbus_node.archive.bucket import Bucket
-from kingbus_node.config import ArchiveSettings
+from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.store.errors import StoreError
 
 logger = logging.getLogger(__name__)

@@ -28,7 +28,7 @@ from kingbus_node.archive.existing import archive_names
 from kingbus_node.archive.format import Keys, ParcelError
 from kingbus_node.archive.timeline import file_start, oldest_file_object
 from kingbus_node.archive.uploader import CHECK, ForeignError, GapError, Moments, Writer
-from kingbus_node.config import ArchiveSettings
+from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import CorruptLogError, LaterError, StoreError
 from kingbus_node.store.watermark import Watermark

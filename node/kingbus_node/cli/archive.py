@@ -81,7 +81,7 @@ def verify(context: click.Context, path: Path, name: str | None) -> None:
     """
     with needs_node_extra():
         from kingbus_node.archive.verify import Check
-        from kingbus_node.config import ConfigError, load_reading
+        from kingbus_node.config.loader import ConfigError, load_reading
         from kingbus_node.restore.select_archive import parcels_of
         from kingbus_node.store.errors import StoreError
     check = Check()

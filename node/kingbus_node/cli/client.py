@@ -37,7 +37,7 @@ _P = ParamSpec("_P")
 _R = TypeVar("_R")
 
 
-_STALE: Final = "Kingbus-Stale"  # see `admin.http.STALE`
+_STALE: Final = "Kingbus-Stale"  # see `admin.server.STALE`
 
 
 class NoAnswerError(click.ClickException):

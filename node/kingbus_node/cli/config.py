@@ -28,7 +28,7 @@ def check(path: Path, form: Format) -> None:
     """
     with needs_node_extra():
         from kingbus_node.cli.config_files import check_files
-        from kingbus_node.config import ConfigError, effective_settings, load
+        from kingbus_node.config.loader import ConfigError, effective_settings, load
     warnings: list[str] = []
     try:
         loaded = load(path, warn=warnings.append)

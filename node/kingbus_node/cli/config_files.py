@@ -14,7 +14,7 @@ from pathlib import Path
 
 from kingbus_node.cluster.options import PeerTlsError, TlsFiles
 from kingbus_node.cluster.transport.tls import PeerTls
-from kingbus_node.config import AdminTls, ArchiveSettings, Config, ServeTls, SourceSettings, SourceTls
+from kingbus_node.config.schema import AdminTls, ArchiveSettings, Config, ServeTls, SourceSettings, SourceTls
 from kingbus_node.serve import users
 from kingbus_node.serve.passthrough.route import reserved_user_problem, reserved_users
 from kingbus_node.serve.sql.privileges import ALL

@@ -69,7 +69,7 @@ def restore(
         raise click.UsageError("give only one of --until, --until-gtid and --before-gtid")
     cache_dir = cache_dir or old_dir
     with needs_node_extra():
-        from kingbus_node.config import ConfigError, load_reading
+        from kingbus_node.config.loader import ConfigError, load_reading
         from kingbus_node.restore.select_archive import parcels_of
         from kingbus_node.restore.server import Restore, start_serving
         from kingbus_node.restore.target import Until

@@ -16,8 +16,8 @@ from collections.abc import Callable, Mapping
 
 from kingbus_node.cluster.leader_term import Reign
 from kingbus_node.raft.errors import DeadlineError
-from kingbus_node.source.resume import ReadableLog
 from kingbus_node.store.entry import Entry, Json, Kind, Meta
+from kingbus_node.store.readable import ReadableLog
 
 
 class Facts:

@@ -28,7 +28,8 @@ from typing import Final
 
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.leader_term import Reign
-from kingbus_node.config import Config, ConfigError, SourceSettings
+from kingbus_node.config.loader import ConfigError
+from kingbus_node.config.schema import Config, SourceSettings
 from kingbus_node.failover.dry_run import planned_steps
 from kingbus_node.failover.monitor import Seen
 from kingbus_node.failover.promotion import Progress, Promoting, blocked

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
-from kingbus_node.config import SourceSettings
+from kingbus_node.config.schema import SourceSettings
 from kingbus_node.failover.server.base import ManagedServer
 from kingbus_node.failover.server.connect import connect_admin
 from kingbus_node.failover.server.status import Look

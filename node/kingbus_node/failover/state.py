@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus_node.config import Config
+from kingbus_node.config.schema import Config
 from kingbus_node.failover.protection import Candidate, Protection
 from kingbus_node.failover.server.status import Look
 from kingbus_node.source import settings

@@ -12,7 +12,7 @@ from typing import Final
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.leader_term import Reign
-from kingbus_node.config import Config, SourceSettings
+from kingbus_node.config.schema import Config, SourceSettings
 from kingbus_node.failover.monitor import Seen, Watching
 from kingbus_node.failover.protection import (
     FACT_BEGIN_CLOSED,

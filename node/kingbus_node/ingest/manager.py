@@ -32,7 +32,8 @@ from typing import Final
 from kingbus_node.cluster.feed import Feed
 from kingbus_node.cluster.leader_term import Reign
 from kingbus_node.cluster.metadata import Facts
-from kingbus_node.config import Config, ConfigError, SourceSettings
+from kingbus_node.config.loader import ConfigError
+from kingbus_node.config.schema import Config, SourceSettings
 from kingbus_node.ingest.source_probe import Witness
 from kingbus_node.ingest.variable_refresh import VariableRefresher
 from kingbus_node.raft.errors import ConsensusClosedError, ConsensusError, DeadlineError, NotLeaderError, UndecidedError

@@ -13,7 +13,7 @@ from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
-from kingbus_node.config import SourceSettings
+from kingbus_node.config.schema import SourceSettings
 from kingbus_node.source.checks import Replica, SourceFacts, dump_beside, introduce, with_oldest
 from kingbus_node.source.connection import QueryError, SourceConnection
 from kingbus_node.source.errors import Disconnected, Refused, SourceError

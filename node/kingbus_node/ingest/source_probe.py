@@ -25,7 +25,7 @@ from typing import Final, TypeVar
 from kingbus_node.binlog.constants import FIRST_POSITION
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
-from kingbus_node.config import SourceSettings
+from kingbus_node.config.schema import SourceSettings
 from kingbus_node.source.checks import IDENTITY_VARIABLES, clock_offset_of, gtid_position
 from kingbus_node.source.connection import Line, QueryError, SourceConnection
 from kingbus_node.source.errors import Refused, SourceError

@@ -15,7 +15,8 @@ from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.forwarding import undecided
 from kingbus_node.cluster.leader_term import Reign
-from kingbus_node.config import Config, ConfigError
+from kingbus_node.config.loader import ConfigError
+from kingbus_node.config.schema import Config
 from kingbus_node.ingest.manager import LeaderWork
 from kingbus_node.ingest.preflight import LogEnd, Survey, reused, survey
 from kingbus_node.raft.errors import (

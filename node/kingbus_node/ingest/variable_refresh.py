@@ -10,7 +10,7 @@ from contextlib import closing
 from dataclasses import replace
 from typing import Final
 
-from kingbus_node.config import SourceSettings
+from kingbus_node.config.schema import SourceSettings
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.source.checks import IDENTITY_VARIABLES
 from kingbus_node.source.connection import Line, SourceConnection

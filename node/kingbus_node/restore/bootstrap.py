@@ -30,8 +30,9 @@ from kingbus_node.admin.views import Founded
 from kingbus_node.archive.cache import unpack
 from kingbus_node.archive.catalog import Parcels
 from kingbus_node.archive.format import About, ParcelError, headers_in
-from kingbus_node.cluster.cluster import CLAIM_SECONDS, Cluster
-from kingbus_node.config import Config
+from kingbus_node.cluster.bootstrap import CLAIM_SECONDS
+from kingbus_node.cluster.cluster import Cluster
+from kingbus_node.config.schema import Config
 from kingbus_node.ingest.switch import PATIENCE, explained
 from kingbus_node.raft.configuration import Configuration, Member
 from kingbus_node.restore.select_archive import parcels_of

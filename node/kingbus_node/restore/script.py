@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.serve.dump.mysql_start import writers
-from kingbus_node.source.resume import never_logged
+from kingbus_node.source.metadata import never_logged
 from kingbus_node.source.settings import accepted_missing, given_up
 from kingbus_node.store.entry import Json
 from kingbus_node.store.state import FACT_SOURCE

@@ -11,7 +11,7 @@ from kingbus_node.archive.format import About, Keys, ParcelError
 from kingbus_node.archive.verify import folded, when
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
-from kingbus_node.config import ArchiveSettings
+from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.restore.target import RestoreError
 from kingbus_node.store.state import FACT_ARCHIVE, LogState
 

@@ -24,7 +24,7 @@ from kingbus_node.archive.format import About, ParcelError, headers_in
 from kingbus_node.archive.verify import folded, history_of, noted, when
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
-from kingbus_node.config import ServeSettings
+from kingbus_node.config.schema import ServeSettings
 from kingbus_node.restore.script import statements
 from kingbus_node.restore.target import End, Finder, RestoreError, Until
 from kingbus_node.serve.connections import ReplicaReport
@@ -32,7 +32,7 @@ from kingbus_node.serve.dump.mysql_start import FACT_WRITERS, writers
 from kingbus_node.serve.settings import ServeOptions
 from kingbus_node.serve.supervisor import Supervisor
 from kingbus_node.serve.users import replication_user
-from kingbus_node.source.resume import gtid_list
+from kingbus_node.source.gtid_gaps import gtid_list
 from kingbus_node.store.catalogue import CatalogueReader, FileInfo
 from kingbus_node.store.entry import Entry, Kind, Meta, encode, prepare
 from kingbus_node.store.errors import CorruptLogError, LaterError, PurgedError

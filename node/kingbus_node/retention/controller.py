@@ -24,7 +24,7 @@ from typing import Final
 
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.leader_term import Reign
-from kingbus_node.config import StorageSettings
+from kingbus_node.config.schema import StorageSettings
 from kingbus_node.raft.errors import ChangeRefusedError, ConsensusError
 from kingbus_node.retention import disconnected_replicas
 from kingbus_node.retention.planner import NothingGoes, PurgePlan, Purger

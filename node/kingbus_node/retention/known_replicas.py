@@ -13,7 +13,7 @@ from kingbus_node.retention.disconnected_replicas import Away, away
 from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.serve.replica_history import RememberedFile
 from kingbus_node.serve.supervisor import Supervisor
-from kingbus_node.source.resume import known_identity
+from kingbus_node.source.metadata import known_identity
 from kingbus_node.store.log import Log
 
 _RPC = "replicas"

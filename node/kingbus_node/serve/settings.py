@@ -71,7 +71,7 @@ class WorkerSettings:
     def decode(cls, data: bytes) -> WorkerSettings:
         value = json.loads(data)
         options = value["options"]
-        for name in ("log_dir", "keys_dir", "users_file", "tls_certificate", "tls_key", "tls_ca", "archived"):
+        for name in ("log_dir", "keys_dir", "users_file", "tls_certificate", "tls_key", "tls_ca", "archive_cache"):
             if options[name] is not None:
                 options[name] = Path(options[name])
         options["compression_algorithms"] = tuple(options["compression_algorithms"])

@@ -18,7 +18,7 @@ from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
-from kingbus_node.config import SourceSettings
+from kingbus_node.config.schema import SourceSettings
 from kingbus_node.source.connection import NO_PRIVILEGE, UNKNOWN_VARIABLE, QueryError, Row, SourceConnection
 from kingbus_node.source.errors import Disconnected, Refused
 from kingbus_node.source.gtid_owned import parse_gtid_owned

@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from kingbus_node.config import SourceSettings
+from kingbus_node.config.schema import SourceSettings
 from kingbus_node.source.connection import Line, SourceConnection
 from kingbus_node.source.errors import Refused, SourceError
 from kingbus_node.util.wakeup import Wakeup

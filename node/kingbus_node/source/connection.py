@@ -28,7 +28,7 @@ from pymysql.connections import Connection
 from pymysql.constants import CLIENT, COMMAND, CR, ER
 from pymysql.protocol import MysqlPacket
 
-from kingbus_node.config import SourceSettings, SourceTls
+from kingbus_node.config.schema import SourceSettings, SourceTls
 from kingbus_node.source.compression import FLAGS, LEVEL, CompressedStream, choose
 from kingbus_node.source.errors import Disconnected, Refused, SourceError, Stopped
 from kingbus_node.source.link import DumpSocket

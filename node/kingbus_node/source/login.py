@@ -29,7 +29,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
 from pymysql.protocol import MysqlPacket
 
-from kingbus_node.config import SourceSettings
+from kingbus_node.config.schema import SourceSettings
 from kingbus_node.source.errors import Refused
 from kingbus_node.util.pem import read_pem
 from kingbus_node.wire.auth import FAST_AUTH_OK, REQUEST_PUBLIC_KEY, sha2_response

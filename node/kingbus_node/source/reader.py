@@ -30,7 +30,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet, executed_set
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
-from kingbus_node.config import SourceSettings
+from kingbus_node.config.schema import SourceSettings
 from kingbus_node.raft.errors import ConsensusError, NoRoomError, NotLeaderError
 from kingbus_node.source.batch import TARGET, Batcher
 from kingbus_node.source.checks import (

@@ -21,7 +21,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final, get_args
 
-from kingbus_node.config import Config, ConfigError, SourceSettings, TlsMode, with_source
+from kingbus_node.config.loader import ConfigError, with_source
+from kingbus_node.config.schema import Config, SourceSettings, TlsMode
 from kingbus_node.store.entry import Json
 from kingbus_node.store.state import FACT_SETTINGS
 from kingbus_node.util.addresses import Address

@@ -34,7 +34,7 @@ from kingbus_node.store.errors import InvalidEntryError
 _DATA = int(Kind.DATA)
 _DATA_FLAGS = Flag.FIRST | Flag.LAST | Flag.FILE_START | Flag.FILE_END
 FACT_FLAVOR = "flavor"
-FACT_SOURCE = "source"  # the server whose binlogs the log holds: see `source.resume.source_fact`
+FACT_SOURCE = "source"  # the server whose binlogs the log holds: see `source.metadata.source_fact`
 FACT_SETTINGS = "source_settings"  # see `source.settings`
 FACT_VARIABLES = "source_variables"  # see `store.source_variables`
 FACT_PURGED = "purged"

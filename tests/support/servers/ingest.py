@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.config import SourceSettings
+from kingbus_node.config.schema import SourceSettings
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, Server
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.source.checks import Replica

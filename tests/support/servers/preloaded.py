@@ -21,7 +21,7 @@ from kingbus_node.demo.waiting import wait_until
 _PYTHON = [sys.executable, "-m"]
 _PYTHONPATH = os.environ.get("PYTHONPATH")
 _CONTEXT = multiprocessing.get_context("forkserver")
-_CONTEXT.set_forkserver_preload(["kingbus_node.cli", "kingbus_node.node", "kingbus_node.serve.self_signed"])
+_CONTEXT.set_forkserver_preload(["kingbus_node.cli", "kingbus_node.node", "kingbus_node.util.pki"])
 _POLLING = threading.Lock()  # multiprocessing reports a wrong exit code if two threads poll at once
 
 

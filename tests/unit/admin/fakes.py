@@ -21,7 +21,7 @@ from kingbus_node.admin.views import (
     Storage,
     Verdict,
 )
-from kingbus_node.cluster.cluster import Born
+from kingbus_node.cluster.bootstrap import Born
 from kingbus_node.cluster.members import MemberKind
 from kingbus_node.failover.protection import Candidate, Protection
 from kingbus_node.failover.state import Primary, Promoted, Step

@@ -10,15 +10,15 @@ import threading
 import urllib.error
 import urllib.request
 import warnings
-from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass, replace
+from contextlib import ExitStack, suppress
+from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 import pytest
+from unit.admin.certificates import self_signed
 from unit.admin.fakes import STATUS, FakeNode, FakeOrders
+from unit.admin.servers import NOBODY, ask, serving
 
 from kingbus_node.admin import command_handlers, connection_limit
 from kingbus_node.admin.connection_limit import CONNECTIONS
@@ -26,75 +26,11 @@ from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.server import AdminError, AdminServer
 from kingbus_node.admin.views import Readiness
 from kingbus_node.cluster.forwarding import LeaderlessError
-from kingbus_node.config import AdminSettings, AdminTls
+from kingbus_node.config.schema import AdminSettings, AdminTls
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.ingest.status import Source
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import Declined
-
-
-@dataclass(frozen=True)
-class Answer:
-    status: int
-    kind: str
-    body: bytes
-    headers: dict[str, str]
-
-    @property
-    def json(self) -> dict[str, object]:
-        value = json.loads(self.body)
-        assert isinstance(value, dict)
-        return value
-
-
-NOBODY: Any = None
-"""Nobody gives orders."""
-
-
-@contextmanager
-def serving(
-    node: FakeNode,
-    token_file: Path | None = None,
-    orders: FakeOrders | None = None,
-    name: str = "node-1",
-    tls: AdminTls | None = None,
-    advertise: str | None = None,
-) -> Iterator[AdminServer]:
-    metrics = Metrics("1.2.3")
-    metrics.attach(node)
-    listen = Address("127.0.0.1", 0)
-    settings = AdminSettings(listen=listen, token_file=token_file, tls=tls or AdminTls(), advertise=advertise)
-    told: Any = orders or FakeOrders()
-    server = AdminServer(settings, name, node, told, metrics)
-    server.start()
-    try:
-        yield server
-    finally:
-        server.stop()
-
-
-def ask(
-    server: AdminServer,
-    path: str,
-    token: str | None = None,
-    method: str = "GET",
-    body: object = None,
-    headers: Mapping[str, str] | None = None,
-) -> Answer:
-    sent = {"Authorization": f"Bearer {token}"} if token is not None else {}
-    data = None if body is None else json.dumps(body).encode()
-    if data is not None:
-        sent["Content-Type"] = "application/json"
-    url = f"http://{server.address}{path}"
-    request = urllib.request.Request(url, data, {**sent, **(headers or {})}, method=method)
-    try:
-        with urllib.request.urlopen(request, timeout=60) as response:
-            return Answer(
-                response.status, response.headers["Content-Type"] or "", response.read(), dict(response.headers)
-            )
-    except urllib.error.HTTPError as error:
-        with error:
-            return Answer(error.code, error.headers["Content-Type"], error.read(), dict(error.headers))
 
 
 def test_status_has_the_documented_shape() -> None:
@@ -464,35 +400,6 @@ def test_https_is_served_when_configured(tmp_path: Path) -> None:
             assert response.status == 200
     finally:
         server.stop()
-
-
-def self_signed(folder: Path) -> tuple[Path, Path]:
-    import datetime
-    import ipaddress
-
-    from cryptography import x509
-    from cryptography.hazmat.primitives import hashes, serialization
-    from cryptography.hazmat.primitives.asymmetric import ec
-
-    key = ec.generate_private_key(ec.SECP256R1())
-    name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "kingbus test")])
-    now = datetime.datetime.now(datetime.UTC)
-    certificate = (
-        x509.CertificateBuilder()
-        .subject_name(name)
-        .issuer_name(name)
-        .public_key(key.public_key())
-        .serial_number(1)
-        .not_valid_before(now - datetime.timedelta(days=1))
-        .not_valid_after(now + datetime.timedelta(days=1))
-        .add_extension(x509.SubjectAlternativeName([x509.IPAddress(ipaddress.ip_address("127.0.0.1"))]), critical=False)
-        .sign(key, hashes.SHA256())
-    )
-    (folder / "cert.pem").write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
-    (folder / "key.pem").write_bytes(
-        key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
-    )
-    return folder / "cert.pem", folder / "key.pem"
 
 
 class StandingOrders(FakeOrders):

@@ -5,72 +5,24 @@ from __future__ import annotations
 import json
 import socket
 import time
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, replace
 from pathlib import Path
 
 import pytest
-from unit.admin.fakes import AWAY, REPLICA, STATUS, FakeNode, FakeOrders
-from unit.admin.test_admin_http import Answer, ask, self_signed, serving
+from unit.admin.certificates import self_signed
+from unit.admin.fakes import AWAY, REPLICA, STATUS, FakeNode
+from unit.admin.servers import NAMES, Answer, ask, serving, trio
 
 from kingbus_node.admin import peers
 from kingbus_node.admin.peers import cut_off
-from kingbus_node.admin.server import AdminServer
-from kingbus_node.admin.views import Binlog, Member, Replica, Role, Verdict
-from kingbus_node.config import AdminTls
-from kingbus_node.ingest.status import Source
-
-NAMES = ("node-1", "node-2", "node-3")
+from kingbus_node.admin.views import Binlog, Member, Replica, Verdict
+from kingbus_node.config.schema import AdminTls
 
 
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """Who answers is not left out because the machine stood still for a moment."""
-    monkeypatch.setattr(peers, "_LOOK_SECONDS", 60.0)
-
-
-@dataclass
-class Trio:
-    """``node-1`` leads; the others follow."""
-
-    servers: dict[str, AdminServer]
-    nodes: dict[str, FakeNode]
-    orders: dict[str, FakeOrders]
-
-    def ask(self, node: str, path: str, token: str | None = None, method: str = "GET", body: object = None) -> Answer:
-        return ask(self.servers[node], path, token, method, body)
-
-    def knows(self, node: str, urls: dict[str, str | None], leader: str | None = "node-1") -> None:
-        """What a node believes of the others."""
-        members = [
-            Member(name, f"10.0.0.{at}:7401", "leader" if name == leader else "follower", None, True, 0, urls[name])
-            for at, name in enumerate(NAMES, 1)
-        ]
-        role: Role = "leader" if node == leader else "follower"
-        now = self.nodes[node].now
-        self.nodes[node].now = replace(now, node=node, role=role, leader=leader, members=members)
-
-
-@contextmanager
-def trio(token: Path | None = None) -> Iterator[Trio]:
-    with ExitStack() as stack:
-        nodes = {name: FakeNode() for name in NAMES}
-        orders = {name: FakeOrders() for name in NAMES}
-        servers = {name: stack.enter_context(serving(nodes[name], token, orders[name], name)) for name in NAMES}
-        made = Trio(servers, nodes, orders)
-        urls: dict[str, str | None] = {name: f"http://{server.address}" for name, server in servers.items()}
-        for number, name in enumerate(NAMES, 1):
-            made.nodes[name].now = replace(
-                STATUS,
-                version=f"0.{number}",
-                replicas=[replace(REPLICA, id=f"replica-{number}", node=name)],
-                source=replace(STATUS.source, state="connected")
-                if number == 1
-                else Source("db", "stopped", None, False, None, "binlog.000002", 900),
-            )
-            made.knows(name, urls)
-        yield made
+    monkeypatch.setattr(peers, "_TIMEOUT", 60.0)
 
 
 def ids(answer: Answer) -> list[str]:
@@ -106,7 +58,7 @@ def test_status_holds_the_replicas_of_all_nodes_and_what_the_leader_knows(node: 
 
 
 def test_a_node_that_does_not_answer_is_named_and_the_others_are_shown(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(peers, "_LOOK_SECONDS", 5.0)  # in which the other one must answer
+    monkeypatch.setattr(peers, "_TIMEOUT", 5.0)  # in which the other one must answer
     with trio() as cluster, socket.create_server(("127.0.0.1", 0)) as hangs:
         urls: dict[str, str | None] = {name: f"http://{server.address}" for name, server in cluster.servers.items()}
         urls["node-3"] = f"http://127.0.0.1:{hangs.getsockname()[1]}"  # accepts, and never answers

@@ -5,8 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from unit.admin.test_download import reading
-from unit.store.samples import UUID, started, write
+from unit.store.samples import UUID, reading, started, write
 
 from kingbus_node.admin.binlog_search import Contents, find
 from kingbus_node.store.log import Log

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from unit.store.samples import append, started, write
+from unit.store.samples import append, reading, started, write
 
 from kingbus_node.admin.download import MAGIC, binlog
 from kingbus_node.store.entry import CONTINUATION, Entry, Kind
@@ -28,16 +26,6 @@ def bytes_of(entry: Entry) -> bytes:
         for packet, start, end in zip(packets, starts, ends, strict=True)
     ]
     return b"".join(pieces)
-
-
-@contextmanager
-def reading(log: Log) -> Iterator[LogReader]:
-    reader = LogReader(log.directory)
-    try:
-        yield reader
-    finally:
-        reader.close()
-        log.close()
 
 
 def expected(log: Log, first: int, last: int) -> bytes:

@@ -14,7 +14,7 @@ from kingbus_node.admin.descriptions import FIELDS, SCHEMAS
 from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.openapi import Route, document
 from kingbus_node.admin.server import AdminServer
-from kingbus_node.config import AdminSettings
+from kingbus_node.config.schema import AdminSettings
 
 DOCS = ROOT / "docs"
 

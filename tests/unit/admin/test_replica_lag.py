@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from unit.serve.dumps import Served
-from unit.serve.test_dump_live import MAKER, Growing
+from unit.serve.growing_log import MAKER, Growing
 from unit.store.samples import append
 
 from kingbus_node.admin import status as admin_status

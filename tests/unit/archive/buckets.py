@@ -8,7 +8,7 @@ from kingbus_node.archive.bucket import Bucket
 from kingbus_node.archive.catalog import Parcels, Part
 from kingbus_node.archive.format import Keys
 from kingbus_node.archive.uploader import Moments, Writer
-from kingbus_node.config import ArchiveSettings
+from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.store.watermark import Watermark
 
 KEY = bytes(range(32))

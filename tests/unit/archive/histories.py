@@ -22,7 +22,7 @@ from kingbus_node.binlog.build import make_event, packetize
 from kingbus_node.binlog.constants import EventType, Flavor
 from kingbus_node.binlog.scan import Events
 from kingbus_node.binlog.transactions import TransactionTracker
-from kingbus_node.config import ArchiveSettings
+from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.restore.select_archive import parcels_of
 from kingbus_node.restore.server import Restore
 from kingbus_node.restore.target import Until

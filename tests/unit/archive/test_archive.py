@@ -26,7 +26,7 @@ from kingbus_node.archive.format import Keys, ParcelError
 from kingbus_node.archive.uploader import ForeignError, GapError, Moments, Writer
 from kingbus_node.archive.worker import Archivist, Task
 from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.config import ArchiveSettings, Encryption
+from kingbus_node.config.schema import ArchiveSettings, Encryption
 from kingbus_node.store.errors import LaterError
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.watermark import Watermark
@@ -48,7 +48,7 @@ def test_what_is_in_the_archive_alone_is_read_as_if_it_were_here(
     plan: list[tuple[str, int]], segment_bytes: int, most: int, data: st.DataObject
 ) -> None:
     with told(plan, segment_bytes) as (directory, story), pytest.MonkeyPatch.context() as patch:
-        patch.setattr(uploader, "MOST", most)
+        patch.setattr(uploader, "MAX_OBJECT_BYTES", most)
         parcels = parcels_in(directory / "bucket")
         assert stored(directory, parcels) == story.log.visible_index
         story.log.make_room(data.draw(st.integers(1, story.log.last_index)))

@@ -22,7 +22,8 @@ from kingbus_node.archive.existing import ExistingArchives
 from kingbus_node.archive.format import Keys
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.options import ClusterOptions
-from kingbus_node.config import ArchiveSettings, Config, parse
+from kingbus_node.config.loader import parse
+from kingbus_node.config.schema import ArchiveSettings, Config
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.configuration import Configuration, Member
 from kingbus_node.restore import bootstrap
@@ -72,9 +73,9 @@ class Lost:
 
 @pytest.fixture
 def lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Lost]:
-    monkeypatch.setattr(uploader, "MOST", 1000)
+    monkeypatch.setattr(uploader, "MAX_OBJECT_BYTES", 1000)
     monkeypatch.setattr(bootstrap, "CLAIM_SECONDS", 0)
-    monkeypatch.setattr(bootstrap, "_SETTLED", 0)
+    monkeypatch.setattr(bootstrap, "_CLAIM_DELAY", 0)
     made = Lost(tmp_path)
     yield made
     made.log.close()
@@ -97,7 +98,7 @@ def test_it_has_the_whole_transactions_and_none_of_the_members(lost: Lost) -> No
 
 
 def test_the_new_cluster_may_be_lost_after_its_first_parcel(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(uploader, "MOST", 1 << 20)
+    monkeypatch.setattr(uploader, "MAX_OBJECT_BYTES", 1 << 20)
     with lost.node() as (node, log, _):
         node.begin(ORDER)
         fact = log.state.facts["archive"]
@@ -139,7 +140,7 @@ def test_none_begins_beside_one_that_was_seen_to_store(lost: Lost, monkeypatch: 
     monkeypatch.setattr(bootstrap, "stage", slowly)
     with lost.node() as (node, log, cluster):
         with monkeypatch.context() as patch:
-            patch.setattr(bootstrap, "_ANSWER", 0)
+            patch.setattr(bootstrap, "_PROGRESS_AFTER", 0)
             assert node.begin(ORDER).fetching
         assert fetched.wait(60)
         lost.store(lost.source.transaction())
@@ -158,7 +159,7 @@ def test_each_step_is_reported(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> N
         assert go_on.wait(60)
         return download(*arguments)
 
-    monkeypatch.setattr(bootstrap, "_parcel", noting)
+    monkeypatch.setattr(bootstrap, "_download", noting)
     with lost.node() as (node, _, _):
         wait_until(
             lambda: node.begin(ORDER, 0).progress == f"looking for the end of file://{lost.bucket}", 60, "a step"

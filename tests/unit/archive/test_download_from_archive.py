@@ -8,9 +8,9 @@ from contextlib import closing
 import pytest
 from unit.admin.fakes import FakeNode, FakeOrders
 
-from kingbus_node.admin.http import AdminServer
 from kingbus_node.admin.metrics import Metrics
-from kingbus_node.config import AdminSettings
+from kingbus_node.admin.server import AdminServer
+from kingbus_node.config.schema import AdminSettings
 from kingbus_node.store.errors import LaterError
 from kingbus_node.util.addresses import Address
 

@@ -121,7 +121,7 @@ def test_algebra_is_that_of_sets(first: set[Member], second: set[Member]) -> Non
     assert members_of(left | right) == first | second
     assert members_of(left & right) == first & second
     assert members_of(left - right) == first - second
-    assert (left >= right, left <= right, left.contains(right)) == (first >= second, first <= second, first >= second)
+    assert (left >= right, left <= right) == (first >= second, first <= second)
     assert left.overlaps(right) == bool(first & second)
     assert (left == right) == (first == second)
     assert (left.count, bool(left)) == (len(first), bool(first))

@@ -57,7 +57,7 @@ def test_adding_and_removing_ranges_one_by_one(
         expected |= set(range(start, end))
         assert_canonical(intervals)
     for start, end in second:
-        intervals.remove(start, end)
+        intervals -= Intervals([(start, end)])
         expected -= set(range(start, end))
         assert_canonical(intervals)
     assert numbers(intervals) == expected
@@ -100,7 +100,6 @@ def test_update_is_union_in_place(first: list[tuple[int, int]], second: list[tup
 @given(PAIRS, PAIRS)
 def test_comparisons_are_those_of_sets(first: list[tuple[int, int]], second: list[tuple[int, int]]) -> None:
     assert (Intervals(first) >= Intervals(second)) == (naive(first) >= naive(second))
-    assert Intervals(first).overlaps(Intervals(second)) == bool(naive(first) & naive(second))
     assert (Intervals(first) == Intervals(second)) == (naive(first) == naive(second))
 
 
@@ -121,7 +120,7 @@ def test_a_copy_is_independent(pairs: list[tuple[int, int]]) -> None:
 
 def test_the_whole_range_of_mysql_fits() -> None:
     intervals = Intervals([(1, 2**63 - 1)])
-    intervals.remove(5, 6)
+    intervals -= Intervals([(5, 6)])
     assert list(intervals) == [(1, 5), (6, 2**63 - 1)]
     assert intervals.last == 2**63 - 2
     assert (Intervals([(1, 2**63 - 1)]) - intervals) == Intervals([(5, 6)])

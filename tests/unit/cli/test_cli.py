@@ -12,15 +12,15 @@ from pathlib import Path
 import pytest
 import yaml
 from support.saved_files import in_every_encoding
+from unit.admin.certificates import write_certificate
 from unit.admin.fakes import FakeNode
-from unit.admin.test_admin_http import serving
-from unit.admin.test_certificates_are_followed import write_certificate
+from unit.admin.servers import serving
 from unit.cli.runner import kingbus
 
 from kingbus_node.cli.client import _urls
 from kingbus_node.cli.output import seconds, size
 from kingbus_node.cluster.transport import certificates
-from kingbus_node.config import AdminTls
+from kingbus_node.config.schema import AdminTls
 from kingbus_node.kube import prestop
 
 STATUS: dict[str, object] = {

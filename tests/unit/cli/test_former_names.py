@@ -6,7 +6,7 @@ import tempfile
 
 import pytest
 from unit.admin.fakes import FakeNode, FakeOrders
-from unit.admin.test_admin_http import serving
+from unit.admin.servers import serving
 from unit.cli.runner import run
 
 NO_NODE = "http://127.0.0.1:1"

@@ -14,11 +14,11 @@ import click
 import pytest
 from click.testing import CliRunner
 from unit.admin.fakes import FakeNode, FakeOrders
-from unit.admin.test_admin_http import serving
+from unit.admin.servers import serving
 
 from kingbus_node.cli import main
 from kingbus_node.cli.kubectl import ELSEWHERE, parser
-from kingbus_node.config import AdminTls
+from kingbus_node.config.schema import AdminTls
 from kingbus_node.util.errors import Declined
 
 BIN = Path(sys.executable).parent

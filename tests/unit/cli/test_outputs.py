@@ -13,7 +13,7 @@ import pytest
 from click.testing import CliRunner
 from support import golden
 from unit.admin.fakes import AWAY, REPLICA, STATUS, FakeNode, FakeOrders
-from unit.admin.test_admin_http import serving
+from unit.admin.servers import serving
 from unit.cli.runner import run
 
 from kingbus_node.admin.views import Copying, Found, Member, Replica
@@ -184,7 +184,7 @@ def test_on_a_terminal_a_purge_says_whom_it_cuts_off_and_asks(
     answer: str | None, told: list[str], url: str, orders: FakeOrders, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """None: --yes."""
-    monkeypatch.setattr(binlogs_commands, "_is_asked", lambda: True)
+    monkeypatch.setattr(binlogs_commands, "_can_prompt", lambda: True)
     arguments = ["binlogs", "purge", "--to", "binlog.000002", *(["--yes"] if answer is None else [])]
     result = CliRunner(env={"KINGBUS_ADMIN": url}).invoke(main, arguments, input=answer)
     assert result.exit_code == ("done" not in told)

@@ -6,8 +6,7 @@ from dataclasses import replace
 
 import pytest
 from unit.admin.fakes import STATUS, FakeNode
-from unit.admin.test_admin_http import serving
-from unit.admin.test_any_node_answers import trio
+from unit.admin.servers import serving, trio
 from unit.cli.runner import run
 
 from kingbus_node.cli.status import report

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from unit.admin.fakes import FakeNode, FakeOrders
-from unit.admin.test_admin_http import serving
+from unit.admin.servers import serving
 
 PROGRAM = Path(sys.executable).with_name("kingbus")
 

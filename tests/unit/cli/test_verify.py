@@ -7,7 +7,7 @@ from pathlib import Path
 
 from click.testing import CliRunner
 from unit.admin.fakes import FakeNode
-from unit.admin.test_admin_http import serving
+from unit.admin.servers import serving
 from unit.store.samples import started
 
 from kingbus_node.cli import main

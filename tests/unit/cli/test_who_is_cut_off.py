@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from unit.admin.fakes import STATUS, FakeNode
-from unit.admin.test_admin_http import serving
+from unit.admin.servers import serving
 from unit.cli.runner import kingbus
 
 WHY = "it has not been level with a quorum for 99 s"

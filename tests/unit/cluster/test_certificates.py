@@ -11,7 +11,8 @@ from click.testing import CliRunner, Result
 from cryptography import x509
 
 from kingbus_node.cli import main
-from kingbus_node.cluster.transport.certificates import BOTH_SIDES, NODE, purposes
+from kingbus_node.cluster.transport.certificates import purposes
+from kingbus_node.util.pki import BOTH_SIDES, NODE
 
 
 def certs(folder: Path, *hosts: str) -> Result:

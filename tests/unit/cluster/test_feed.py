@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from integration.test_clusters_with_bad_disks import CALM, Disks
+from support.clusters.disk_faults import CALM, Disks
 from support.clusters.lab import Lab, note, notes, until
 
 from kingbus_node.cluster.feed import Offer

@@ -13,10 +13,10 @@ from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from kingbus_node.cluster.options import TlsFiles
-from kingbus_node.cluster.transport.certificates import BOTH_SIDES, NODE
 from kingbus_node.cluster.transport.tls import PeerTls, check_names, check_purposes
 from kingbus_node.raft.errors import ProtocolError
 from kingbus_node.serve.keys import CA_CERTIFICATE, SERVER_CERTIFICATE, SERVER_KEY, ensure_keys
+from kingbus_node.util.pki import BOTH_SIDES, NODE
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,9 @@ import pytest
 import yaml
 from support.paths import ROOT
 
-from kingbus_node.config import Config, ConfigError, host_name, load, parse, parse_duration, parse_size
+from kingbus_node.config.loader import ConfigError, load, parse
+from kingbus_node.config.schema import Config, host_name
+from kingbus_node.config.values import parse_duration, parse_size
 from kingbus_node.util.addresses import Address
 
 BASE = Path("/etc/kingbus")

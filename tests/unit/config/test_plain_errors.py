@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kingbus_node.config import ConfigError, parse
+from kingbus_node.config.loader import ConfigError, parse
 
 
 @pytest.mark.parametrize(

@@ -8,8 +8,8 @@ import pytest
 import yaml
 from support.saved_files import in_every_encoding
 
-from kingbus_node import config as module
-from kingbus_node.config import ConfigError, load, parse, with_source
+from kingbus_node.config import loader as module
+from kingbus_node.config.loader import ConfigError, load, parse, with_source
 from kingbus_node.util.addresses import Address
 
 SOURCE = "source: {endpoints: [db:3306], user: u}\n"

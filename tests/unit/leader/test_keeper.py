@@ -17,7 +17,7 @@ from unit.leader.retention_node import Alone, Node
 from unit.store.samples import UUID, Source, append, executed, started, write
 
 from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.config import Retention, StorageSettings
+from kingbus_node.config.schema import Retention, StorageSettings
 from kingbus_node.raft.errors import NotLeaderError
 from kingbus_node.retention import controller as keeper_module
 from kingbus_node.retention.controller import PurgeUnfinishedError, RetentionKeeper, policy_of

@@ -19,7 +19,7 @@ from unit.source.origin import Origin
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster.leader_term import ReignListener
-from kingbus_node.config import Config
+from kingbus_node.config.schema import Config
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.ingest import manager as leader
 from kingbus_node.ingest.manager import LeaderWork

@@ -20,7 +20,8 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.cluster.forwarding import LeaderlessError
 from kingbus_node.cluster.members import MemberKind
 from kingbus_node.cluster.metadata import Facts
-from kingbus_node.config import Config, SourceSettings, parse
+from kingbus_node.config.loader import parse
+from kingbus_node.config.schema import Config, SourceSettings
 from kingbus_node.failover.controller import Failover
 from kingbus_node.ingest import switch as module
 from kingbus_node.ingest.preflight import Survey

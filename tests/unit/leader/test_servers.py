@@ -9,8 +9,8 @@ import pytest
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.failover.managed import Door, Look
 from kingbus_node.failover.monitor import Seen
+from kingbus_node.failover.server.status import Door, Look
 from kingbus_node.failover.topology import Servers
 from kingbus_node.source.errors import Disconnected
 from kingbus_node.util.addresses import Address

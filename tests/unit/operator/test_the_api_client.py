@@ -119,7 +119,7 @@ def test_a_refusal_has_a_reason_and_says_when_to_come_back() -> None:
 
 
 def test_an_answer_without_an_end_is_not_kept(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(client, "_MOST", 1 << 20)
+    monkeypatch.setattr(client, "_MAX_RESPONSE_BYTES", 1 << 20)
     with answering(b" " * (2 << 20)) as (url, _):
         error = fails(Configuration(url))
     assert (error.status, error.message) == (0, "GET /api/v1/namespaces/shop/pods: the response has more than 1 MiB")

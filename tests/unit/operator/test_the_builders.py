@@ -10,7 +10,8 @@ import yaml
 from support.paths import ROOT
 from unit.operator.builders import inputs, made
 
-from kingbus_node.config import Config, parse
+from kingbus_node.config.loader import parse
+from kingbus_node.config.schema import Config
 from kingbus_node.serve.sql.privileges import Privilege
 from kingbus_node.serve.users import load_users
 from kingbus_operator.api.quantity import quantity

@@ -59,7 +59,7 @@ def test_each_path_says_how_it_is() -> None:
 
 
 def test_who_does_not_finish_a_request_gives_way_to_a_probe(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(health, "LONGEST", _DEADLINE)
+    monkeypatch.setattr(health, "REQUEST_TIMEOUT", _DEADLINE)
 
     async def story() -> None:
         async with Health(Metrics(), lambda: None, lambda: True).served(0, _HOST) as port:
@@ -81,7 +81,7 @@ def test_a_request_may_be_neither_long_nor_slow(monkeypatch: pytest.MonkeyPatch)
             long = b"GET /healthz HTTP/1.1\r\nX: " + b"y" * health.LARGEST
             assert await asked(port, long) == b""
             assert await asked(port, long + b"\r\n\r\n") == b""
-            monkeypatch.setattr(health, "LONGEST", 0.1)
+            monkeypatch.setattr(health, "REQUEST_TIMEOUT", 0.1)
             assert await asked(port, b"GET /healthz HTTP/1.1\r\n") == b""
 
     run(story)

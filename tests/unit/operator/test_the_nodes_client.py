@@ -16,10 +16,10 @@ from typing import Any
 import pytest
 from unit.admin.fakes import STATUS, FakeNode, FakeOrders
 
-from kingbus_node.admin.http import AdminServer
 from kingbus_node.admin.metrics import Metrics
+from kingbus_node.admin.server import AdminServer
 from kingbus_node.admin.views import Member
-from kingbus_node.config import AdminSettings, AdminTls
+from kingbus_node.config.schema import AdminSettings, AdminTls
 from kingbus_node.util.addresses import Address
 from kingbus_operator.api.types import FromArchive
 from kingbus_operator.build.certificates import host_names, renewed
@@ -35,7 +35,7 @@ MADE = renewed(None, "orders.shop", host_names(NAMES, "cluster.local"), datetime
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """A look has as much time as an order: nobody is silent because the machine stood still for a moment."""
-    monkeypatch.setattr(module, "_LOOK", module._ORDER)
+    monkeypatch.setattr(module, "_POLL_TIMEOUT", module._ORDER)
 
 
 @pytest.fixture

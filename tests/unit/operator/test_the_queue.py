@@ -80,7 +80,7 @@ def test_a_standby_only_remembers() -> None:
     "error", [ApiError(0, "", "away"), ApiError(503, "", "busy"), RuntimeError("a mistake of ours")]
 )
 def test_a_failure_is_tried_again_and_harms_nobody_else(error: Exception, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "FIRST_WAIT", 0.001)
+    monkeypatch.setattr(module, "MIN_BACKOFF", 0.001)
 
     async def story() -> None:
         failures = 3
@@ -176,7 +176,7 @@ def test_metrics_count_clusters_by_phase() -> None:
 
 
 def test_a_namespace_that_is_being_deleted_is_no_error(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "FIRST_WAIT", 0.001)
+    monkeypatch.setattr(module, "MIN_BACKOFF", 0.001)
     said = 'services "orders" is forbidden: unable to create new content in namespace a because it is being terminated'
 
     async def story() -> None:
@@ -204,7 +204,7 @@ def test_a_namespace_that_is_being_deleted_is_no_error(monkeypatch: pytest.Monke
 
 def test_a_round_that_was_fenced_is_made_up_for_when_the_lease_is_held_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """A renewal that takes long fences rounds, and nobody pauses the queue when it comes through after all."""
-    monkeypatch.setattr(module, "FIRST_WAIT", 0.01)
+    monkeypatch.setattr(module, "MIN_BACKOFF", 0.01)
 
     async def story() -> None:
         rounds = 0
@@ -232,8 +232,8 @@ def test_a_round_that_was_fenced_is_made_up_for_when_the_lease_is_held_again(mon
 def test_however_long_it_fails_and_whatever_the_server_asks_for_it_is_tried_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(module, "FIRST_WAIT", 0.0)
-    monkeypatch.setattr(module, "LONGEST_WAIT", 0.0)
+    monkeypatch.setattr(module, "MIN_BACKOFF", 0.0)
+    monkeypatch.setattr(module, "MAX_BACKOFF", 0.0)
 
     async def story() -> None:
         rounds = 0

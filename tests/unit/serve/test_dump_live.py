@@ -342,7 +342,7 @@ def test_a_log_that_is_being_replaced_for_long_is_no_reason_to_give_up_for_good(
     log: Growing, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """For 1236 a replica stops until somebody comes; for 1053 it connects again, to another node perhaps."""
-    monkeypatch.setattr(segments, "_CHANGE_SECONDS", 0.1)
+    monkeypatch.setattr(segments, "_REPLACE_TIMEOUT", 0.1)
     with log.served.start(at(flags=0)) as client:
         client.events(3)
         log.served.log._watermark.publish_change()

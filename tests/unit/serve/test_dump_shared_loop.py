@@ -51,7 +51,7 @@ def wait_until_live(served: Served, count: int = 1) -> list[Dump]:
 
 def forbid_cursor_reads(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make any dump that leaves the loop to read by itself fail."""
-    monkeypatch.delattr(Cursor, "_whole")
+    monkeypatch.delattr(Cursor, "_read_run")
 
 
 def commit_rows(log: Growing, size: int, count: int = 1) -> list[bytes]:

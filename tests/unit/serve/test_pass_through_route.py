@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kingbus_node.config import parse
+from kingbus_node.config.loader import parse
 from kingbus_node.serve.passthrough.route import Route, UnavailableError, current_route
 
 METADATA = {"source": {"identity": "server_id:1"}}

@@ -168,7 +168,7 @@ def test_who_does_not_log_in_makes_one_line_of_the_log_in_a_while(
 def test_a_guess_whose_answer_waits_takes_no_longer_than_its_connection(
     keys: Keys, monkeypatch: pytest.MonkeyPatch, password: bytes, leaves: bool
 ) -> None:
-    for name, value in (("FREE", 0), ("_STEP", 3600.0), ("_SLOWEST", 3600.0)):
+    for name, value in (("FREE_FAILURES", 0), ("_FIRST_DELAY", 3600.0), ("_MAX_DELAY", 3600.0)):
         monkeypatch.setattr(login_throttle, name, value)
     with TestServer(keys) as server:
         with server.raw() as client:

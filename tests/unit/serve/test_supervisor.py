@@ -282,7 +282,7 @@ def answers(client: Client) -> bool:
 
 def test_a_worker_that_stands_still_is_replaced(node: Node, monkeypatch) -> None:
     """Its replicas would wait for ever, and so would who is handed to it."""
-    monkeypatch.setattr("kingbus_node.serve.supervisor._DEAD_LOOKS", 8)
+    monkeypatch.setattr("kingbus_node.serve.supervisor._KILL_MISSES", 8)
     replicas = {f"{REPLICA[:-1]}{number}": node.dump(uuid=f"{REPLICA[:-1]}{number}") for number in range(2)}
     until(lambda: len(node.replicas()) == 2, "the reports of both")
     before = workers()

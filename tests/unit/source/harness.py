@@ -15,7 +15,7 @@ from unit.source.origin import Origin, stream
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster.leader_term import CommitListener
-from kingbus_node.config import SourceSettings
+from kingbus_node.config.schema import SourceSettings
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.source.checks import Replica, SourceFacts
 from kingbus_node.source.errors import Disconnected, PositionGone, SourceEnd, SourceError
@@ -42,7 +42,7 @@ class MemoryLog:
         self.commit_index = 0
         self.refusal: ConsensusError | None = None
 
-    # resume.ReadableLog
+    # store.readable.ReadableLog
     @property
     def state(self) -> LogState:
         return self.folded.copy()

@@ -5,7 +5,9 @@ import pytest
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.failover.blockers import long_writes
-from kingbus_node.failover.managed import SERVERS, Door, Look, Script, definer_privilege
+from kingbus_node.failover.server.base import Script, definer_privilege
+from kingbus_node.failover.server.connect import SERVERS
+from kingbus_node.failover.server.status import Door, Look
 from kingbus_node.source.gtid_owned import parse_gtid_owned
 
 A = "3e11fa47-71ca-11e1-9e33-c80aa9429562"

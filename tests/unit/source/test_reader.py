@@ -18,7 +18,7 @@ from unit.source.origin import Origin
 from unit.source.sockets import without_ipv6
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.config import SourceSettings
+from kingbus_node.config.schema import SourceSettings
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.errors import (
     ConsensusFailedError,

@@ -16,8 +16,9 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.source import batch, resume
 from kingbus_node.source.errors import Disconnected, Diverged, Refused, StreamError
+from kingbus_node.source.gtid_gaps import forgotten, lacking, purged_at, purged_behind
+from kingbus_node.source.gtid_reuse import given_again
 from kingbus_node.source.names import following
-from kingbus_node.source.resume import forgotten, given_again, lacking, purged_at, purged_behind
 from kingbus_node.source.settings import Switch
 from kingbus_node.store.entry import Entry, Flag, Kind, Meta
 from kingbus_node.store.state import FACT_SETTINGS

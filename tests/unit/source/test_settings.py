@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from kingbus_node.config import Config, ConfigError, parse
+from kingbus_node.config.loader import ConfigError, parse
+from kingbus_node.config.schema import Config
 from kingbus_node.source import settings
 from kingbus_node.store.entry import Json
 from kingbus_node.store.state import FACT_SETTINGS

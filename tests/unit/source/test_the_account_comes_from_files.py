@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kingbus_node.config import SourceSettings
+from kingbus_node.config.schema import SourceSettings
 from kingbus_node.source.connection import read_user
 from kingbus_node.source.errors import Refused
 from kingbus_node.util.addresses import Address

@@ -9,7 +9,7 @@ import warnings
 
 import pytest
 
-from kingbus_node.config import SourceTls
+from kingbus_node.config.schema import SourceTls
 from kingbus_node.source.connection import tls_context
 
 RESET_AT_CLOSE = struct.pack("ii", 1, 0)

@@ -165,3 +165,13 @@ def served(directory: Path) -> bytes:
     while (block := cursor.read(1 << 20)) is not None:
         data += block.data
     return bytes(data)
+
+
+@contextmanager
+def reading(log: Log) -> Iterator[LogReader]:
+    reader = LogReader(log.directory)
+    try:
+        yield reader
+    finally:
+        reader.close()
+        log.close()

@@ -341,7 +341,7 @@ def test_a_segment_that_finds_no_room_is_begun_later(
         log, source = started(directory, transactions=4)
         position = source.position
         with monkeypatch.context() as patched:
-            patched.setattr(what, "fsync_directory" if what is durable else "write_file", failing)
+            patched.setattr(what, "fsync_directory" if what is durable else "write_atomically", failing)
             with pytest.raises(LogFullError):
                 append(log, [source.transaction() for _ in range(3)], 1)
         assert (list_segments(directory), log.last_index) == ([1], 6)

@@ -14,7 +14,7 @@ from support.saved_files import in_every_encoding
 from kingbus_node.cluster.options import TlsFiles
 from kingbus_node.cluster.transport import certificates
 from kingbus_node.cluster.transport.tls import PeerTls
-from kingbus_node.config import SourceSettings, SourceTls
+from kingbus_node.config.schema import SourceSettings, SourceTls
 from kingbus_node.serve.tls import TlsContext
 from kingbus_node.source.connection import read_password, read_user, tls_context
 from kingbus_node.source.errors import Refused

@@ -51,7 +51,7 @@ def test_a_broken_connection_leaves_the_others_of_its_thread_alone(tmp_path: Pat
 def test_the_end_of_a_connection_clears_the_error_queue_of_its_thread(module, monkeypatch):
     """The Raft thread reads both kinds. Only some builds of OpenSSL show the fault itself."""
     cleared = []
-    monkeypatch.setattr(module, "forget_tls_errors", lambda: cleared.append(True))
+    monkeypatch.setattr(module, "clear_tls_errors", lambda: cleared.append(True))
     ours, theirs = socket.socketpair()
     theirs.close()
     receive = {

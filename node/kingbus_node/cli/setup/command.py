@@ -82,7 +82,7 @@ def setup(
     with needs_node_extra():
         from kingbus_node.cli.setup import hosts as parts
         from kingbus_node.cluster.transport.certificates import CertificatesError
-        from kingbus_node.config import ConfigError
+        from kingbus_node.config.loader import ConfigError
         from kingbus_node.source.errors import SourceError
         from kingbus_node.util.addresses import Address
     known = parts.known_hosts(directory)

@@ -25,7 +25,8 @@ import yaml
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster.transport import certificates
-from kingbus_node.config import SourceSettings, parse, read_document
+from kingbus_node.config.loader import parse, read_document
+from kingbus_node.config.schema import SourceSettings
 from kingbus_node.source.checks import Replica, introduce
 from kingbus_node.source.connection import QueryError, SourceConnection
 from kingbus_node.source.errors import Refused

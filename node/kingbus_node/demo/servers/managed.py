@@ -13,7 +13,9 @@ from kingbus_node.demo.servers.instance import REPLICATION_USER, Options, Server
 from kingbus_node.demo.servers.releases import ServerBinaries
 from kingbus_node.demo.servers.replication import Upstream, replicate
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.failover.managed import CLOSED, SERVERS, definer_privilege
+from kingbus_node.failover.server.base import definer_privilege
+from kingbus_node.failover.server.connect import SERVERS
+from kingbus_node.failover.server.status import CLOSED
 
 __all__ = [
     "ADMINISTRATOR",

@@ -14,7 +14,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
-from kingbus_node.config import SourceSettings
+from kingbus_node.config.schema import SourceSettings
 from kingbus_node.failover import blockers
 from kingbus_node.failover.server.status import FILTERED, Door, Look, Upstream
 from kingbus_node.source.checks import version_number

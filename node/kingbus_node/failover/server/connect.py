@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.config import SourceSettings
+from kingbus_node.config.schema import SourceSettings
 from kingbus_node.failover.server.base import ANSWER, COMMITS, ManagedServer, Who, admin_settings
 from kingbus_node.failover.server.mariadb import MariadbServer
 from kingbus_node.failover.server.mysql import MysqlServer

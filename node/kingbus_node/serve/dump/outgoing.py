@@ -12,7 +12,8 @@ from typing import Final
 import numpy as np
 import numpy.typing as npt
 
-from kingbus_node.serve.channel import Buffer, Channel
+from kingbus_node.serve.channel import Channel
+from kingbus_node.wire.compression import Buffer
 from kingbus_node.wire.packet import frame
 
 Bytes = npt.NDArray[np.uint8]

@@ -12,8 +12,8 @@ from typing import Final
 
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.source.metadata import known_identity
 from kingbus_node.source.names import comes_after, served_name
-from kingbus_node.source.resume import known_identity
 from kingbus_node.store.errors import PurgedError
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import FACT_SOURCE, LogState

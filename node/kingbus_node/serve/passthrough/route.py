@@ -6,7 +6,8 @@ import contextlib
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from kingbus_node.config import Config, ConfigError, SourceSettings
+from kingbus_node.config.loader import ConfigError
+from kingbus_node.config.schema import Config, SourceSettings
 from kingbus_node.source import settings
 from kingbus_node.source.connection import read_user
 from kingbus_node.source.errors import Refused
