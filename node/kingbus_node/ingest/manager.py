@@ -34,7 +34,7 @@ from kingbus_node.cluster.leader_term import Reign
 from kingbus_node.cluster.metadata import Facts
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.config.schema import Config, SourceSettings
-from kingbus_node.ingest.source_probe import Witness
+from kingbus_node.ingest.source_probe import SourceProbe
 from kingbus_node.ingest.variable_refresh import VariableRefresher
 from kingbus_node.raft.errors import ConsensusClosedError, ConsensusError, DeadlineError, NotLeaderError, UndecidedError
 from kingbus_node.raft.expected_cluster import went_on
@@ -122,7 +122,7 @@ class LeaderWork:
         self._past = _Totals()
         self._reading: Reign | None = None  # the leader term that `_reader` belongs to
         self._reader: SourceReader | None = None
-        self._witness: tuple[Reign, Witness] | None = None  # the probe connection of the running reader
+        self._probe: tuple[Reign, SourceProbe] | None = None  # the probe connection of the running reader
         self._thread = threading.Thread(target=self._run, name="leader-work", daemon=True)
 
     def start(self) -> None:
@@ -245,13 +245,13 @@ class LeaderWork:
 
     def ask_source(self, what: str, seconds: float) -> int | None:
         """Answer a query of `serve.dump.replica_ahead.AskedSource`. Return None on a timeout or without a reader."""
-        reading, deadline = self._witness, time.monotonic() + seconds
+        reading, deadline = self._probe, time.monotonic() + seconds
         if reading is None:
             return None
-        reign, witness = reading
+        reign, probe = reading
         if what == "level":
-            return witness.level(seconds)
-        untold = witness.untold(seconds)
+            return probe.level(seconds)
+        untold = probe.untold(seconds)
         if untold is None:
             return None
 
@@ -267,7 +267,7 @@ class LeaderWork:
             return None
 
     def source_clock(self, seconds: float) -> float | None:
-        reading = self._witness
+        reading = self._probe
         return None if reading is None else reading[1].clock(seconds)
 
     def committed(self, index: int) -> None:
@@ -385,7 +385,7 @@ class LeaderWork:
             on_ack=self._on_ack,
             on_connect=refresher.refresh_now,
         )
-        witness = Witness(settings, reader, self._log)
+        probe = SourceProbe(settings, reader, self._log)
         with self._changed:
             if self._reader is not None:
                 self._past = self._past.after(self._reader)
@@ -396,13 +396,13 @@ class LeaderWork:
             with self._changed:
                 self._obeys = not self._restart
                 self._changed.notify_all()
-            self._witness = reign, witness
+            self._probe = reign, probe
             self._wait(reign)
         finally:
-            self._witness = None
+            self._probe = None
             refresher.stop()
             self._end(reader, reign)  # before anything else that may fail: nothing would stop it later
-            witness.close()
+            probe.close()
         if switch is not None:  # the outcome of the switch is known once the reader's entries are committed
             self._await(reign, reign.last_index)
         return self._restart

@@ -50,7 +50,7 @@ Place = tuple[str, int]
 """A binlog file name on the source, and a position in it."""
 
 
-class Witness:
+class SourceProbe:
     """A query connection to the source of one reader. Thread-safe; call `close` once."""
 
     def __init__(self, settings: SourceSettings, reader: SourceReader, log: ReadableLog) -> None:

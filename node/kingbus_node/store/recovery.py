@@ -75,12 +75,12 @@ def recover_tail(directory: Path, mark: Mark | None) -> Tail:
     if problem is not None and is_padding(file, end):
         os.ftruncate(file.fd, end)
     elif problem is not None:
-        witness = _find_witness(file, end, last + 1, size)
-        if witness is not None:
+        proof = _find_durability_proof(file, end, last + 1, size)
+        if proof is not None:
             raise CorruptLogError(
                 path,
                 end,
-                f"{problem}; not a torn write: entry {witness}, which is intact, was written after it was durable",
+                f"{problem}; not a torn write: entry {proof}, which is intact, was written after it was durable",
             )
         logger.warning(
             "%s: truncating %d bytes of an unfinished write after entry %d (%s)", path, size - end, last, problem
@@ -105,7 +105,7 @@ def verify_entries(
     return offset, last, None
 
 
-def _find_witness(file: FileHandle, offset: int, bad: int, size: int) -> int | None:
+def _find_durability_proof(file: FileHandle, offset: int, bad: int, size: int) -> int | None:
     """Return an intact entry after `offset` which proves that the corrupt entry `bad` was durable, or None."""
     limit = bad + (size - offset) // HEADER_SIZE
     while offset < size:

@@ -41,7 +41,7 @@ FACT_PURGED = "purged"
 FACT_ACCEPTED_PURGED = "accepted_purged"
 FACT_ANEW = "anew"
 FACT_GIVEN_UP = "given_up"  # MySQL GTIDs that a log reset discarded
-FACT_UNTOLD = "untold"  # the current source's unlogged GTIDs: see `ingest.source_probe.Witness.untold`
+FACT_UNTOLD = "untold"  # the current source's unlogged GTIDs: see `ingest.source_probe.SourceProbe.untold`
 # {"cluster", "parts", "foreign"}: the cluster that writes to the newest of these `archive.catalog.Part`s, and the URL
 # at which another history was found. Nothing is ever stored at that URL again.
 FACT_ARCHIVE = "archive"

@@ -23,7 +23,7 @@ from kingbus_node.config.schema import Config
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.ingest import manager as leader
 from kingbus_node.ingest.manager import LeaderWork
-from kingbus_node.ingest.source_probe import Witness
+from kingbus_node.ingest.source_probe import SourceProbe
 from kingbus_node.raft.errors import (
     ConsensusError,
     NotLeaderError,
@@ -434,7 +434,7 @@ def test_nobody_else_reads_while_a_reader_does_not_end(setup: Setup, monkeypatch
     setup.work.resume()
 
 
-@pytest.mark.parametrize("step", [(Witness, "__init__"), (SourceReader, "start"), (LeaderWork, "_wait")])
+@pytest.mark.parametrize("step", [(SourceProbe, "__init__"), (SourceReader, "start"), (LeaderWork, "_wait")])
 def test_whatever_fails_a_reader_does_not_outlive_its_work(
     setup: Setup, monkeypatch: pytest.MonkeyPatch, step: tuple[type, str]
 ) -> None:
