@@ -59,7 +59,7 @@ from kingbus_node.store.errors import StoreError
 from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.scrub import Scrub
-from kingbus_node.store.state import FACT_ARCHIVE
+from kingbus_node.store.state import KEY_ARCHIVE
 from kingbus_node.util import logging_setup
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.limits import allow_all_descriptors
@@ -228,8 +228,8 @@ class Node:
             self._existing.start()
             cluster.new_disk_advice = self._new_disk_advice
             purge, interval = retention.give_up, config.archive.interval
-            facts, source = self._leader.facts, self._leader.status
-            self._archiving = Archiving(self._log, cluster, facts, self._archive, purge, interval, source)
+            metadata, source = self._leader.metadata, self._leader.status
+            self._archiving = Archiving(self._log, cluster, metadata, self._archive, purge, interval, source)
             self._undo.callback(self._archiving.stop)
             self._archiving.start()
         switching = Switching(config, self._log, cluster, self._leader, self._supervisor.replicas)
@@ -336,14 +336,14 @@ class Node:
 
     def _primary(self) -> Address | None:
         """Return the server that applications may write to, if there is one."""
-        server = first_endpoint(self._config, self._log.state.facts)
-        return server if is_primary(self._config, self._log.state.facts, str(server)) else None
+        server = first_endpoint(self._config, self._log.state.metadata)
+        return server if is_primary(self._config, self._log.state.metadata, str(server)) else None
 
     def _query_route(self) -> Route:
         """Return where pass-through sessions connect. A node without quorum contact may have missed a promotion."""
         if (reason := self._fence.reason()) is not None:
             raise UnavailableError(reason)
-        return current_route(self._config, self._log.state.facts, writable=self._primary() is not None)
+        return current_route(self._config, self._log.state.metadata, writable=self._primary() is not None)
 
     def _serve(self) -> None:
         listen = self._config.serve.listen
@@ -400,7 +400,7 @@ class Node:
         if self._archive is not None:
             return self._archive.state.stored
         state = self._log.state
-        return 0 if FACT_ARCHIVE in state.facts and state.first_index < self._log.first_index else NO_ARCHIVE
+        return 0 if KEY_ARCHIVE in state.metadata and state.first_index < self._log.first_index else NO_ARCHIVE
 
     def _mended(self, entry: int, seconds: float) -> bool:
         if self._archive is not None and entry < self._log.first_index:

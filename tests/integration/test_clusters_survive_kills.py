@@ -157,5 +157,5 @@ def check(trio: Trio) -> None:
         order = [places[text] for text in member.committed]
         assert order == sorted(order)
         reader = LogReader(member.directory)
-        assert reader.state().facts["note"] in places
+        assert reader.state().metadata["note"] in places
         reader.close()

@@ -194,7 +194,7 @@ def test_a_node_alone_on_a_disk_that_fills_up_waits_for_room(tmp_path: Path, roo
             assert found[-1] == "after"
             executed = node.log.state
             node.stop()
-            assert node.start().log.state.facts["note"] == executed.facts["note"]
+            assert node.start().log.state.metadata["note"] == executed.metadata["note"]
     finally:
         if mounted:
             subprocess.run(["umount", "-l", str(place)], check=True)

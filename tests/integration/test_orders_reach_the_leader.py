@@ -82,7 +82,7 @@ def test_the_leader_does_it_and_its_answer_or_refusal_comes_back(kitchens: list[
     for kitchen in kitchens:
         with pytest.raises(Declined, match="no flour") as declined:
             kitchen.order(kitchen.bake, ["bread"])
-        assert (declined.value.status, declined.value.facts) == (HTTPStatus.CONFLICT, {"missing": "500 g"})
+        assert (declined.value.status, declined.value.extra) == (HTTPStatus.CONFLICT, {"missing": "500 g"})
         with pytest.raises(LookupError):  # on the leader, too, or nobody would notice
             kitchen.order(lambda: None)
 

@@ -61,7 +61,7 @@ class Origin:
             self.purged = text(server.value("SELECT @@gtid_purged")).replace("\n", "")
             source: Json = {"server_uuid": text(server.value("SELECT @@server_uuid"))}
             facts = {"cluster_uuid": CLUSTER_UUID, "source": source, "purged": self.purged}
-        self.logs = [Served(folder / str(target), server.flavor, target=target, facts=facts) for target in TARGETS]
+        self.logs = [Served(folder / str(target), server.flavor, target=target, metadata=facts) for target in TARGETS]
         for log in self.logs:
             log.settings = replace(log.settings, server_id=server.server_id)
             for name in self.names:

@@ -35,7 +35,7 @@ def value(server, name):
 
 def stored_facts(node):
     with closing(LogReader(node.data / "log")) as reader:
-        return reader.facts()
+        return reader.metadata()
 
 
 def assert_same_variables(source, node):

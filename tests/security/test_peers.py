@@ -78,7 +78,7 @@ def settings(node: NodeProcess) -> object:
     """What the log of a node that does not run any more says of the source."""
     log = Log.open(node.data / "log", segment_bytes=1 << 20)
     try:
-        return log.state.facts["source_settings"]
+        return log.state.metadata["source_settings"]
     finally:
         log.close()
 

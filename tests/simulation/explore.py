@@ -198,7 +198,7 @@ class State(NamedTuple):
 
 
 @dataclass(slots=True)
-class _Facts:
+class _NodeSummary:
     """The part of a node's state that the search reads."""
 
     leads: int
@@ -239,7 +239,7 @@ class Scenario:
     slow: int = -1
     raft_class: type[Raft] = Raft
     _nodes: list[Raft] = field(init=False, default_factory=list)
-    _facts: list[_Facts] = field(init=False, default_factory=list)
+    _summaries: list[_NodeSummary] = field(init=False, default_factory=list)
     _known: dict[Hashable, int] = field(init=False, default_factory=dict)
     _steps: dict[tuple[int, str, Argument], Step | str] = field(init=False, default_factory=dict)
     _messages: list[Message] = field(init=False, default_factory=list)
@@ -272,7 +272,9 @@ class Scenario:
             assert isinstance(disk, Memory)
             log = tuple(self._entry_numbers.setdefault(entry, len(self._entry_numbers)) for entry in disk.entries)
             peers = frozenset(int(peer[1:]) - 1 for peer in raft.peers)
-            self._facts.append(_Facts(raft.term if raft.is_leader else 0, log, log[: raft.commit_index], peers))
+            self._summaries.append(
+                _NodeSummary(raft.term if raft.is_leader else 0, log, log[: raft.commit_index], peers)
+            )
         return number
 
     def _message(self, message: Message) -> int:
@@ -387,7 +389,7 @@ class Scenario:
             if node == self.slow and raft.unsynced:
                 yield from self._next(state, node, "syncs")
             for other in range(node):
-                if not (node in self._facts[nodes[other]].peers and other in self._facts[nodes[node]].peers):
+                if not (node in self._summaries[nodes[other]].peers and other in self._summaries[nodes[node]].peers):
                     yield from self._connect(state, node, other)
             yield from self._misfortunes(state, node, raft)
 
@@ -462,7 +464,7 @@ class Scenario:
     def _send(self, nodes: Sequence[int], channels: list[Channel], node: int, sent: Sent) -> list[Channel]:
         """Queue the messages that a node sends, and drop those that can no longer affect their receiver."""
         for target, message in sent:
-            if node in self._facts[nodes[target]].peers and not self._is_useless(nodes[target], message):
+            if node in self._summaries[nodes[target]].peers and not self._is_useless(nodes[target], message):
                 channels[node * self.size + target] += (message,)
         for at in range(node, len(channels), self.size):
             if channels[at]:
@@ -477,26 +479,26 @@ class Scenario:
         """Return the state after a step, or the invariant that it violates."""
         leaders, committed = before.leaders, before.committed
         for node in changed:
-            facts = self._facts[nodes[node]]
-            if facts.committed[: len(committed)] != committed[: len(facts.committed)]:
+            summary = self._summaries[nodes[node]]
+            if summary.committed[: len(committed)] != committed[: len(summary.committed)]:
                 return f"committed entries: others are committed on {self._name(node)}"
-            if len(facts.committed) > len(committed):
-                committed = facts.committed
-            if facts.leads and (facts.leads, node) not in leaders:
-                if any(term == facts.leads for term, _ in leaders):
-                    return f"election safety: {self._name(node)} leads in term {facts.leads}, and so did another one"
-                leaders = tuple(sorted((*leaders, (facts.leads, node))))
+            if len(summary.committed) > len(committed):
+                committed = summary.committed
+            if summary.leads and (summary.leads, node) not in leaders:
+                if any(term == summary.leads for term, _ in leaders):
+                    return f"election safety: {self._name(node)} leads in term {summary.leads}, and so did another one"
+                leaders = tuple(sorted((*leaders, (summary.leads, node))))
         if (leaders, committed) != (before.leaders, before.committed):
             for node, number in enumerate(nodes):
-                facts = self._facts[number]
-                if facts.leads and facts.log[: len(committed)] != committed:
+                summary = self._summaries[number]
+                if summary.leads and summary.log[: len(committed)] != committed:
                     newest = max(self._term_of(other, len(committed), committed) for other in nodes)
-                    if newest <= facts.leads:
+                    if newest <= summary.leads:
                         return f"leader completeness: {self._name(node)} leads without entry {len(committed)}"
         return State(nodes, tuple(channels), left, leaders, committed, before.snapshot)
 
     def _term_of(self, node: int, index: int, committed: tuple[int, ...]) -> int:
-        if self._facts[node].log[:index] != committed:
+        if self._summaries[node].log[:index] != committed:
             return 0
         return self._nodes[node].storage.term_at(index) or 0
 
@@ -522,9 +524,9 @@ class Scenario:
     def _may_order(self, state: State, node: int) -> bool:
         """Allow the first bootstrap, or one on a node that a member is connected to. See ``World.begin_cluster``."""
         others = [self._nodes[state.nodes[other]] for other in range(self.size) if other != node]
-        there = self._facts[state.nodes[node]].peers
+        there = self._summaries[state.nodes[node]].peers
         clusters = {raft.address for raft in others if raft.disk.identity.cluster}
-        connected = {self._name(peer) for peer in there if node in self._facts[state.nodes[peer]].peers}
+        connected = {self._name(peer) for peer in there if node in self._summaries[state.nodes[peer]].peers}
         return not clusters or bool(clusters & connected)
 
     def _is_bearable(self, state: State, lost: int) -> bool:

@@ -132,8 +132,8 @@ class JournaledDisk(Disk):
     def _real(self, entry: Entry) -> Entry:
         """Convert a simulated entry to a real log entry, as received from a peer."""
         if entry.kind is Kind.DATA:
-            fact = store.Entry(store.Kind.STATE, meta=store.Meta(json={"simulated": bytes_of(entry).decode()}))
-            real = Draft(fact).seal(entry.index, entry.term)
+            state = store.Entry(store.Kind.STATE, meta=store.Meta(json={"simulated": bytes_of(entry).decode()}))
+            real = Draft(state).seal(entry.index, entry.term)
         else:
             real = self._journal.seal_control(entry.kind, bytes_of(entry), entry.index, entry.term)
         return Entry(real.index, real.term, real.kind, (bytes_of(real),), real.size)

@@ -144,7 +144,7 @@ class NodeBackend:
             awaited_voters=cluster.awaited_voters,
             members_change=cluster.members_change,
             last_term=log.last_term,
-            overruled=ignored(config, state.facts),
+            overruled=ignored(config, state.metadata),
             copying=admin_status.copying(cluster),
             certificate_ends=first_end(filter(None, certificates)),
             protected=self.failover.protection() if cluster.is_leader else None,
@@ -177,7 +177,7 @@ class NodeBackend:
         return replace(told, earliest=stored.earliest, earliest_file=stored.earliest_file or None, cold=stored.cold)
 
     def is_primary(self, server: str) -> bool:
-        return self.lease.reason() is None and is_primary(self.config, self.log.state.facts, server)
+        return self.lease.reason() is None and is_primary(self.config, self.log.state.metadata, server)
 
     def replicas(self) -> list[Replica]:
         return admin_status.replicas(self.supervisor.replicas(), self.reader, self.config.node.name)

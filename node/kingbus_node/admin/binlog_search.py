@@ -144,7 +144,7 @@ class Contents:
 
 def _precedes_gap(state: LogState, file: FileInfo) -> bool:
     """Return whether the next source had purged transactions, which count as executed but are in no file."""
-    return state.flavor is not None and file.id + 1 in accepted_purged(state.flavor, state.facts)
+    return state.flavor is not None and file.id + 1 in accepted_purged(state.flavor, state.metadata)
 
 
 def _look(

@@ -29,7 +29,7 @@ from kingbus_node.source.reader import SourceState
 from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import LaterError
 from kingbus_node.store.readable import ReadableLog
-from kingbus_node.store.state import FACT_SETTINGS
+from kingbus_node.store.state import KEY_SETTINGS
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import Declined
 from kingbus_node.util.tokens import TokenError, TokenFile
@@ -177,7 +177,7 @@ class Orders:
         """Return the source details without checking leadership, which may have moved since a command succeeded."""
         now, state = self._work.status(), self._log.state
         with explained():
-            shown = settings.shown(self._config, state.facts)
+            shown = settings.shown(self._config, state.metadata)
         return SourceDetails(
             settings=settings_view(shown),
             status=source_view(now, state, leads=True),
@@ -196,13 +196,13 @@ class Orders:
                 "semi-sync on the new source before clients write to it",
             )
         action = "the source settings are being changed"
-        reign = self._order(action, lambda facts: settings.changed(self._config, facts, changes))
+        reign = self._order(action, lambda metadata: settings.changed(self._config, metadata, changes))
         self._await_source(reign)
         return self._details()
 
     def _stop_source(self) -> None:
         action = "replication from the source is being stopped"
-        reign = self._order(action, lambda facts: settings.stopped(self._config, facts, value=True))
+        reign = self._order(action, lambda metadata: settings.stopped(self._config, metadata, value=True))
         with explained():
             if not self._work.await_obeyed(reign, PATIENCE):
                 raise DeadlineError(
@@ -212,7 +212,7 @@ class Orders:
 
     def _start_source(self) -> None:
         action = "replication from the source is being started"
-        reign = self._order(action, lambda facts: settings.stopped(self._config, facts, value=False))
+        reign = self._order(action, lambda metadata: settings.stopped(self._config, metadata, value=False))
         self._await_source(reign)
 
     def _await_source(self, reign: Reign) -> None:
@@ -228,13 +228,13 @@ class Orders:
     def _order(self, what: str, make: Callable[[Mapping[str, Json]], dict[str, Json]]) -> Reign:
         """Commit and apply the settings that `make` derives from the metadata, if changed. Return the leader term."""
 
-        def changes(facts: Mapping[str, Json]) -> dict[str, Json]:
-            wanted = make(facts)
-            return {} if facts.get(FACT_SETTINGS) == wanted else {FACT_SETTINGS: wanted}
+        def changes(metadata: Mapping[str, Json]) -> dict[str, Json]:
+            wanted = make(metadata)
+            return {} if metadata.get(KEY_SETTINGS) == wanted else {KEY_SETTINGS: wanted}
 
         with explained(), self._switching.turn.take(what):
             reign = self._cluster.reign()
-            index = self._work.facts.change(reign, changes, _deadline())
+            index = self._work.metadata.change(reign, changes, _deadline())
             if index is not None:
                 self._work.reconsider(reign, index)  # applies even if the commit comes after the timeout
                 if not reign.wait_committed(index, _deadline()):

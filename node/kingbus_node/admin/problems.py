@@ -58,8 +58,8 @@ async def problems(request: web.Request, handler: Handler) -> web.StreamResponse
             response.headers["Allow"] = error.headers["Allow"]
         return response
     except Declined as error:
-        facts: Mapping[str, object] = error.facts
-        answer = problem(error.status, str(error), title=None, **facts)
+        fields: Mapping[str, object] = error.extra
+        answer = problem(error.status, str(error), title=None, **fields)
         if error.later:
             answer.headers["Retry-After"] = "1"
         return answer

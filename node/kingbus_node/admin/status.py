@@ -21,7 +21,7 @@ from kingbus_node.source.reader import SourceState, SourceStatus
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
-from kingbus_node.store.state import FACT_SOURCE, LogState
+from kingbus_node.store.state import KEY_SOURCE, LogState
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.standalone import NO_ADDRESS
 
@@ -171,7 +171,7 @@ def replica_status(config: Config, log: Log, now: SourceStatus) -> dict[str, str
     state = log.state
     connected = now.state is SourceState.CONNECTED
     running = {SourceState.CONNECTED: "Yes", SourceState.CONNECTING: "Connecting"}.get(now.state, "No")
-    source = state.facts.get(FACT_SOURCE)
+    source = state.metadata.get(KEY_SOURCE)
     known = source if isinstance(source, dict) else {}
     server_id, server_uuid = known.get("server_id"), known.get("server_uuid")
     waiting = {SourceState.CONNECTED: "Waiting for source to send event", SourceState.STOPPED: ""}
@@ -235,7 +235,7 @@ def binlogs(reader: LogReader, index: int = 0) -> list[Binlog]:
 
 def since_file(reader: LogReader) -> int:
     """Return the ID of the first file from the current source."""
-    source = reader.facts().get(FACT_SOURCE)
+    source = reader.metadata().get(KEY_SOURCE)
     since = source.get("since_file") if isinstance(source, dict) else None
     return since if isinstance(since, int) else 0
 

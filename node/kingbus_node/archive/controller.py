@@ -23,18 +23,18 @@ from kingbus_node.archive.client import Archive
 from kingbus_node.archive.uploader import CHECK
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
-from kingbus_node.cluster.metadata import Facts
+from kingbus_node.cluster.metadata import Metadata
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.source.reader import SourceState, SourceStatus
 from kingbus_node.store.catalogue import CatalogueReader, FileInfo
 from kingbus_node.store.entry import Flag, Json, Kind
 from kingbus_node.store.errors import LaterError, StoreError
 from kingbus_node.store.log import Log
-from kingbus_node.store.state import FACT_ARCHIVE
+from kingbus_node.store.state import KEY_ARCHIVE
 
 logger = logging.getLogger(__name__)
 
-FACT_HOLE: Final = "archive_hole"
+KEY_ARCHIVE_GAP: Final = "archive_hole"
 """``[Unix seconds, text]``: the time and description of the latest gap in the archive."""
 _TOLD_FOR: Final = 86400.0
 _MISSING: Final = "archive-missing"
@@ -61,7 +61,7 @@ class Archiving:
         self,
         log: Log,
         cluster: Cluster,
-        facts: Facts,
+        metadata: Metadata,
         archive: Archive,
         purge: Callable[[str], None],
         interval: float,
@@ -83,7 +83,7 @@ class Archiving:
         self._missed: int | None = None  # an entry that a reader on any node could not find
         self._log = log
         self._cluster = cluster
-        self._facts = facts
+        self._metadata = metadata
         self._archive = archive
         self._stopping = threading.Event()
         self._threads = [
@@ -107,15 +107,15 @@ class Archiving:
     @property
     def trouble(self) -> str:
         """Why archiving has stopped, whichever node detected it; empty if it is working."""
-        fact, url = self._log.state.facts.get(FACT_ARCHIVE), self._archive.url
-        is_foreign = isinstance(fact, dict) and fact.get("foreign") == url
+        value, url = self._log.state.metadata.get(KEY_ARCHIVE), self._archive.url
+        is_foreign = isinstance(value, dict) and value.get("foreign") == url
         silence = f"{url} is not responding: see the node's log" if time.monotonic() - self._known > _SILENCE else ""
         return _foreign(url) if is_foreign else self._archive.state.trouble or silence
 
     @property
     def hole(self) -> str:
         """The description of a gap that appeared in the archive within the last day; empty if there is none."""
-        match self._log.state.facts.get(FACT_HOLE):
+        match self._log.state.metadata.get(KEY_ARCHIVE_GAP):
             case [int(at), str(text)] if time.time() - at < _TOLD_FOR:
                 return text
             case _:
@@ -124,8 +124,8 @@ class Archiving:
     def note_hole(self, text: str) -> None:
         """Log a gap and record it in the cluster metadata, so that later leaders report it. Raises ConsensusError."""
         logger.error("%s", text)
-        fact: dict[str, Json] = {FACT_HOLE: [int(time.time()), text]}
-        self._facts.change(self._cluster.reign(), lambda _: fact, time.monotonic() + _PATIENCE)
+        value: dict[str, Json] = {KEY_ARCHIVE_GAP: [int(time.time()), text]}
+        self._metadata.change(self._cluster.reign(), lambda _: value, time.monotonic() + _PATIENCE)
 
     def _run(self, work: Callable[[], None]) -> None:
         trouble = ""
@@ -144,16 +144,16 @@ class Archiving:
             self._known = time.monotonic()
         if leads:
             self._note_level()
-        if leads and self._missing(self._log.state.facts):
-            self._facts.change(self._cluster.reign(), self._missing, time.monotonic() + _PATIENCE)
-        facts, told, url = self._log.state.facts, self._archive.state, self._archive.url
-        fact = facts.get(FACT_ARCHIVE)
-        if isinstance(fact, dict):
-            parts = Part.all_of(fact.get("parts"))
-            writes = leads and fact.get("cluster") == self._cluster.cluster_id and "foreign" not in fact
+        if leads and self._missing(self._log.state.metadata):
+            self._metadata.change(self._cluster.reign(), self._missing, time.monotonic() + _PATIENCE)
+        metadata, told, url = self._log.state.metadata, self._archive.state, self._archive.url
+        value = metadata.get(KEY_ARCHIVE)
+        if isinstance(value, dict):
+            parts = Part.all_of(value.get("parts"))
+            writes = leads and value.get("cluster") == self._cluster.cluster_id and "foreign" not in value
             if writes and told.foreign == parts[-1].name:
-                found: dict[str, Json] = {FACT_ARCHIVE: {**fact, "foreign": url}}
-                self._facts.change(self._cluster.reign(), lambda _: found, time.monotonic() + _PATIENCE)
+                found: dict[str, Json] = {KEY_ARCHIVE: {**value, "foreign": url}}
+                self._metadata.change(self._cluster.reign(), lambda _: found, time.monotonic() + _PATIENCE)
                 logger.error("%s", _foreign(url))
             self._archive.follow(parts, writes=writes)
         if leads and told.skipped not in (None, self._skipped):
@@ -182,7 +182,7 @@ class Archiving:
     def _survey(self) -> None:
         """Run the tasks that may block on the object store."""
         state = self._log.state
-        if FACT_ARCHIVE not in state.facts:
+        if KEY_ARCHIVE not in state.metadata:
             return
         if state.file is not None and state.file.start_index < self._log.first_index:
             return  # a new data directory, which does not know yet where that file ends
@@ -273,9 +273,9 @@ class Archiving:
             self.note_hole(f"objects were deleted from the middle of the archive: purging binlogs before {file.name}")
         self._purge(file.name)
 
-    def _missing(self, facts: Mapping[str, Json]) -> dict[str, Json]:
-        """Return the new value of `FACT_ARCHIVE` if a new part must start; otherwise an empty dict."""
-        known, cluster = facts.get(FACT_ARCHIVE), self._cluster.cluster_id
+    def _missing(self, metadata: Mapping[str, Json]) -> dict[str, Json]:
+        """Return the new value of `KEY_ARCHIVE` if a new part must start; otherwise an empty dict."""
+        known, cluster = metadata.get(KEY_ARCHIVE), self._cluster.cluster_id
         has_moved = isinstance(known, dict) and known.get("foreign") not in (None, self._archive.url)
         if isinstance(known, dict) and known.get("cluster") == cluster and not has_moved:
             return {}
@@ -284,4 +284,4 @@ class Archiving:
         # the log still includes entries from earlier parts
         if isinstance(known, dict) and self._log.state.first_index < first:
             earlier = [[*part] for part in Part.all_of(known.get("parts")) if part.first < first]
-        return {FACT_ARCHIVE: {"cluster": cluster, "parts": [*earlier, [secrets.token_hex(8), first]]}}
+        return {KEY_ARCHIVE: {"cluster": cluster, "parts": [*earlier, [secrets.token_hex(8), first]]}}

@@ -18,7 +18,7 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.store.entry import HEADER_SIZE, Flag, Kind, Meta, parse_header
 from kingbus_node.store.errors import InvalidEntryError
-from kingbus_node.store.state import FACT_ACCEPTED_PURGED, FACT_ANEW, FACT_SETTINGS, FACT_SOURCE, LogState
+from kingbus_node.store.state import KEY_ACCEPTED_PURGED, KEY_RESET, KEY_SETTINGS, KEY_SOURCE, LogState
 from kingbus_node.util.crc import crc32
 
 
@@ -87,29 +87,29 @@ def when(milliseconds: int) -> str:
 
 def history_of(state: LogState) -> int:
     """Return the id of the binlog file at which the log was last reset; 0 if it never was."""
-    anew = state.facts.get(FACT_ANEW)
+    anew = state.metadata.get(KEY_RESET)
     return anew if isinstance(anew, int) else 0
 
 
 def break_in(meta: Meta) -> str | None:
     """Return the metadata key with which an entry resets the log or skips purged transactions, if it does."""
-    facts = meta.json if isinstance(meta.json, dict) else {}
-    return next((fact for fact in (FACT_ANEW, FACT_ACCEPTED_PURGED) if facts.get(fact)), None)
+    metadata = meta.json if isinstance(meta.json, dict) else {}
+    return next((key for key in (KEY_RESET, KEY_ACCEPTED_PURGED) if metadata.get(key)), None)
 
 
 def given_up_in(meta: Meta) -> str:
     """Return the GTIDs that the new source lacks if an entry is a forced source switch; else an empty string."""
-    facts = meta.json if isinstance(meta.json, dict) else {}
-    settings = facts.get(FACT_SETTINGS)
-    return str(settings.get("accept_missing") or "") if FACT_SOURCE in facts and isinstance(settings, dict) else ""
+    metadata = meta.json if isinstance(meta.json, dict) else {}
+    settings = metadata.get(KEY_SETTINGS)
+    return str(settings.get("accept_missing") or "") if KEY_SOURCE in metadata and isinstance(settings, dict) else ""
 
 
 def _describe_break(meta: Meta) -> str:
     """Return what happened if an entry ends a restorable range; else an empty string."""
-    fact, given_up = break_in(meta), given_up_in(meta)
-    if fact == FACT_ANEW:
+    key, given_up = break_in(meta), given_up_in(meta)
+    if key == KEY_RESET:
         return "a source switch reset the log"
-    causes = ["a source switch skipped transactions that the new source had purged"] if fact else []
+    causes = ["a source switch skipped transactions that the new source had purged"] if key else []
     if given_up:
         causes.append(f"a forced source switch gave up {given_up}, which the new source does not have")
     return ", and ".join(causes)

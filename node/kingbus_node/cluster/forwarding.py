@@ -108,8 +108,8 @@ class ByLeader:
             case {"answer": answer, "index": int(index)}:
                 cluster.wait_readable(index, time.monotonic() + _FOLLOW_SECONDS)
                 return adapter(self._answers[name]).validate_python(answer)
-            case {"declined": [int(status), str(text), dict(facts)]}:
-                raise Declined(status, text, **facts)
+            case {"declined": [int(status), str(text), dict(extra)]}:
+                raise Declined(status, text, **extra)
             case {"leads": False, "begun": False}:
                 raise LeaderlessError(f"{leader} is no longer the leader: try again", None)
             case {"leads": False}:
@@ -133,7 +133,7 @@ class ByLeader:
         except NotLeaderError as error:
             return {"leads": False, "begun": isinstance(error, UndecidedError)}
         except Declined as refusal:
-            return {"declined": [refusal.status, str(refusal), refusal.facts]}
+            return {"declined": [refusal.status, str(refusal), refusal.extra]}
         except Exception:  # an RPC boundary: log the error here, and still respond
             logger.exception("the forwarded command %s failed", name)
             return {"declined": [HTTPStatus.INTERNAL_SERVER_ERROR, "the command failed on the leader: see its log", {}]}

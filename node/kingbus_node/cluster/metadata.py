@@ -1,4 +1,4 @@
-"""Read-modify-write updates of the cluster metadata (`LogState.facts`). Each value is replaced as a whole.
+"""Read-modify-write updates of the cluster metadata (`LogState.metadata`). Each value is replaced as a whole.
 
 To avoid losing a concurrent update, each update:
 
@@ -20,7 +20,7 @@ from kingbus_node.store.entry import Entry, Json, Kind, Meta
 from kingbus_node.store.readable import ReadableLog
 
 
-class Facts:
+class Metadata:
     """The writer of the cluster metadata. One per node; thread-safe."""
 
     def __init__(self, log: ReadableLog) -> None:
@@ -39,7 +39,7 @@ class Facts:
             raise DeadlineError("timed out waiting for another metadata change: check that the cluster has a quorum")
         try:
             reign.catch_up(deadline)
-            changes = make(self._log.state.facts)
+            changes = make(self._log.state.metadata)
             if not changes:
                 return None
             return reign.propose([Entry(Kind.STATE, meta=Meta(json=changes))])

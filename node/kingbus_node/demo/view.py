@@ -85,11 +85,11 @@ class View:
             style = "red" if gtids is None else "green" if gtids == moment.source.executed else "yellow"
             role = Text(party.role, style="bold" if party.role == "leader" else "")
             table.add_row(Text(party.name, style=style), str(party.port), role, shown)
-        facts = (
+        summary = (
             f"{moment.elapsed:5.1f} of {moment.seconds:g} s   {moment.rows} rows in {moment.transactions} transactions"
             f"   {moment.rows_per_second:.0f} rows/s   {_behind(moment.behind)}"
         )
-        return Group(Text(self._title, style="bold"), table, Text(facts))
+        return Group(Text(self._title, style="bold"), table, Text(summary))
 
 
 def _line(moment: Moment) -> str:

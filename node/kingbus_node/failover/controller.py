@@ -10,7 +10,7 @@ The rules:
 3. The goal is stored in the metadata key ``promotion``, and the remaining work is derived from the servers' state.
    Every step is idempotent, so any leader can resume or restart a promotion.
 4. Servers start fenced. A server with transactions that are not in the log stays fenced; no client saw them commit.
-5. `FACT_PROTECTED` names the source while no client can have seen a commit succeed that is not in the log. A new source
+5. `KEY_PROTECTED` names the source while no client can have seen a commit succeed that is not in the log. A new source
    is added before it becomes writable, and is removed as soon as the condition stops holding.
 """
 
@@ -35,7 +35,7 @@ from kingbus_node.failover.monitor import Seen
 from kingbus_node.failover.promotion import Progress, Promoting, blocked
 from kingbus_node.failover.protection import (
     COMMITS_WAIT,
-    FACT_LACK,
+    KEY_SKIPPED,
     NOT_YET,
     WAS_PROTECTED,
     Protection,
@@ -45,7 +45,14 @@ from kingbus_node.failover.protection import (
 from kingbus_node.failover.reconciler import Minding
 from kingbus_node.failover.rejoin import rejoin
 from kingbus_node.failover.server.status import Door
-from kingbus_node.failover.state import FACT_FINISHED, FACT_PROMOTIONS, Primary, Promoted, Promotion, is_primary
+from kingbus_node.failover.state import (
+    KEY_LAST_PROMOTION,
+    KEY_PROMOTION_COUNT,
+    Primary,
+    Promoted,
+    Promotion,
+    is_primary,
+)
 from kingbus_node.failover.topology import WRITTEN, Servers
 from kingbus_node.ingest.manager import LeaderWork
 from kingbus_node.ingest.switch import Switching, explained
@@ -55,7 +62,7 @@ from kingbus_node.source.errors import LateError, SourceError
 from kingbus_node.source.settings import is_stopped
 from kingbus_node.store.entry import Json
 from kingbus_node.store.readable import ReadableLog
-from kingbus_node.store.state import FACT_OPENED, FACT_PROMOTION, FACT_PROTECTED
+from kingbus_node.store.state import KEY_PROMOTION, KEY_PROTECTED, KEY_WRITABLE
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import Declined
 
@@ -109,10 +116,10 @@ class Failover:
 
     def view(self) -> Primary:
         state, source = self._servers.state, self._servers.source()
-        wanted = Promotion.of(state.facts)
+        wanted = Promotion.of(state.metadata)
         doing = None if wanted is None else self._progress(wanted.number).now or "starting"
         look = self._servers.look(source)
-        is_named = is_primary(self._servers.config, state.facts, str(source))
+        is_named = is_primary(self._servers.config, state.metadata, str(source))
         is_away = self._servers.seen.get(source, Seen()).failed
         return Primary(
             server=str(source),
@@ -145,7 +152,7 @@ class Failover:
         now, source = self._work.status(), self._servers.source()
         if (now.commit_wait_seconds or 0.0) >= STALLED:
             yield COMMITS_WAIT
-        stopped = is_stopped(self._servers.state.facts)
+        stopped = is_stopped(self._servers.state.metadata)
         if (stopped or now.error is not None) and self._servers.look(source) is not None:
             advice = "run `kingbus source start`" if stopped else "`kingbus source show` says why"
             yield f"the cluster does not read from {source}, so it cannot acknowledge commits: {advice}"
@@ -183,7 +190,7 @@ class Failover:
 
     def _running(self, to: str | None, *, lossy: bool) -> Promotion | None:
         """Return the promotion in progress if it does what this command asks for, and its server still answers."""
-        wanted = Promotion.of(self._servers.state.facts)
+        wanted = Promotion.of(self._servers.state.metadata)
         if wanted is None or not self._servers.manages or (lossy and not wanted.lossy):
             return None
         target = Address.parse(wanted.to)
@@ -194,13 +201,13 @@ class Failover:
     def _finished(self, to: str | None) -> Promoted | None:
         """Return the last promotion if this command repeats it, and its server is a working source."""
         source = self._servers.source()
-        match self._servers.state.facts.get(FACT_FINISHED):
+        match self._servers.state.metadata.get(KEY_LAST_PROMOTION):
             case [int(number), str(target), str(former), int(at)] if target == str(source) and self._servers.manages:
                 pass
             case _:
                 return None
         repeats = abs(time.time() - at) < _REPEAT if to is None else self._servers.known(to) == source
-        if not repeats or Promotion.of(self._servers.state.facts) is not None or not self._takes_writes(source):
+        if not repeats or Promotion.of(self._servers.state.metadata) is not None or not self._takes_writes(source):
             return None
         with self._changed:
             progress = self._progresses.get(number, Progress())
@@ -234,15 +241,15 @@ class Failover:
         with explained(), self._switching.turn.take(f"{endpoint} is being made a replica"):
             if endpoint == self._servers.source():
                 raise Declined(HTTPStatus.CONFLICT, f"{endpoint} is the source, so it cannot become a replica")
-            if Promotion.of(self._servers.state.facts) is not None:
+            if Promotion.of(self._servers.state.metadata) is not None:
                 raise Declined(HTTPStatus.CONFLICT, "a promotion is in progress: try again when it has finished")
             try:
                 with self._servers.changing(endpoint) as server:
                     rejoin(self._servers, reign, endpoint, server)
             except LateError as error:
                 raise Declined(HTTPStatus.SERVICE_UNAVAILABLE, f"{error}: try again") from error
-            lack: list[Json] = [one for one in listed(self._servers.state, FACT_LACK) if one != str(endpoint)]
-            self._servers.note(reign, {FACT_LACK: lack or None})
+            lack: list[Json] = [one for one in listed(self._servers.state, KEY_SKIPPED) if one != str(endpoint)]
+            self._servers.note(reign, {KEY_SKIPPED: lack or None})
 
     def _chosen(self, to: str | None, *, tries: bool = False) -> Address:
         if not (self._servers.manages or (tries and self._servers.looks)):
@@ -273,16 +280,16 @@ class Failover:
         """Commit a promotion request, which supersedes any earlier one, and return its number."""
         number = 0
 
-        def make(facts: Mapping[str, Json]) -> dict[str, Json]:
+        def make(metadata: Mapping[str, Json]) -> dict[str, Json]:
             nonlocal number
-            last = facts.get(FACT_PROMOTIONS)
+            last = metadata.get(KEY_PROMOTION_COUNT)
             number = last + 1 if isinstance(last, int) else 1
             self._progress(number)  # register now: a later request fails only the earlier ones that it finds
-            return {FACT_PROMOTION: replace(wanted, number=number).fact, FACT_PROMOTIONS: number}
+            return {KEY_PROMOTION: replace(wanted, number=number).stored, KEY_PROMOTION_COUNT: number}
 
         deadline = time.monotonic() + WRITTEN
         with explained():
-            index = self._work.facts.change(reign, make, deadline)
+            index = self._work.metadata.change(reign, make, deadline)
             if index is not None and not reign.wait_committed(index, deadline):
                 raise DeadlineError(
                     "the promotion request was not committed in time, but may still be: check that the cluster has "
@@ -298,8 +305,8 @@ class Failover:
     def _run(self) -> None:
         while (reign := self._next_reign()) is not None:
             if not self._servers.looks:  # without polling, the stored state of the servers would go stale
-                known = (FACT_PROTECTED, FACT_OPENED, FACT_PROMOTION)
-                while not self._is_over(reign) and any(fact in self._servers.state.facts for fact in known):
+                known = (KEY_PROTECTED, KEY_WRITABLE, KEY_PROMOTION)
+                while not self._is_over(reign) and any(key in self._servers.state.metadata for key in known):
                     self._tried(self._forget, reign)
                     self._rest(reign, _STEP)
                 with self._changed:
@@ -344,11 +351,11 @@ class Failover:
             yield from (self._forget, self._minding.note_servers, self._minding.note_protection)
             return
         yield self._minding.note_servers
-        if Promotion.of(self._servers.state.facts) is not None:
+        if Promotion.of(self._servers.state.metadata) is not None:
             yield self._carry_out
         else:
             yield from (self._minding.mind_source, self._minding.mind_others, self._minding.note_protection)
-        wanted = Promotion.of(self._servers.state.facts)
+        wanted = Promotion.of(self._servers.state.metadata)
         # the new source may fail before it is writable
         is_named = wanted is None or wanted.to == str(self._servers.source())
         if is_named and self._servers.config.source.failover.mode == "automatic":
@@ -356,11 +363,11 @@ class Failover:
 
     def _forget(self, reign: Reign) -> None:
         """Delete the metadata about access modes and promotions, because Kingbus no longer manages the servers."""
-        known: dict[str, Json] = {FACT_OPENED: None, FACT_PROMOTION: None}
-        self._servers.note(reign, known if self._servers.looks else {**known, FACT_PROTECTED: None})
+        known: dict[str, Json] = {KEY_WRITABLE: None, KEY_PROMOTION: None}
+        self._servers.note(reign, known if self._servers.looks else {**known, KEY_PROTECTED: None})
 
     def _carry_out(self, reign: Reign) -> None:
-        wanted = Promotion.of(self._servers.state.facts)
+        wanted = Promotion.of(self._servers.state.metadata)
         if wanted is None:
             return
         with self._changed:

@@ -16,11 +16,11 @@ from kingbus_node.failover.rejoin import rejoin
 from kingbus_node.failover.server.base import COMMITS, LOCKED, ManagedServer
 from kingbus_node.failover.server.status import Door
 from kingbus_node.failover.state import (
-    FACT_EVENTS,
-    FACT_FINISHED,
-    FACT_NEXT,
-    FACT_RESTING,
-    FACT_UPSTREAM,
+    KEY_DISABLED_EVENTS,
+    KEY_EVENT_SCHEDULER,
+    KEY_LAST_PROMOTION,
+    KEY_NEXT_SOURCES,
+    KEY_UPSTREAM,
     Promotion,
     Step,
     events_of,
@@ -32,7 +32,7 @@ from kingbus_node.source.connection import QueryError
 from kingbus_node.source.errors import Disconnected, SourceError
 from kingbus_node.source.reader import SourceState
 from kingbus_node.store.entry import Json
-from kingbus_node.store.state import FACT_OPENED, FACT_PROTECTED
+from kingbus_node.store.state import KEY_PROTECTED, KEY_WRITABLE
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import Declined
 
@@ -141,7 +141,7 @@ class Promoting:
             raise Declined(HTTPStatus.CONFLICT, "the cluster has no transactions yet")
         while not server.await_applied(held, 1):
             reign.check()
-            if Promotion.of(self._servers.state.facts) != wanted:
+            if Promotion.of(self._servers.state.metadata) != wanted:
                 raise Declined(HTTPStatus.CONFLICT, "a later promotion request has superseded this one")
             look = server.look()
             if look.upstream is None or look.upstream.trouble:
@@ -162,7 +162,7 @@ class Promoting:
         if (now := former.look()).door is Door.OPEN:  # otherwise it is already fenced or read-only
             if self._servers.reads(source):  # otherwise its commits hang until the promotion
                 _await_long_writes(source, former)
-            self._servers.note(reign, {FACT_OPENED: {"server": str(source), "closing": True}, **events_of(now)})
+            self._servers.note(reign, {KEY_WRITABLE: {"server": str(source), "closing": True}, **events_of(now)})
         progress.closed = time.monotonic()
         try:
             with progress.step(f"make {source} read-only", str(source)):
@@ -174,9 +174,9 @@ class Promoting:
                 raise Declined(HTTPStatus.CONFLICT, blocked(source, why)) from error
             former.shut(self._servers.until())
             final = former.look()
-        opened = self._servers.state.facts.get(FACT_OPENED)
+        opened = self._servers.state.metadata.get(KEY_WRITABLE)
         if isinstance(opened, dict) and opened.get("closing"):
-            self._servers.note(reign, {FACT_OPENED: False})
+            self._servers.note(reign, {KEY_WRITABLE: False})
         with progress.step("wait for its last transactions to reach the cluster"):
             ends = time.monotonic() + _READY
             while (missing := self._servers.own(final)) and self._servers.reads(source) and time.monotonic() < ends:
@@ -202,8 +202,8 @@ class Promoting:
         upstream = look.upstream or self._servers.upstream()
         found: Json = None if upstream is None else [upstream.host, upstream.port, upstream.user, upstream.tls]
         protected = self._servers.protected_with(target)  # safe, because it has taken no writes yet
-        named: list[Json] = [*dict.fromkeys([*listed(self._servers.state, FACT_NEXT), str(target)])]
-        self._servers.note(reign, {FACT_PROTECTED: protected, FACT_UPSTREAM: found, FACT_NEXT: named})
+        named: list[Json] = [*dict.fromkeys([*listed(self._servers.state, KEY_NEXT_SOURCES), str(target)])]
+        self._servers.note(reign, {KEY_PROTECTED: protected, KEY_UPSTREAM: found, KEY_NEXT_SOURCES: named})
         with progress.step(f"stop replication and enable semi-sync on {target}", str(target)):
             server.pause_replication(self._servers.until())
             server.demand_acknowledgements(self._servers.until())
@@ -224,14 +224,14 @@ class Promoting:
             server.demand_acknowledgements(self._servers.until())
             with progress.step("wait for the cluster to connect with semi-sync"):
                 self._await_acknowledged(reign, target, server)
-            safe = {} if look.readers else {FACT_PROTECTED: self._servers.protected_with(target)}
-            self._servers.note(reign, {**safe, **self._servers.known_by(look), FACT_NEXT: None})
+            safe = {} if look.readers else {KEY_PROTECTED: self._servers.protected_with(target)}
+            self._servers.note(reign, {**safe, **self._servers.known_by(look), KEY_NEXT_SOURCES: None})
             with progress.step(f"make {target} writable", str(target)):
-                server.open(self._servers.until(), events=self._servers.state.facts.get(FACT_EVENTS) is True)
+                server.open(self._servers.until(), events=self._servers.state.metadata.get(KEY_EVENT_SCHEDULER) is True)
             progress.opened = time.monotonic()
-            self._servers.note(reign, {FACT_OPENED: {"server": str(target)}})
+            self._servers.note(reign, {KEY_WRITABLE: {"server": str(target)}})
             try:
-                events, errors = server.enable_events(listed(self._servers.state, FACT_RESTING))
+                events, errors = server.enable_events(listed(self._servers.state, KEY_DISABLED_EVENTS))
             except SourceError as error:
                 events, errors = [], [str(error)]
             if events:
@@ -242,7 +242,7 @@ class Promoting:
                 progress.warnings.append(text)
             finished: dict[str, Json] = {}
             if wanted is not None:
-                finished[FACT_FINISHED] = [wanted.number, wanted.to, wanted.former, int(time.time())]
+                finished[KEY_LAST_PROMOTION] = [wanted.number, wanted.to, wanted.former, int(time.time())]
             self._servers.note(reign, finished, over=wanted)  # last: a new leader must enable events
 
     def _await_acknowledged(self, reign: Reign, target: Address, server: ManagedServer) -> None:

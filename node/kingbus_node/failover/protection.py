@@ -15,7 +15,7 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.failover.monitor import Seen
 from kingbus_node.failover.server.status import BEGINS_CLOSED, Door, Look, Upstream
 from kingbus_node.source.metadata import never_logged
-from kingbus_node.store.state import FACT_CLUSTER_UUID, LogState
+from kingbus_node.store.state import KEY_CLUSTER_UUID, LogState
 from kingbus_node.util.addresses import Address
 
 State = Literal["off", "protected", "unprotected"]
@@ -32,13 +32,13 @@ COMMITS_WAIT: Final = (
 WRITABLE: Final = "is writable, but is not the source: SET GLOBAL read_only = ON"
 """Writes to a candidate would be errant transactions, which block its promotion."""
 
-FACT_SERVER_IDS: Final = "server_ids"
+KEY_SERVER_IDS: Final = "server_ids"
 """For the server_id of each past or present source: its `Look.identity` and address."""
-FACT_BEGIN_CLOSED: Final = "begin_closed"
+KEY_STARTS_FENCED: Final = "begin_closed"
 """Servers that were seen to start fenced, before their access mode was changed."""
-FACT_BOOTS: Final = "unproven_boots"
+KEY_BOOTS: Final = "unproven_boots"
 """For each server with a `Look.unproven_boot`: that time, and whether it then ignored its persisted settings."""
-FACT_LACK: Final = "lack"
+KEY_SKIPPED: Final = "lack"
 """MariaDB servers that have run with the source's server_id, and so have permanently skipped its transactions."""
 
 
@@ -79,7 +79,7 @@ def troubles_of_candidate(
     yield from filter(None, (*look.unfit, *look.readers, look.backup))
     if opens := why_open(endpoint, look, state):
         yield opens
-    if str(endpoint) in listed(state, FACT_LACK):
+    if str(endpoint) in listed(state, KEY_SKIPPED):
         yield (
             "has run with the source's server_id, and so has skipped the source's transactions: rebuild it, then run "
             f"`kingbus source rejoin {endpoint}`"
@@ -102,7 +102,7 @@ def troubles_of_candidate(
 
 def why_not_replica(look: Look, state: LogState) -> str | None:
     """Return why a server cannot be a replica, if so. A replica silently skips events with its own server_id."""
-    sources = state.facts.get(FACT_SERVER_IDS)
+    sources = state.metadata.get(KEY_SERVER_IDS)
     known = sources.get(look.server_id) if isinstance(sources, dict) else None
     former = known[0] if isinstance(known, list) else None
     if former is not None and former != look.identity:
@@ -122,7 +122,7 @@ def why_open(endpoint: Address, look: Look, state: LogState) -> str | None:
     """Return why a server might restart unfenced after a crash, and show clients unacknowledged commits."""
     if ignores_persisted_settings(endpoint, look, state):
         return "restarted writable, because it ignores mysqld-auto.cnf: restart it without --no-defaults"
-    if look.begins_closed or (look.begins_closed is None and str(endpoint) in listed(state, FACT_BEGIN_CLOSED)):
+    if look.begins_closed or (look.begins_closed is None and str(endpoint) in listed(state, KEY_STARTS_FENCED)):
         return None
     verb = "may" if look.begins_closed is None else "would"
     return f"{verb} start unfenced after a crash: {BEGINS_CLOSED[look.flavor]}"
@@ -130,7 +130,7 @@ def why_open(endpoint: Address, look: Look, state: LogState) -> str | None:
 
 def ignores_persisted_settings(endpoint: Address, look: Look, state: LogState) -> bool:
     """Return whether a MySQL has come up unfenced from a restart, although its persisted settings fence it."""
-    boots = state.facts.get(FACT_BOOTS)
+    boots = state.metadata.get(KEY_BOOTS)
     match boots.get(str(endpoint)) if isinstance(boots, dict) else None:
         case [int(boot), bool(ignored)] if look.unproven_boot is not None and look.begins_closed:
             if is_same_boot(boot, look.unproven_boot) or look.touched:
@@ -146,7 +146,7 @@ def is_same_boot(one: int, other: int) -> bool:
 
 
 def listed(state: LogState, name: str) -> list[str]:
-    found = state.facts.get(name)
+    found = state.metadata.get(name)
     return [str(one) for one in found] if isinstance(found, list) else []
 
 
@@ -165,7 +165,7 @@ def is_ours(upstream: Upstream, state: LogState, server_id: int) -> bool:
     """Return whether `upstream` is this cluster, or is unidentified. `server_id` is the one that replicas see."""
     if state.flavor is Flavor.MARIADB:
         return upstream.server_id in (0, server_id)
-    return upstream.uuid in ("", state.facts.get(FACT_CLUSTER_UUID))
+    return upstream.uuid in ("", state.metadata.get(KEY_CLUSTER_UUID))
 
 
 def troubles_of_source(source: Address, seen: Seen, state: LogState) -> Iterator[str]:

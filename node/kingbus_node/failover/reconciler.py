@@ -18,9 +18,9 @@ from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.leader_term import Reign
 from kingbus_node.failover.promotion import Progress, Promoting
-from kingbus_node.failover.protection import FACT_LACK, listed, why_open
+from kingbus_node.failover.protection import KEY_SKIPPED, listed, why_open
 from kingbus_node.failover.server.status import Door, Look
-from kingbus_node.failover.state import FACT_NEXT, Promotion, events_of
+from kingbus_node.failover.state import KEY_NEXT_SOURCES, Promotion, events_of
 from kingbus_node.failover.topology import Servers
 from kingbus_node.ingest.manager import LeaderWork
 from kingbus_node.source.errors import Refused, SourceError
@@ -28,7 +28,7 @@ from kingbus_node.source.metadata import known_identity
 from kingbus_node.source.reader import SourceState
 from kingbus_node.source.settings import accepted_missing, is_stopped
 from kingbus_node.store.entry import Json
-from kingbus_node.store.state import FACT_OPENED, FACT_PROTECTED
+from kingbus_node.store.state import KEY_PROTECTED, KEY_WRITABLE
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import Declined
 
@@ -68,31 +68,31 @@ class Minding:
         if look is None:
             return
         self._servers.note_beginning(reign, source, look)
-        opened = self._servers.state.facts.get(FACT_OPENED)
-        if opened is False and is_stopped(self._servers.state.facts):
+        opened = self._servers.state.metadata.get(KEY_WRITABLE)
+        if opened is False and is_stopped(self._servers.state.metadata):
             text = f"applications are not routed to {source} while replication from it is stopped"
             raise Declined(HTTPStatus.CONFLICT, f"{text}. If it is still the source, run `kingbus source start`")
         is_known = opened == {"server": str(source)}  # and not marked as closing by a switchover
         if lost := self._lost_by(source, look):
             if look.door is not Door.CLOSED:
-                self._servers.note(reign, {FACT_OPENED: False})
+                self._servers.note(reign, {KEY_WRITABLE: False})
                 with self._servers.changing(source) as connection:
                     connection.shut(self._servers.until())
                     connection.stop_writes(self._servers.until())
             text = f"{source} has lost transactions that it sent to the cluster (restored from a backup?): {lost}"
             raise Declined(HTTPStatus.CONFLICT, f"{text}. It is fenced: run `kingbus source promote`")
         if look.door is Door.OPEN:
-            known: dict[str, Json] = {FACT_OPENED: {"server": str(source)}, **self._servers.known_by(look)}
+            known: dict[str, Json] = {KEY_WRITABLE: {"server": str(source)}, **self._servers.known_by(look)}
             self._servers.note(reign, known | events_of(look))
             if not look.demands and self._work.status().state is SourceState.CONNECTED:
                 logger.info("enabling semi-sync on %s: its commits will wait for this cluster", source)
                 others: list[Json] = [one for one in self._servers.protected() if one != str(source)]
-                unprotected: dict[str, Json] = {FACT_PROTECTED: others or None}
+                unprotected: dict[str, Json] = {KEY_PROTECTED: others or None}
                 self._servers.note(reign, unprotected)  # until the log has the earlier, unacknowledged commits
                 with self._servers.changing(source) as connection:
                     connection.demand_acknowledgements(self._servers.until())
                 self._work.resume()  # reconnect as a semi-sync replica
-        elif look.upstream is not None and str(source) not in listed(self._servers.state, FACT_NEXT):
+        elif look.upstream is not None and str(source) not in listed(self._servers.state, KEY_NEXT_SOURCES):
             raise Declined(
                 HTTPStatus.CONFLICT, f"not making the source {source} writable, because it is configured as a replica"
             )
@@ -108,7 +108,7 @@ class Minding:
         """Return the GTIDs that were in the log before the source's last poll but are missing on it, as text."""
         seen = self._servers.seen.get(source)
         held = None if seen is None else self._servers.held_before(seen.at)
-        accepted = accepted_missing(self._servers.state.facts)
+        accepted = accepted_missing(self._servers.state.metadata)
         if held is None or accepted:  # an administrator has accepted the missing transactions
             return ""
         return look.lost(held)
@@ -174,7 +174,7 @@ class Minding:
     def note_servers(self, reign: Reign) -> None:
         """Save in the cluster metadata the observations that later polls could not repeat."""
         source, state = self._servers.source(), self._servers.state
-        lack = listed(state, FACT_LACK)
+        lack = listed(state, KEY_SKIPPED)
         written = self._servers.look(source)
         for endpoint, seen in self._servers.seen.items():
             look = seen.present
@@ -190,7 +190,7 @@ class Minding:
                 and str(endpoint) not in lack
             ):
                 lack.append(str(endpoint))
-        self._servers.note(reign, {FACT_LACK: [*lack] or None})
+        self._servers.note(reign, {KEY_SKIPPED: [*lack] or None})
         self._servers.note_upstream(reign)
 
     def note_protection(self, reign: Reign) -> None:
@@ -206,7 +206,7 @@ class Minding:
         opens = why_open(source, look, self._servers.state)
         safe = not look.lapses and not opens and (sure or (self._servers.reads(source) and not self._servers.own(look)))
         kept = [one for one in known if one != str(source) and self._is_stopped(Address.parse(one))]
-        self._servers.note(reign, {FACT_PROTECTED: [*([str(source)] if safe else []), *kept] or None})
+        self._servers.note(reign, {KEY_PROTECTED: [*([str(source)] if safe else []), *kept] or None})
 
     def _is_stopped(self, endpoint: Address) -> bool:
         """Return whether a candidate's replication may still be stopped by an unfinished promotion."""

@@ -11,20 +11,20 @@ from kingbus_node.failover.protection import Candidate, Protection
 from kingbus_node.failover.server.status import Look
 from kingbus_node.source import settings
 from kingbus_node.store.entry import Json
-from kingbus_node.store.state import FACT_OPENED, FACT_PROMOTION
+from kingbus_node.store.state import KEY_PROMOTION, KEY_WRITABLE
 
-FACT_PROMOTIONS: Final = "promotions"
-FACT_NEXT: Final = "next_sources"
+KEY_PROMOTION_COUNT: Final = "promotions"
+KEY_NEXT_SOURCES: Final = "next_sources"
 """Servers that were about to become the source since one was last made writable. If the metadata names one of them as
 the source, it must be made writable, whatever happened to its promotion.
 """
-FACT_FINISHED: Final = "finished_promotion"
+KEY_LAST_PROMOTION: Final = "finished_promotion"
 """``[number, to, former, Unix seconds]`` of the last promotion that succeeded, to recognise a repeated command."""
-FACT_EVENTS: Final = "events"
+KEY_EVENT_SCHEDULER: Final = "events"
 """Whether the source runs the event scheduler. The next source will do the same."""
-FACT_RESTING: Final = "resting_events"
+KEY_DISABLED_EVENTS: Final = "resting_events"
 """The scheduled events that are not enabled on the source. They stay disabled on the next source."""
-FACT_UPSTREAM: Final = "upstream"
+KEY_UPSTREAM: Final = "upstream"
 """The address and account with which a candidate last replicated from this cluster."""
 
 
@@ -39,15 +39,15 @@ class Promotion:
     automatic: bool = False
 
     @classmethod
-    def of(cls, facts: Mapping[str, Json]) -> Promotion | None:
-        match facts.get(FACT_PROMOTION):
+    def of(cls, metadata: Mapping[str, Json]) -> Promotion | None:
+        match metadata.get(KEY_PROMOTION):
             case {"number": int(number), "to": str(to), "former": str(former), **more}:
                 return cls(number, to, former, more.get("lossy") is True, more.get("automatic") is True)
             case _:
                 return None
 
     @property
-    def fact(self) -> dict[str, Json]:
+    def stored(self) -> dict[str, Json]:
         told: dict[str, Json] = {"number": self.number, "to": self.to, "former": self.former}
         return told | {"lossy": self.lossy, "automatic": self.automatic}
 
@@ -100,16 +100,16 @@ class Primary:
 
 
 def events_of(source: Look) -> dict[str, Json]:
-    resting: dict[str, Json] = {} if source.resting is None else {FACT_RESTING: [*source.resting] or None}
-    return {FACT_EVENTS: source.events or None, **resting}
+    resting: dict[str, Json] = {} if source.resting is None else {KEY_DISABLED_EVENTS: [*source.resting] or None}
+    return {KEY_EVENT_SCHEDULER: source.events or None, **resting}
 
 
-def is_primary(config: Config, facts: Mapping[str, Json], server: str) -> bool:
+def is_primary(config: Config, metadata: Mapping[str, Json], server: str) -> bool:
     """Return whether applications should be routed to this server, according to the cluster metadata."""
-    source = str(settings.first_endpoint(config, facts))
+    source = str(settings.first_endpoint(config, metadata))
     if server != source:
         return False
-    match facts.get(FACT_OPENED):
+    match metadata.get(KEY_WRITABLE):
         case {"server": str(opened)}:
             return opened == source
         case False:

@@ -15,9 +15,9 @@ from kingbus_node.cluster.leader_term import Reign
 from kingbus_node.config.schema import Config, SourceSettings
 from kingbus_node.failover.monitor import Seen, Watching
 from kingbus_node.failover.protection import (
-    FACT_BEGIN_CLOSED,
-    FACT_BOOTS,
-    FACT_SERVER_IDS,
+    KEY_BOOTS,
+    KEY_SERVER_IDS,
+    KEY_STARTS_FENCED,
     Candidate,
     ignores_persisted_settings,
     is_ours,
@@ -28,7 +28,7 @@ from kingbus_node.failover.protection import (
 from kingbus_node.failover.server.base import ManagedServer
 from kingbus_node.failover.server.connect import connect_admin
 from kingbus_node.failover.server.status import FILTERED, Look, Upstream
-from kingbus_node.failover.state import FACT_UPSTREAM, Promotion
+from kingbus_node.failover.state import KEY_UPSTREAM, Promotion
 from kingbus_node.ingest.manager import LeaderWork
 from kingbus_node.raft.errors import DeadlineError
 from kingbus_node.source.metadata import known_identity, never_logged
@@ -36,7 +36,7 @@ from kingbus_node.source.reader import SourceState
 from kingbus_node.source.settings import first_endpoint, managed
 from kingbus_node.store.entry import Json
 from kingbus_node.store.readable import ReadableLog
-from kingbus_node.store.state import FACT_CLUSTER_UUID, FACT_PROMOTION, FACT_PROTECTED, LogState
+from kingbus_node.store.state import KEY_CLUSTER_UUID, KEY_PROMOTION, KEY_PROTECTED, LogState
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import Declined
 
@@ -92,14 +92,14 @@ class Servers:
             watching.close()
 
     def source(self) -> Address:
-        return first_endpoint(self.config, self.state.facts)
+        return first_endpoint(self.config, self.state.metadata)
 
     def settings(self) -> SourceSettings:
-        return managed(self.config, self.state.facts)
+        return managed(self.config, self.state.metadata)
 
     def uuid(self) -> str:
         """Return the UUID under which the servers know this cluster; empty until it is in the log."""
-        return str(self.state.facts.get(FACT_CLUSTER_UUID) or "")
+        return str(self.state.metadata.get(KEY_CLUSTER_UUID) or "")
 
     def connect(self, endpoint: Address) -> ManagedServer:
         """Open an admin connection that is used only for queries."""
@@ -160,19 +160,19 @@ class Servers:
 
     def was_source(self, endpoint: Address, look: Look) -> bool:
         """Return whether this server was once the source. Another server at the same address does not count."""
-        known = self.state.facts.get(FACT_SERVER_IDS)
+        known = self.state.metadata.get(KEY_SERVER_IDS)
         return isinstance(known, dict) and [look.identity, str(endpoint)] in known.values()
 
     def note_beginning(self, reign: Reign, endpoint: Address, look: Look) -> None:
-        """Update `FACT_BEGIN_CLOSED`. Call this before changing the access mode, which hides the setting on MariaDB."""
+        """Update `KEY_STARTS_FENCED`. Call this before changing the access mode, which hides the setting on MariaDB."""
         with self._noting:
-            known = set(listed(self.state, FACT_BEGIN_CLOSED))
+            known = set(listed(self.state, KEY_STARTS_FENCED))
             if look.begins_closed not in (None, str(endpoint) in known):
-                self.note(reign, {FACT_BEGIN_CLOSED: [*sorted(known ^ {str(endpoint)})] or None})
+                self.note(reign, {KEY_STARTS_FENCED: [*sorted(known ^ {str(endpoint)})] or None})
             self._note_boot(reign, endpoint, look)
 
     def _note_boot(self, reign: Reign, endpoint: Address, look: Look) -> None:
-        stored = self.state.facts.get(FACT_BOOTS)
+        stored = self.state.metadata.get(KEY_BOOTS)
         boots = dict(stored) if isinstance(stored, dict) else {}
         known = boots.pop(str(endpoint), None)
         if look.unproven_boot is not None and look.begins_closed:
@@ -181,7 +181,7 @@ class Servers:
             boots[str(endpoint)] = [look.unproven_boot, ignores_persisted_settings(endpoint, look, self.state)]
         elif known is None:
             return
-        self.note(reign, {FACT_BOOTS: boots or None})
+        self.note(reign, {KEY_BOOTS: boots or None})
 
     def warnings(self) -> list[str]:
         return [
@@ -206,18 +206,18 @@ class Servers:
         looks = [seen.present for seen in self.seen.values()]
         working = [look.upstream for look in looks if look is not None and self.replicates_here(look)]
         found: list[Json] = [[one.host, one.port, one.user, one.tls] for one in working if one is not None]
-        if found and self.state.facts.get(FACT_UPSTREAM) not in found:
-            self.note(reign, {FACT_UPSTREAM: found[0]})
+        if found and self.state.metadata.get(KEY_UPSTREAM) not in found:
+            self.note(reign, {KEY_UPSTREAM: found[0]})
 
     def known_by(self, look: Look) -> dict[str, Json]:
-        """Return `FACT_SERVER_IDS` with the current source added. `look` is a poll of the source."""
-        known = self.state.facts.get(FACT_SERVER_IDS)
+        """Return `KEY_SERVER_IDS` with the current source added. `look` is a poll of the source."""
+        known = self.state.metadata.get(KEY_SERVER_IDS)
         found: Json = [look.identity, str(self.source())]
-        return {FACT_SERVER_IDS: (known if isinstance(known, dict) else {}) | {look.server_id: found}}
+        return {KEY_SERVER_IDS: (known if isinstance(known, dict) else {}) | {look.server_id: found}}
 
     def upstream(self) -> Upstream | None:
         """Return the address and account with which replicas connect to this cluster, if known."""
-        match self.state.facts.get(FACT_UPSTREAM):
+        match self.state.metadata.get(KEY_UPSTREAM):
             case [str(host), int(port), str(user), bool(tls)]:
                 return Upstream(host, port, user, tls=tls)
         looks = [seen.present for seen in self.seen.values()]
@@ -250,7 +250,7 @@ class Servers:
             time.sleep(_GLANCE)
 
     def protected(self) -> list[str]:
-        return listed(self.state, FACT_PROTECTED)
+        return listed(self.state, KEY_PROTECTED)
 
     def protected_with(self, server: Address) -> list[Json]:
         return [*dict.fromkeys([*self.protected(), str(server)])]
@@ -295,10 +295,12 @@ class Servers:
         """Update the cluster metadata and wait for the commit. Also clear the promotion `over` if it is current."""
         deadline = time.monotonic() + WRITTEN
 
-        def different(facts: Mapping[str, Json]) -> dict[str, Json]:
-            ended: dict[str, Json] = {FACT_PROMOTION: None} if over is not None and Promotion.of(facts) == over else {}
-            return {name: value for name, value in (values | ended).items() if facts.get(name) != value}
+        def different(metadata: Mapping[str, Json]) -> dict[str, Json]:
+            ended: dict[str, Json] = (
+                {KEY_PROMOTION: None} if over is not None and Promotion.of(metadata) == over else {}
+            )
+            return {name: value for name, value in (values | ended).items() if metadata.get(name) != value}
 
-        index = self._work.facts.change(reign, different, deadline)
+        index = self._work.metadata.change(reign, different, deadline)
         if index is not None and not reign.wait_committed(index, deadline):
             raise DeadlineError("timed out recording the state of the source: check that the cluster has a quorum")

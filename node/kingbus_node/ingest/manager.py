@@ -31,7 +31,7 @@ from typing import Final
 
 from kingbus_node.cluster.feed import Feed
 from kingbus_node.cluster.leader_term import Reign
-from kingbus_node.cluster.metadata import Facts
+from kingbus_node.cluster.metadata import Metadata
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.config.schema import Config, SourceSettings
 from kingbus_node.ingest.source_probe import SourceProbe
@@ -40,14 +40,14 @@ from kingbus_node.raft.errors import ConsensusClosedError, ConsensusError, Deadl
 from kingbus_node.raft.expected_cluster import went_on
 from kingbus_node.source.checks import Replica
 from kingbus_node.source.commit_monitor import CommitMonitor
-from kingbus_node.source.metadata import FACT_SEMI_SYNC, known_identity
+from kingbus_node.source.metadata import KEY_SEMI_SYNC, known_identity
 from kingbus_node.source.reader import SourceReader, SourceState, SourceStatus
 from kingbus_node.source.settings import Switch, effective, first_endpoint, ignored, is_seeded, is_stopped, seed
 from kingbus_node.source.variables import row_logging_warnings
 from kingbus_node.store.entry import Entry, Json, Kind
 from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.source_variables import stored_variables
-from kingbus_node.store.state import FACT_CLUSTER_UUID, FACT_PROMOTION, FACT_PROTECTED, FACT_SETTINGS, FACT_UNTOLD
+from kingbus_node.store.state import KEY_CLUSTER_UUID, KEY_PROMOTION, KEY_PROTECTED, KEY_SETTINGS, KEY_UNLOGGED
 from kingbus_node.util.backoff import Backoff
 
 logger = logging.getLogger(__name__)
@@ -103,7 +103,7 @@ class LeaderWork:
         self._lend = lend
         self._has_quorum = has_quorum
         self._monitor = CommitMonitor(self._monitored)
-        self.facts = Facts(log)
+        self.metadata = Metadata(log)
         self._config = config
         self._log = log
         self._cluster_id = cluster_id
@@ -225,7 +225,7 @@ class LeaderWork:
                 "the first events from the new source are not committed, so the outcome of the switch is unknown: "
                 "check `kingbus source show` once the cluster has a quorum"
             )
-        if switch.is_made(self._log.state.facts):  # it was committed at the last moment
+        if switch.is_made(self._log.state.metadata):  # it was committed at the last moment
             self.resume()
             return None
         return why
@@ -234,7 +234,7 @@ class LeaderWork:
         """Wait until a new source's first events are committed. Return None, or the reason for giving up."""
         begun = time.monotonic()
         refused: float | None = None
-        while not (switch.is_made(self._log.state.facts) and known_identity(self._log.state)):
+        while not (switch.is_made(self._log.state.metadata) and known_identity(self._log.state)):
             reign.check()
             now, status = time.monotonic(), self.status()
             refused = (refused or now) if status.state is SourceState.REFUSED else None
@@ -255,13 +255,13 @@ class LeaderWork:
         if untold is None:
             return None
 
-        def note(facts: Mapping[str, Json]) -> dict[str, Json]:
-            return {} if facts.get(FACT_UNTOLD) == (untold or None) else {FACT_UNTOLD: untold or None}
+        def note(metadata: Mapping[str, Json]) -> dict[str, Json]:
+            return {} if metadata.get(KEY_UNLOGGED) == (untold or None) else {KEY_UNLOGGED: untold or None}
 
-        if not note(self._log.state.facts):
+        if not note(self._log.state.metadata):
             return 0
         try:
-            return self.facts.change(reign, note, deadline) or 0
+            return self.metadata.change(reign, note, deadline) or 0
         except ConsensusError as error:
             logger.debug("cannot record the source's unlogged GTIDs: %s", error)
             return None
@@ -282,7 +282,7 @@ class LeaderWork:
         """Return the source status, with counters summed over all leader terms."""
         with self._changed:  # so that no reader is counted twice
             reader, past, reads = self._reader, self._past, self._reign is not None
-        endpoint = first_endpoint(self._config, self._log.state.facts)
+        endpoint = first_endpoint(self._config, self._log.state.metadata)
         if reader is None:
             return SourceStatus(SourceState.STOPPED, endpoint, commit_wait_seconds=self._monitor.waiting_seconds)
         now = reader.status()
@@ -301,7 +301,7 @@ class LeaderWork:
 
     def _current_warnings(self, at_login: tuple[str, ...]) -> tuple[str, ...]:
         """Replace the reader's warning about binlog_format, which dates from its login, with current ones."""
-        variables = stored_variables(self._log.state.facts)
+        variables = stored_variables(self._log.state.metadata)
         if variables is None:
             return at_login
         return (*(text for text in at_login if "binlog_format" not in text), *row_logging_warnings(variables))
@@ -312,12 +312,12 @@ class LeaderWork:
         """
         if self._reign is None and self._has_quorum():
             return None
-        facts, now = self._log.state.facts, self.status()
+        metadata, now = self._log.state.metadata, self.status()
         if now.semi_sync:
             self._saw_semi_sync = True
-        if not self._saw_semi_sync and facts.get(FACT_SEMI_SYNC) is not True:
+        if not self._saw_semi_sync and metadata.get(KEY_SEMI_SYNC) is not True:
             return None
-        return effective(self._config, facts).model_copy(update={"endpoints": (now.endpoint,)})
+        return effective(self._config, metadata).model_copy(update={"endpoints": (now.endpoint,)})
 
     # The thread
 
@@ -361,19 +361,19 @@ class LeaderWork:
             switch = self._attempt[1] if self._attempt is not None and self._attempt[0] is reign else None
         self._cancel_open(reign)
         uuid = self._agree(reign)
-        facts = self._log.state.facts if switch is None else {FACT_SETTINGS: dict(switch.settings)}
+        metadata = self._log.state.metadata if switch is None else {KEY_SETTINGS: dict(switch.settings)}
         with self._changed:
-            self._resting = is_stopped(facts) or self._paused is reign
+            self._resting = is_stopped(metadata) or self._paused is reign
             self._obeys = self._resting and not self._restart
             self._changed.notify_all()
         if self._resting:
-            why = "resume it with `kingbus source start`" if is_stopped(facts) else "a source switch is in progress"
+            why = "resume it with `kingbus source start`" if is_stopped(metadata) else "a source switch is in progress"
             logger.info("replication from the source is stopped: %s", why)
             self._wait(reign)
             return self._restart
-        settings = effective(self._config, facts)
+        settings = effective(self._config, metadata)
         identity = Replica(settings.server_id, uuid, port=self._config.serve.listen.port)
-        refresher = VariableRefresher(settings, lambda: self._log.state.facts, partial(self.facts.change, reign))
+        refresher = VariableRefresher(settings, lambda: self._log.state.metadata, partial(self.metadata.change, reign))
         reader = SourceReader(
             settings,
             self._log,
@@ -432,19 +432,19 @@ class LeaderWork:
 
     def _agree(self, reign: Reign) -> str:
         """Propose any missing initial metadata, and return the cluster's server_uuid."""
-        facts = self._log.state.facts
+        metadata = self._log.state.metadata
         if not self._warned:
             self._warned = True
-            for sentence in ignored(self._config, facts):
+            for sentence in ignored(self._config, metadata):
                 logger.warning("%s", sentence)
-        while self._missing(facts):
+        while self._missing(metadata):
             with contextlib.suppress(DeadlineError):  # retry for as long as the term lasts
-                self.facts.change(reign, self._missing, time.monotonic() + 0.5)
+                self.metadata.change(reign, self._missing, time.monotonic() + 0.5)
             self._check(reign)
-            facts = self._log.state.facts
-        return str(facts[FACT_CLUSTER_UUID])
+            metadata = self._log.state.metadata
+        return str(metadata[KEY_CLUSTER_UUID])
 
-    def _missing(self, facts: Mapping[str, Json]) -> dict[str, Json]:
+    def _missing(self, metadata: Mapping[str, Json]) -> dict[str, Json]:
         """Return the initial cluster metadata that the log lacks.
 
         A cluster created from another cluster's log gets its own server_uuid. Both may be running, as after restoring a
@@ -452,13 +452,13 @@ class LeaderWork:
         transactions that the old one acknowledged, so the source is not protected until that is verified again.
         """
         missing: dict[str, Json] = {}
-        known, cluster = facts.get(FACT_CLUSTER_UUID), self._cluster_id()
+        known, cluster = metadata.get(KEY_CLUSTER_UUID), self._cluster_id()
         own = str(uuid.uuid5(uuid.NAMESPACE_OID, cluster)) if went_on(cluster) else None
         if not isinstance(known, str) or known != (own or known):
-            missing[FACT_CLUSTER_UUID] = own or str(uuid.uuid4())
-            missing |= {fact: None for fact in (FACT_PROTECTED, FACT_PROMOTION) if fact in facts}
-        if not is_seeded(facts):
-            missing[FACT_SETTINGS] = seed(self._config)
+            missing[KEY_CLUSTER_UUID] = own or str(uuid.uuid4())
+            missing |= {key: None for key in (KEY_PROTECTED, KEY_PROMOTION) if key in metadata}
+        if not is_seeded(metadata):
+            missing[KEY_SETTINGS] = seed(self._config)
         return missing
 
     def _await(self, reign: Reign, index: int) -> None:

@@ -14,7 +14,7 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.config.schema import SourceSettings
-from kingbus_node.source.checks import Replica, SourceFacts, dump_beside, introduce, with_oldest
+from kingbus_node.source.checks import Replica, SourceInfo, dump_beside, introduce, with_oldest
 from kingbus_node.source.connection import QueryError, SourceConnection
 from kingbus_node.source.errors import Disconnected, Refused, SourceError
 from kingbus_node.source.gtid_gaps import lacking, position_in, purged_at, purged_behind
@@ -43,7 +43,7 @@ class Survey:
     """The result of checking a candidate source."""
 
     endpoint: Address
-    facts: SourceFacts
+    info: SourceInfo
     lacking: str  # GTIDs that the log has and the server lacks
     purged: str  # GTIDs that the server has purged and the log lacks; '' if there are none or it is unknown
     position: str = ""  # the server's position in the log, for MariaDB
@@ -66,25 +66,25 @@ def survey(
     failures: list[str] = []
     for endpoint in settings.endpoints:
         try:
-            facts, without_gtid = _ask(endpoint, settings, replica, flavor, place)
+            info, without_gtid = _ask(endpoint, settings, replica, flavor, place)
         except Disconnected as error:
             failures.append(f"{endpoint}: {error}")
             continue
         if held is None:
-            return Survey(endpoint, facts, "", "")
-        purged = _purged(held, facts, untold or GtidSet())
-        lacks = lacking(held, facts, deleted=deleted)
-        return Survey(endpoint, facts, lacks, purged, position_in(held, facts), without_gtid)
+            return Survey(endpoint, info, "", "")
+        purged = _purged(held, info, untold or GtidSet())
+        lacks = lacking(held, info, deleted=deleted)
+        return Survey(endpoint, info, lacks, purged, position_in(held, info), without_gtid)
     raise Disconnected(failures[0] if len(failures) == 1 else "no endpoint is reachable: " + "; ".join(failures))
 
 
 def _ask(
     endpoint: Address, settings: SourceSettings, replica: Replica, flavor: Flavor | None, place: LogEnd | None
-) -> tuple[SourceFacts, str]:
+) -> tuple[SourceInfo, str]:
     with contextlib.closing(SourceConnection.open(endpoint, settings, Wakeup())) as connection:
-        facts = with_oldest(connection, introduce(connection, settings, replica, _HEARTBEAT, flavor))
-        same = place is not None and facts.flavor is Flavor.MYSQL and facts.identity == place.identity
-        return facts, _without_gtid(connection, place) if place is not None and same else ""
+        info = with_oldest(connection, introduce(connection, settings, replica, _HEARTBEAT, flavor))
+        same = place is not None and info.flavor is Flavor.MYSQL and info.identity == place.identity
+        return info, _without_gtid(connection, place) if place is not None and same else ""
 
 
 def _without_gtid(connection: SourceConnection, place: LogEnd) -> str:
@@ -103,20 +103,20 @@ def _without_gtid(connection: SourceConnection, place: LogEnd) -> str:
 
 
 def reused(log: ReadableLog, settings: SourceSettings, replica: Replica, found: Survey) -> str:
-    if found.facts.flavor is not Flavor.MYSQL:
+    if found.info.flavor is not Flavor.MYSQL:
         return ""
-    wakeups, flavor = (Wakeup(), Wakeup()), found.facts.flavor
+    wakeups, flavor = (Wakeup(), Wakeup()), found.info.flavor
     open_dump = partial(dump_beside, found.endpoint, settings, replica, _HEARTBEAT, flavor, wakeups)
     try:
-        return find_reused_gtid(log, found.facts, replica.server_id, open_dump)
+        return find_reused_gtid(log, found.info, replica.server_id, open_dump)
     except (SourceError, BinlogError, StoreError) as error:
         logger.info("cannot check whether %s has reused GTIDs: %s", found.endpoint, error)
         return ""
 
 
-def _purged(held: ExecutedSet, facts: SourceFacts, untold: GtidSet) -> str:
-    if isinstance(held, GtidSet) and isinstance(facts.purged, GtidSet):
-        return str(facts.purged - held - untold)
-    if isinstance(held, MariadbState) and isinstance(facts.purged, MariadbState):
-        return purged_behind(held, purged_at(held, facts))
+def _purged(held: ExecutedSet, info: SourceInfo, untold: GtidSet) -> str:
+    if isinstance(held, GtidSet) and isinstance(info.purged, GtidSet):
+        return str(info.purged - held - untold)
+    if isinstance(held, MariadbState) and isinstance(info.purged, MariadbState):
+        return purged_behind(held, purged_at(held, info))
     return ""

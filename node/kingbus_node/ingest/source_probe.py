@@ -35,7 +35,7 @@ from kingbus_node.source.reader import SourceReader, SourceState, SourceStatus
 from kingbus_node.source.settings import accepted_missing
 from kingbus_node.store.entry import Json
 from kingbus_node.store.readable import ReadableLog
-from kingbus_node.store.state import FACT_SOURCE, FACT_UNTOLD, LogState
+from kingbus_node.store.state import KEY_SOURCE, KEY_UNLOGGED, LogState
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 
@@ -214,7 +214,7 @@ def _forgotten(state: LogState, connection: SourceConnection) -> Json:
     """Return ``untold`` with newly missing domains added. None is removed: a replica that may omit a domain once may
     also omit it after a source switch. `still_untold` is the exception.
     """
-    known, fact = state.facts.get(FACT_UNTOLD), state.facts.get(FACT_SOURCE)
+    known, source = state.metadata.get(KEY_UNLOGGED), state.metadata.get(KEY_SOURCE)
     forgotten = dict(known) if isinstance(known, dict) else {}
     theirs = MariadbState.parse(connection.query("SELECT @@GLOBAL.gtid_binlog_state")[0][0] or "")
     ours = state.executed.position() if isinstance(state.executed, MariadbState) else {}
@@ -226,9 +226,9 @@ def _forgotten(state: LogState, connection: SourceConnection) -> Json:
         files = connection.query("SHOW BINARY LOGS")
         oldest = gtid_position(connection, str(files[0][0]), FIRST_POSITION) if files else None
         since = () if oldest is None else (gtid for gtid in oldest.position().values() if gtid.domain not in lost)
-        file = fact.get("since_file") if isinstance(fact, dict) else None
+        file = source.get("since_file") if isinstance(source, dict) else None
         place = ",".join(map(str, since))
-        given_up = MariadbState.parse(accepted_missing(state.facts))
+        given_up = MariadbState.parse(accepted_missing(state.metadata))
         forgotten |= {str(gtid.domain): [str(gtid), place, file, given_up.has(gtid)] for gtid in new}
     return forgotten
 

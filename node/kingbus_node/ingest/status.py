@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
-from kingbus_node.source.metadata import FACT_SEMI_SYNC
+from kingbus_node.source.metadata import KEY_SEMI_SYNC
 from kingbus_node.source.reader import SourceState, SourceStatus
 from kingbus_node.source.settings import is_stopped, wants_semi_sync
 from kingbus_node.source.variables import row_logging_warnings
@@ -69,7 +69,7 @@ class SourceDetails:
 
 def source_view(now: SourceStatus, state: LogState, *, leads: bool) -> Source:
     """Return the state of replication and the committed position. A non-leader omits values from its past terms."""
-    wanted = state.facts.get(FACT_SEMI_SYNC) is True and wants_semi_sync(state.facts)
+    wanted = state.metadata.get(KEY_SEMI_SYNC) is True and wants_semi_sync(state.metadata)
     connected = now.state is SourceState.CONNECTED
     return Source(
         endpoint=str(now.endpoint),
@@ -84,7 +84,7 @@ def source_view(now: SourceStatus, state: LogState, *, leads: bool) -> Source:
         waits=now.source_waits if now.semi_sync else not (wanted and connected),
         clock_ahead=None if now.clock is None or not leads else round(time.time() - now.clock, 3),
         commit_wait_seconds=now.commit_wait_seconds,
-        warnings=row_logging_warnings(stored_variables(state.facts)),
+        warnings=row_logging_warnings(stored_variables(state.metadata)),
     )
 
 
@@ -93,7 +93,7 @@ def _source_state(now: SourceStatus, state: LogState, *, leads: bool) -> StateNa
     told: StateName = now.state.value
     if leads and told != "stopped":
         return told
-    return "stopped" if is_stopped(state.facts) else "connecting"
+    return "stopped" if is_stopped(state.metadata) else "connecting"
 
 
 def settings_view(shown: Mapping[str, Json]) -> SourceSettings:

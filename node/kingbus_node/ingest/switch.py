@@ -38,7 +38,7 @@ from kingbus_node.source.metadata import known_identity, never_logged
 from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import UnknownLogError
 from kingbus_node.store.readable import ReadableLog
-from kingbus_node.store.state import FACT_CLUSTER_UUID, FACT_OPENED, FACT_SETTINGS, LogState
+from kingbus_node.store.state import KEY_CLUSTER_UUID, KEY_SETTINGS, KEY_WRITABLE, LogState
 from kingbus_node.util.errors import Declined
 
 logger = logging.getLogger(__name__)
@@ -125,12 +125,12 @@ class Switching:
         endpoints follows a configuration that no longer names the current source. And after a bootstrap from the
         archive, no server is read or routed to until an administrator has said which one is the source.
         """
-        configured, facts = self._config.source, self._log.state.facts
-        if configured.failover.mode == "off" or (facts.get(FACT_OPENED) is False and settings.is_stopped(facts)):
+        configured, metadata = self._config.source, self._log.state.metadata
+        if configured.failover.mode == "off" or (metadata.get(KEY_WRITABLE) is False and settings.is_stopped(metadata)):
             return
-        current = settings.first_endpoint(self._config, facts)
-        switched = settings.switched(self._config, facts, changes)
-        wanted = settings.effective(self._config, {FACT_SETTINGS: switched}).endpoints
+        current = settings.first_endpoint(self._config, metadata)
+        switched = settings.switched(self._config, metadata, changes)
+        wanted = settings.effective(self._config, {KEY_SETTINGS: switched}).endpoints
         if wanted != (current,) and (current in configured.servers or wanted != configured.endpoints):
             raise Declined(
                 HTTPStatus.CONFLICT,
@@ -161,11 +161,11 @@ class Switching:
         """Check the new source and start reading from it. Call this inside `left`."""
         found = self._checked(changes, force=force, accept_purged=accept_purged, begin_anew=begin_anew)
         state = self._log.state
-        wanted = settings.switched(self._config, state.facts, changes, found.lacking)
+        wanted = settings.switched(self._config, state.metadata, changes, found.lacking)
         if begin_anew:
             wanted.pop(settings.GIVEN_UP, None)
         elif found.lacking and isinstance(state.executed, MariadbState):
-            wanted[settings.GIVEN_UP] = [*settings.given_up(state.facts), [found.lacking, state.executed.to_json()]]
+            wanted[settings.GIVEN_UP] = [*settings.given_up(state.metadata), [found.lacking, state.executed.to_json()]]
         switch = settings.Switch(wanted, found.endpoint, accept_purged, begin_anew, force)
         why = self._work.take(switch, reign, PATIENCE)
         if why is not None:
@@ -174,9 +174,9 @@ class Switching:
     def _checked(self, changes: Mapping[str, Json], *, force: bool, accept_purged: bool, begin_anew: bool) -> Survey:
         """Check the new source, or raise `Declined`. The result lists missing GTIDs only with `force`."""
         state = self._log.state
-        fact = settings.switched(self._config, state.facts, changes)
-        wanted = settings.effective(self._config, {FACT_SETTINGS: fact})
-        uuid = state.facts.get(FACT_CLUSTER_UUID)
+        stored = settings.switched(self._config, state.metadata, changes)
+        wanted = settings.effective(self._config, {KEY_SETTINGS: stored})
+        uuid = state.metadata.get(KEY_CLUSTER_UUID)
         replica = Replica(wanted.server_id, str(uuid or ""), port=self._config.serve.listen.port)
         deleted, untold = forgotten(self._log), never_logged(state)
         begun = moved = time.monotonic()
@@ -232,10 +232,10 @@ class Switching:
         """Refuse a MariaDB server that seems to replicate from this node. MariaDB does not reveal its source to this
         account, and a matching server_id is no proof, because any client can choose one.
         """
-        if found.facts.flavor is Flavor.MYSQL or not found.facts.replicates:  # source/checks.py checks MySQL
+        if found.info.flavor is Flavor.MYSQL or not found.info.replicates:  # source/checks.py checks MySQL
             return
         for reader in self._replicas():
-            if reader.server_id == found.facts.server_id:
+            if reader.server_id == found.info.server_id:
                 raise Declined(
                     HTTPStatus.CONFLICT,
                     f"{found.endpoint} {OWN_REPLICA}. If {reader.user} from {reader.host} is a different replica "

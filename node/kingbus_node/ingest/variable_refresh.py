@@ -19,7 +19,7 @@ from kingbus_node.source.reader import SourceState, SourceStatus
 from kingbus_node.source.variables import Listing, is_withheld, list_globals, read_variables, utc_offset
 from kingbus_node.store.entry import Json
 from kingbus_node.store.source_variables import SourceVariables, stored_variables
-from kingbus_node.store.state import FACT_SOURCE, FACT_VARIABLES
+from kingbus_node.store.state import KEY_SOURCE, KEY_VARIABLES
 from kingbus_node.util.wakeup import Wakeup
 from kingbus_node.wire.errors import ErrorCode
 
@@ -55,12 +55,12 @@ class VariableRefresher:
     def __init__(
         self,
         settings: SourceSettings,
-        facts: Callable[[], Mapping[str, Json]],
+        metadata: Callable[[], Mapping[str, Json]],
         propose: Callable[[Change, float], object],
     ) -> None:
-        """`facts` returns the committed metadata. `propose` is `Facts.change` for the current term."""
+        """`metadata` returns the committed metadata. `propose` is `Metadata.change` for the current term."""
         self._settings = settings
-        self._facts = facts
+        self._metadata = metadata
         self._propose = propose
         self._due = threading.Event()
         self._stopping = False
@@ -128,12 +128,12 @@ class VariableRefresher:
             self._line.hang_up()
 
     def _store(self, identity: str, variables: SourceVariables) -> None:
-        def change(facts: Mapping[str, Json]) -> dict[str, Json]:
-            source = facts.get(FACT_SOURCE)
+        def change(metadata: Mapping[str, Json]) -> dict[str, Json]:
+            source = metadata.get(KEY_SOURCE)
             is_current = isinstance(source, dict) and source.get("identity") == identity
-            if self._stopping or not is_current or stored_variables(facts) == variables:
+            if self._stopping or not is_current or stored_variables(metadata) == variables:
                 return {}
-            return {FACT_VARIABLES: variables.to_fact(identity)}
+            return {KEY_VARIABLES: variables.to_metadata(identity)}
 
-        if change(self._facts()):
+        if change(self._metadata()):
             self._propose(change, time.monotonic() + _TIMEOUT)

@@ -2,7 +2,7 @@
 
 1. The newest binlog file is downloaded into a staging directory, without any incomplete last transaction. Older files
    are read from the bucket as usual. Until step 2 ends the node counts as empty, also after a crash.
-2. A new term appends the metadata that may be out of date (`_facts`), and this node as the only member. One durable
+2. A new term appends the metadata that may be out of date (`_new_metadata`), and this node as the only member. One durable
    write then installs the staged log together with the cluster id.
 3. An archive that grows has a live cluster. The node remembers that, because an idle cluster looks like a lost one.
 4. If several nodes get the command, the object store picks one: each first tries to create the same claim object. The
@@ -41,12 +41,12 @@ from kingbus_node.store.entry import Entry, Flag, Json, Kind, Meta, parse, prepa
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.log import Log
 from kingbus_node.store.state import (
-    FACT_ARCHIVE,
-    FACT_CLUSTER_UUID,
-    FACT_OPENED,
-    FACT_PROMOTION,
-    FACT_PROTECTED,
-    FACT_SETTINGS,
+    KEY_ARCHIVE,
+    KEY_CLUSTER_UUID,
+    KEY_PROMOTION,
+    KEY_PROTECTED,
+    KEY_SETTINGS,
+    KEY_WRITABLE,
     LogState,
 )
 from kingbus_node.store.transfer import stage
@@ -133,7 +133,7 @@ class Bootstrap:
         with closing(Log.open(self._folder, segment_bytes=config.storage.segment_bytes)) as log:
             end = _fill(log, parcels, newest.last, report)
             own = (
-                Entry(Kind.STATE, meta=Meta(json=_facts(config, end, cluster_id, parcels))),
+                Entry(Kind.STATE, meta=Meta(json=_new_metadata(config, end, cluster_id, parcels))),
                 Entry(Kind.CONFIGURATION, meta=Meta(members=Configuration((only,), order.voters).encode())),
             )
             log.append(prepare(entry).at(index, end.term + 1) for index, entry in enumerate(own, end.index + 1))
@@ -210,7 +210,7 @@ def _fill(log: Log, parcels: Parcels, last: int, report: Callable[[int], None]) 
     return log.tail_state
 
 
-def _facts(config: Config, end: LogState, cluster: str, parcels: Parcels) -> dict[str, Json]:
+def _new_metadata(config: Config, end: LogState, cluster: str, parcels: Parcels) -> dict[str, Json]:
     """Return the metadata that replaces the old cluster's.
 
     The old cluster acknowledged commits that this log lacks, so no server is protected. It may also have changed its
@@ -218,16 +218,16 @@ def _facts(config: Config, end: LogState, cluster: str, parcels: Parcels) -> dic
     make it writable. If that is possible, replication stays stopped until an administrator names the source.
     """
     parts: list[Json] = [[*part] for part in parcels.parts if part.first <= end.index]
-    facts: dict[str, Json] = {
-        FACT_ARCHIVE: {"cluster": cluster, "parts": [*parts, [secrets.token_hex(8), end.index + 1]]},
-        FACT_CLUSTER_UUID: str(uuid.uuid4()),
-        FACT_PROTECTED: None,
-        FACT_PROMOTION: None,
+    metadata: dict[str, Json] = {
+        KEY_ARCHIVE: {"cluster": cluster, "parts": [*parts, [secrets.token_hex(8), end.index + 1]]},
+        KEY_CLUSTER_UUID: str(uuid.uuid4()),
+        KEY_PROTECTED: None,
+        KEY_PROMOTION: None,
     }
-    promotes = config.source.failover.mode != "off" or FACT_OPENED in end.facts
-    if promotes or settings.first_endpoint(config, end.facts) not in config.source.endpoints:
-        facts |= {FACT_SETTINGS: settings.stopped(config, end.facts, True), FACT_OPENED: False}
-    return facts
+    promotes = config.source.failover.mode != "off" or KEY_WRITABLE in end.metadata
+    if promotes or settings.first_endpoint(config, end.metadata) not in config.source.endpoints:
+        metadata |= {KEY_SETTINGS: settings.stopped(config, end.metadata, True), KEY_WRITABLE: False}
+    return metadata
 
 
 def _moment(parcels: Parcels, end: LogState) -> float:
@@ -243,13 +243,13 @@ def _warnings(config: Config, state: LogState, moment: float) -> list[str]:
     when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(moment))
     reaches = (
         f"the archive ends at {when}, {max(0.0, time.time() - moment):.0f} s ago. Later transactions must come "
-        f"from {settings.first_endpoint(config, state.facts)}; if that server is lost too, they may be lost even if "
+        f"from {settings.first_endpoint(config, state.metadata)}; if that server is lost too, they may be lost even if "
         "they were acknowledged"
     )
     told = [reaches]
-    if settings.is_stopped(state.facts):
+    if settings.is_stopped(state.metadata):
         told.append(
-            f"replication is stopped. The last known source is {settings.first_endpoint(config, state.facts)}: if it "
+            f"replication is stopped. The last known source is {settings.first_endpoint(config, state.metadata)}: if it "
             "still is the source, run `kingbus source start`. If another was promoted, run `kingbus source switch`"
         )
     return told

@@ -13,7 +13,7 @@ from kingbus_node.serve.dump.mysql_start import writers
 from kingbus_node.source.metadata import never_logged
 from kingbus_node.source.settings import accepted_missing, given_up
 from kingbus_node.store.entry import Json
-from kingbus_node.store.state import FACT_SOURCE
+from kingbus_node.store.state import KEY_SOURCE
 
 if TYPE_CHECKING:
     from kingbus_node.restore.server import Restore
@@ -118,13 +118,13 @@ _GIVEN_UP: Final = """
 def statements(found: Restore, host: str, port: int, user: str, password: str) -> str:
     """Return the script for the command-line client. Call this before `found` starts serving. Raises StoreError."""
     state = found.state
-    end, source = state.executed, state.facts.get(FACT_SOURCE)
+    end, source = state.executed, state.metadata.get(KEY_SOURCE)
     ids = {str(source.get("server_id"))} if isinstance(source, dict) else set()
     both = {"host": host, "port": port, "user": user, "password": password, "same_id": _SAME_ID, "newer": _NEWER}
     both |= {"events": _EVENTS, "runs_events": _RUNS_EVENTS}
     if not isinstance(end, MariadbState):
         uuids, untold = ",".join(sorted(writers(state))), never_logged(state)
-        lacking = GtidSet.parse(accepted_missing(state.facts))  # the log has them, and the source never had
+        lacking = GtidSet.parse(accepted_missing(state.metadata))  # the log has them, and the source never had
         sets = {"end": end, "untold": untold, "purged": state.purged or "", "given_up": lacking}
         both["too_old"] = _PURGED if found.cold is None else _COLD.format(name=found.cold.name.replace("'", "''"))
         return _MYSQL.format(**both, **sets, ids=",".join(ids), uuids=uuids)
@@ -136,7 +136,7 @@ def statements(found: Restore, host: str, port: int, user: str, password: str) -
         named = (one for one in before.position().values() if one.domain not in unnamed)
         deleted += _DELETED.format(last=last, beyond=_beyond(before), at=_at(named))
     deleted += "".join(_UNNAMED.format(domain=domain, beyond=_beyond(then)) for domain, then in found.domains())
-    deleted += "".join(_not_given_up(state.facts))
+    deleted += "".join(_not_given_up(state.metadata))
     at = _at(end.position().values())
     return _MARIADB.format(**both, ids=",".join(sorted(ids)), beyond=_beyond(end), at=at, deleted=deleted)
 
@@ -145,8 +145,8 @@ def _at(position: Iterable[MariadbGtid]) -> str:
     return " AND ".join(f"FIND_IN_SET('{gtid}', @@gtid_slave_pos)" for gtid in position) or "TRUE"
 
 
-def _not_given_up(facts: Mapping[str, Json]) -> Iterator[str]:
-    for switch in given_up(facts):
+def _not_given_up(metadata: Mapping[str, Json]) -> Iterator[str]:
+    for switch in given_up(metadata):
         assert isinstance(switch, list)
         lacking, then = (MariadbState.parse(str(text)) for text in switch)
         for last in lacking.position().values():

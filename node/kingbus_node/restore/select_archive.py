@@ -13,7 +13,7 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.restore.target import RestoreError
-from kingbus_node.store.state import FACT_ARCHIVE, LogState
+from kingbus_node.store.state import KEY_ARCHIVE, LogState
 
 
 class _Found(NamedTuple):
@@ -77,8 +77,8 @@ def _look(parcels: Parcels) -> _Found | None:
         if (last := parcels.entries(newest.first)) is not None:
             end, _ = folded(*last)
     end = end or LogState.from_json(newest.snapshot)
-    fact = end.facts.get(FACT_ARCHIVE)
-    parts = Part.all_of(fact.get("parts")) if isinstance(fact, dict) else []
+    value = end.metadata.get(KEY_ARCHIVE)
+    parts = Part.all_of(value.get("parts")) if isinstance(value, dict) else []
     if not parts or parts[-1].name != name:
         parts = [Part(name, parcels.first_behind(1) or 1)]
     return _Found(parts, newest, end)

@@ -28,7 +28,7 @@ from kingbus_node.config.schema import ServeSettings
 from kingbus_node.restore.script import statements
 from kingbus_node.restore.target import End, Finder, RestoreError, Until
 from kingbus_node.serve.connections import ReplicaReport
-from kingbus_node.serve.dump.mysql_start import FACT_WRITERS, writers
+from kingbus_node.serve.dump.mysql_start import KEY_WRITERS, writers
 from kingbus_node.serve.settings import ServeOptions
 from kingbus_node.serve.supervisor import Supervisor
 from kingbus_node.serve.users import replication_user
@@ -192,7 +192,7 @@ class Restore:
         try:
             if rest is not None:
                 _append(log, rest)
-            _append(log, Entry(Kind.STATE, meta=Meta(json={FACT_WRITERS: [*sorted(writers(state))]})))
+            _append(log, Entry(Kind.STATE, meta=Meta(json={KEY_WRITERS: [*sorted(writers(state))]})))
             self._begin(log)
         except BaseException:
             log.close()

@@ -28,7 +28,7 @@ from kingbus_node.binlog.scan import Events, event_of
 from kingbus_node.binlog.transactions import TransactionTracker
 from kingbus_node.store.entry import OFFSET_MASK, Entry, Flag, Kind, Meta, decode
 from kingbus_node.store.errors import StoreError
-from kingbus_node.store.state import FACT_ACCEPTED_PURGED, FACT_ANEW, FACT_SOURCE, LogState
+from kingbus_node.store.state import KEY_ACCEPTED_PURGED, KEY_RESET, KEY_SOURCE, LogState
 from kingbus_node.util.crc import crc32
 
 _WRONG: Final = 60_000_000
@@ -291,9 +291,9 @@ class Finder:
                 entry, header = decode(data, at)
                 at += header.size
                 broken = break_in(entry.meta) if entry.index >= index else None
-                if broken == FACT_ACCEPTED_PURGED:
+                if broken == KEY_ACCEPTED_PURGED:
                     yield "a source switch skipped transactions that the new source had purged"
-                elif broken == FACT_ANEW or (entry.index >= index and given_up_in(entry.meta)):
+                elif broken == KEY_RESET or (entry.index >= index and given_up_in(entry.meta)):
                     yield _Begun(entry, 0, 0, entry.index, False, "", *self._moment_of(about, entry, 0))
                 elif entry.kind is Kind.DATA and entry.index >= index:
                     opened = entry if entry.flags & Flag.FIRST else opened
@@ -358,8 +358,8 @@ class Finder:
 
 def _source_of(about: About) -> object:
     """Identify the source at the start of an object, by the first binlog file that was read from it."""
-    fact = LogState.from_json(about.snapshot).facts.get(FACT_SOURCE)
-    return fact.get("since_file") if isinstance(fact, dict) else 1
+    value = LogState.from_json(about.snapshot).metadata.get(KEY_SOURCE)
+    return value.get("since_file") if isinstance(value, dict) else 1
 
 
 def _begins(about: About) -> int:

@@ -19,7 +19,7 @@ from kingbus_node.serve.channel import Channel, DisconnectedError, PeerTimeoutEr
 from kingbus_node.serve.keys import RsaPair
 from kingbus_node.serve.login_throttle import Attempts, Complaints
 from kingbus_node.serve.memory import Memory, Share
-from kingbus_node.serve.session_state import SessionFacts
+from kingbus_node.serve.session_state import ConnectionInfo
 from kingbus_node.serve.sql.executor import Answer, SqlSession
 from kingbus_node.serve.sql.lexer import Dialect
 from kingbus_node.serve.sql.privileges import Privilege, check
@@ -103,9 +103,9 @@ class Shared:
     require_tls: bool
     neighbours: Neighbours
     unready: Callable[[], str | None]
-    dump: Callable[[DumpRequest, SessionFacts, Channel], None]
+    dump: Callable[[DumpRequest, ConnectionInfo, Channel], None]
     timeouts: Timeouts
-    on_login: Callable[[SessionFacts, str | None], None]
+    on_login: Callable[[ConnectionInfo, str | None], None]
     pass_through: Callable[[SqlSession, Channel], PassThrough] | None = None
     attempts: Attempts = field(default_factory=Attempts)
     complaints: Complaints = field(default_factory=Complaints)
@@ -120,11 +120,11 @@ class Session:
     """A client connection. `run` is for its own thread; `process`, `interrupt` and `abort` are thread-safe."""
 
     def __init__(self, sock: socket.socket, peer: tuple[str, int], connection_id: int, server: Shared) -> None:
-        self.facts = SessionFacts(connection_id, host=peer[0], port=peer[1])
+        self.info = ConnectionInfo(connection_id, host=peer[0], port=peer[1])
         self._server = server
         self._share = Share(server.memory)
         self._channel = Channel(sock, timeout=server.timeouts.connect, hold=self._share.hold)
-        self._sql = SqlSession(self.facts, server.view, server.neighbours)
+        self._sql = SqlSession(self.info, server.view, server.neighbours)
         self._agreed = Capability(0)
         self._charset = _MYSQL_CHARSET
         self._command = "Connect"
@@ -139,19 +139,19 @@ class Session:
     def process(self) -> Process:
         """Return this connection's row for SHOW PROCESSLIST."""
         return Process(
-            self.facts.connection_id,
-            self.facts.user or "unauthenticated user",
-            f"{self.facts.host}:{self.facts.port}",
+            self.info.connection_id,
+            self.info.user or "unauthenticated user",
+            f"{self.info.host}:{self.info.port}",
             self._sql.database,
             self._command,
             int(time.monotonic() - self._since),
-            _DUMP_STATE[self._server.view.mariadb] if self.facts.dumping else "",
+            _DUMP_STATE[self._server.view.mariadb] if self.info.dumping else "",
             self._info,
         )
 
     def interrupt(self) -> None:
         """Interrupt the running statement, if any, for KILL QUERY. For dumps, see `registry`."""
-        self.facts.interrupted = True
+        self.info.interrupted = True
 
     def abort(self) -> None:
         """Abort the connection, so that `run` returns soon."""
@@ -168,19 +168,19 @@ class Session:
         except _QuitError:
             pass
         except DisconnectedError as gone:
-            logger.debug("connection %d from %s ended: %s", self.facts.connection_id, self._peer, gone)
+            logger.debug("connection %d from %s ended: %s", self.info.connection_id, self._peer, gone)
         except PeerTimeoutError as stalled:
             self._complain(logging.INFO, "connection %d from %s: %s", stalled)
             told = self._tell(self._timeout_error())
         except MySQLError as problem:
-            level = logging.INFO if isinstance(problem, MalformedError) or not self.facts.dumping else logging.WARNING
+            level = logging.INFO if isinstance(problem, MalformedError) or not self.info.dumping else logging.WARNING
             if problem.code == ErrorCode.ACCESS_DENIED:
                 level = logging.DEBUG  # `_failed` has already logged or rate-limited it
             self._complain(level, "connection %d from %s refused: %s", problem)
             told = self._tell(problem)
         except Exception:
             # A bug in the node. Log it, but do not let it affect the other connections of the process.
-            logger.exception("connection %d from %s failed", self.facts.connection_id, self._peer)
+            logger.exception("connection %d from %s failed", self.info.connection_id, self._peer)
             told = self._tell(error(ErrorCode.UNKNOWN_ERROR, "Internal error: see the log of the node"))
         finally:
             if told:
@@ -191,16 +191,16 @@ class Session:
             self._leave_source()
 
     def _complain(self, level: int, text: str, problem: Exception) -> None:
-        values = self.facts.connection_id, self._peer, problem
-        if self.facts.user or level == logging.DEBUG:
+        values = self.info.connection_id, self._peer, problem
+        if self.info.user or level == logging.DEBUG:
             logger.log(level, text, *values)
         else:
-            self._server.complaints.tell(self.facts.host, level, text, *values)
+            self._server.complaints.tell(self.info.host, level, text, *values)
 
     @property
     def _peer(self) -> str:
-        user = f"{self.facts.user}@" if self.facts.user else ""
-        return f"{user}{self.facts.host}:{self.facts.port}"
+        user = f"{self.info.user}@" if self.info.user else ""
+        return f"{user}{self.info.host}:{self.info.port}"
 
     def _timeout_error(self) -> MySQLError:
         if self._command == "Sleep":
@@ -239,7 +239,7 @@ class Session:
         plugin = Plugin.NATIVE if view.mariadb else Plugin.CACHING_SHA2
         self._scramble = _new_scramble()
         greeting = ServerGreeting(
-            view.version, self.facts.connection_id, self._scramble, offered, plugin, view.mariadb, self._charset
+            view.version, self.info.connection_id, self._scramble, offered, plugin, view.mariadb, self._charset
         )
         self._channel.send_packet(greeting.encode())
         response = self._receive_response(offered)
@@ -247,8 +247,8 @@ class Session:
             if context is None:
                 raise bad_handshake()
             self._channel.start_tls(context)
-            self.facts.tls = self._channel.tls_version
-            self.facts.tls_cipher = self._channel.tls_cipher
+            self.info.tls = self._channel.tls_version
+            self.info.tls_cipher = self._channel.tls_cipher
             response = self._receive_response(offered & ~Capability.SSL)
             if isinstance(response, TlsRequest):
                 raise bad_handshake()
@@ -256,23 +256,23 @@ class Session:
         self._agreed = response.capabilities & offered
         self._charset = (response.charset & 0xFF) or self._charset
         self._note_client(response.attributes)
-        if self._server.require_tls and not self.facts.tls:
+        if self._server.require_tls and not self.info.tls:
             raise error(
                 ErrorCode.SECURE_TRANSPORT_REQUIRED,
                 "Connections using insecure transport are prohibited while --require_secure_transport=ON.",
             )
         compression = self._agreed_compression(response)
-        self.facts.compression = "" if compression is None else str(compression.algorithm)
-        self.facts.compression_level = 0 if compression is None else compression.level
+        self.info.compression = "" if compression is None else str(compression.algorithm)
+        self.info.compression_level = 0 if compression is None else compression.level
         account = self._server.users.find(response.user)
         login = self._login(account or self._decoy(response.user), plugin)
         self._authenticate(login, login.begin(response.plugin, response.auth_data), response.user, account)
         self._channel.set_deadline(None)
         if response.database is not None:
             self._sql.use(response.database)
-        self._server.on_login(self.facts, self._sql.database)
+        self._server.on_login(self.info, self._sql.database)
         self._join_source(account)
-        proof = login.vouch(context.fingerprint) if view.mariadb and self.facts.tls and context is not None else b""
+        proof = login.vouch(context.fingerprint) if view.mariadb and self.info.tls and context is not None else b""
         self._channel.send_packet(ok_packet(status=self._status, info=proof))
         if compression is not None:
             self._channel.start_compression(compression)
@@ -294,7 +294,7 @@ class Session:
             pass_through.close()
 
     def _note_client(self, attributes: dict[str, str]) -> None:
-        self.facts.client_version = attributes.get("_client_version", "")[: limits.KEPT_TEXT]
+        self.info.client_version = attributes.get("_client_version", "")[: limits.KEPT_TEXT]
 
     def _agreed_compression(self, response: HandshakeResponse) -> Compression | None:
         """Choose the compression that both sides support, or None. Like MySQL, prefer zlib to zstd."""
@@ -325,7 +325,7 @@ class Session:
             account,
             scramble=self._scramble,
             greeting_plugin=greeting_plugin,
-            secure=bool(self.facts.tls),
+            secure=bool(self.info.tls),
             public_key=self._server.rsa.public_pem,
             decrypt=self._server.rsa.decrypt,
         )
@@ -339,7 +339,7 @@ class Session:
         try:
             while True:
                 if login.doubted and waited is None:
-                    waited = self._server.attempts.delay(self.facts.host)
+                    waited = self._server.attempts.delay(self.info.host)
                     self._channel.pause(waited)  # this response also reveals a wrong password: see below
                 self._channel.send_packets(step.packets)
                 if step.outcome is not Outcome.CONTINUE:
@@ -348,21 +348,21 @@ class Session:
         except (DisconnectedError, PeerTimeoutError, MalformedError):
             if login.doubted:  # the client can already tell that the password was wrong, so count the failure
                 why = "; ".join(filter(None, ("the client did not finish the login", hint)))
-                self._failed(access_denied(named, self.facts.host, using_password=True), why)
+                self._failed(access_denied(named, self.info.host, using_password=True), why)
             raise
-        unencrypted = account is not None and account.require_tls and not self.facts.tls
+        unencrypted = account is not None and account.require_tls and not self.info.tls
         if step.outcome is Outcome.ACCEPTED and account is not None and not unencrypted:
-            self.facts.user = user
-            self.facts.privileges = account.privileges
-            self.facts.require_tls = account.require_tls
-            self._server.attempts.succeeded(self.facts.host)
+            self.info.user = user
+            self.info.privileges = account.privileges
+            self.info.require_tls = account.require_tls
+            self._server.attempts.succeeded(self.info.host)
             return
         if step.outcome is Outcome.UNSUPPORTED:
             raise error(
                 ErrorCode.NOT_SUPPORTED_AUTH_MODE,
                 "Client does not support authentication protocol requested by server; consider upgrading MySQL client",
             )
-        refusal = access_denied(named, self.facts.host, using_password=login.using_password)
+        refusal = access_denied(named, self.info.host, using_password=login.using_password)
         delay = self._failed(refusal, "this user must use TLS" if unencrypted else hint)
         # Delay the response to slow down password guessing. Only this connection's thread waits.
         self._channel.pause(max(0.0, delay - (waited or 0.0)))
@@ -370,10 +370,10 @@ class Session:
 
     def _failed(self, refusal: MySQLError, why: str) -> float:
         """Count a failed login and log it, subject to a rate limit. Return the seconds to delay the response."""
-        verdict = self._server.attempts.failed(self.facts.host)
+        verdict = self._server.attempts.failed(self.info.host)
         if verdict.log:
             because = f": {why}" if why else ""
-            logger.warning("connection %d: %s%s%s", self.facts.connection_id, refusal.message, because, verdict.more)
+            logger.warning("connection %d: %s%s%s", self.info.connection_id, refusal.message, because, verdict.more)
         return verdict.delay
 
     # -- commands
@@ -391,22 +391,22 @@ class Session:
             self._channel.set_timeout(min(float(idle), self._server.timeouts.idle) if isinstance(idle, int) else None)
             payload = self._channel.recv_packet(self._begins, new_command=True)
             self._channel.set_timeout(self._server.timeouts.write)
-            self._channel.set_write_timeout(self.facts.write_timeout)
-            self.facts.interrupted = False
+            self._channel.set_write_timeout(self.info.write_timeout)
+            self.info.interrupted = False
             try:
                 self._share.hold(_COMMAND_FACTOR * len(payload))
                 self._carry_out(payload)
             except MalformedError:
                 raise
             except MySQLError as problem:
-                if self.facts.dumping:
+                if self.info.dumping:
                     raise
                 self._channel.send_packet(err_packet(problem))
             except StoreError as problem:
-                if self.facts.dumping:
+                if self.info.dumping:
                     raise
                 # A file was purged while being listed, or the log is corrupt. Only this statement fails.
-                logger.warning("connection %d: %s", self.facts.connection_id, problem)
+                logger.warning("connection %d: %s", self.info.connection_id, problem)
                 self._channel.send_packet(err_packet(error(ErrorCode.UNKNOWN_ERROR, str(problem))))
             del payload  # it may be large, and the connection may now be idle for a long time
             self._share.kept = self._sql.kept
@@ -414,7 +414,7 @@ class Session:
 
     def _begins(self, command: int) -> int:
         """Switch from the idle timeout to the read timeout as a command arrives. Return its maximum size."""
-        self._channel.set_timeout(self.facts.read_timeout or self._server.timeouts.write)
+        self._channel.set_timeout(self.info.read_timeout or self._server.timeouts.write)
         match command:
             case Command.QUERY | Command.STMT_PREPARE | Command.STMT_EXECUTE | Command.STMT_SEND_LONG_DATA if (
                 self._pass_through is not None
@@ -424,7 +424,7 @@ class Session:
                 return limits.STATEMENT
             case Command.CHANGE_USER:
                 return limits.LOGIN_PACKET
-            case Command.BINLOG_DUMP_GTID if Privilege.REPLICATION_SLAVE in self.facts.privileges:
+            case Command.BINLOG_DUMP_GTID if Privilege.REPLICATION_SLAVE in self.info.privileges:
                 return limits.DUMP_COMMAND
             case _:
                 return limits.COMMAND
@@ -467,9 +467,9 @@ class Session:
                 self._change_user(arguments)
             case Command.REGISTER_SLAVE:
                 registration = parse_register_slave(arguments)
-                if Privilege.REPLICATION_SLAVE not in self.facts.privileges:  # real servers send error 1045 here
-                    raise access_denied(self.facts.user, "%", using_password=True)
-                self.facts.registration = registration
+                if Privilege.REPLICATION_SLAVE not in self.info.privileges:  # real servers send error 1045 here
+                    raise access_denied(self.info.user, "%", using_password=True)
+                self.info.registration = registration
                 self._ok()
             case Command.BINLOG_DUMP:
                 self._dump(parse_binlog_dump(arguments))
@@ -490,7 +490,7 @@ class Session:
 
     def _reset(self) -> None:
         self._sql.reset()
-        self.facts.registration = None
+        self.info.registration = None
 
     def _query(self, arguments: bytes) -> None:
         statement = parse_query(arguments, attributes=bool(self._agreed & Capability.QUERY_ATTRIBUTES))
@@ -554,16 +554,16 @@ class Session:
         self._reset()
         if request.attributes:
             self._note_client(request.attributes)
-        self._server.on_login(self.facts, self._sql.database)
+        self._server.on_login(self.info, self._sql.database)
         self._ok()
 
     def _dump(self, request: DumpRequest) -> None:
-        check(self.facts.privileges, "DUMP", mariadb=self._server.view.mariadb)
+        check(self.info.privileges, "DUMP", mariadb=self._server.view.mariadb)
         self._now("Binlog Dump GTID" if request.gtid_set else "Binlog Dump")
         self._share.hold(_SET_FACTOR * len(request.gtid_set))
         self._leave_source()
-        self.facts.dumping = True
-        self._server.dump(request, self.facts, self._channel)
+        self.info.dumping = True
+        self._server.dump(request, self.info, self._channel)
         raise _QuitError
 
 

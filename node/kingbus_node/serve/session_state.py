@@ -17,7 +17,7 @@ UserValue = bytes | int | Decimal | None
 
 
 @dataclass(slots=True)
-class SessionFacts:
+class ConnectionInfo:
     """The attributes of one connection, in the order in which they become known."""
 
     connection_id: int  # as in the greeting, SHOW PROCESSLIST and KILL; unique across this node's workers

@@ -37,7 +37,7 @@ from kingbus_node.serve.dump.stream import DumpSettings, run_dump
 from kingbus_node.serve.keys import RsaPair
 from kingbus_node.serve.progress_table import ProgressTable, private_cell
 from kingbus_node.serve.session import Session, Shared, Timeouts
-from kingbus_node.serve.session_state import SessionFacts
+from kingbus_node.serve.session_state import ConnectionInfo
 from kingbus_node.serve.settings import ServeOptions, WorkerSettings
 from kingbus_node.serve.sql.executor import SqlSession
 from kingbus_node.serve.sql.logview import LogView
@@ -206,7 +206,7 @@ class Worker:
             sessions = list(self._sessions.values())
         late = time.monotonic() >= deadline
         for session in sessions:
-            if late or not session.facts.dumping:
+            if late or not session.info.dumping:
                 session.abort()
         return not sessions or late
 
@@ -235,8 +235,8 @@ class Worker:
             session.run()
         finally:
             with self._sessions_lock:
-                self._sessions.pop(session.facts.connection_id, None)
-            self._try_tell({"op": "closed", "id": session.facts.connection_id})
+                self._sessions.pop(session.info.connection_id, None)
+            self._try_tell({"op": "closed", "id": session.info.connection_id})
 
     def _unready(self) -> str | None:
         return self._not_serving or self._out_of_contact() or self._view.missing()
@@ -266,13 +266,13 @@ class Worker:
         if reason is not None:
             self._registry.stop_all(StopReason.NOT_SERVING)
 
-    def _logged_in(self, facts: SessionFacts, database: str | None) -> None:
-        self._try_tell({"op": "login", "id": facts.connection_id, "user": facts.user, "database": database})
+    def _logged_in(self, info: ConnectionInfo, database: str | None) -> None:
+        self._try_tell({"op": "login", "id": info.connection_id, "user": info.user, "database": database})
 
     def _pass_through(self, sql: SqlSession, channel: Channel) -> PassThrough:
         from kingbus_node.serve.passthrough.session import PassThrough, Services  # slow to import, and often unused
 
-        number = sql.facts.connection_id
+        number = sql.info.connection_id
         services = Services(
             self._reader,
             self._view,
@@ -287,7 +287,7 @@ class Worker:
             session = self._sessions.get(number)
         if session is None:
             return KillOutcome.UNKNOWN
-        if owner not in (None, session.facts.user):
+        if owner not in (None, session.info.user):
             return KillOutcome.DENIED
         for dump in self._registry.dumps():
             if dump.id == number:
@@ -302,23 +302,23 @@ class Worker:
         """Return the process list rows of this worker, by connection id."""
         with self._sessions_lock:
             sessions = list(self._sessions.values())
-        return {session.facts.connection_id: session.process() for session in sessions}
+        return {session.info.connection_id: session.process() for session in sessions}
 
     # -- dumps
 
-    def _dump(self, request: DumpRequest, facts: SessionFacts, channel: Channel) -> None:
+    def _dump(self, request: DumpRequest, info: ConnectionInfo, channel: Channel) -> None:
         code, why = 0, ""
         try:
             if self._not_serving is not None or self._out_of_contact() is not None:
                 raise shutting_down()
-            run_dump(request, facts, channel, self._reader, self._dump_settings, self._registry, self)
+            run_dump(request, info, channel, self._reader, self._dump_settings, self._registry, self)
         except MySQLError as refusal:
             code = refusal.code
             passes = (shutting_down().message, not_fetched().message)  # these concern the node, not the replica
             why = "" if refusal.message in passes else refusal.message
             raise
         finally:
-            ended: Message = {"op": "undump", "id": facts.connection_id, "code": code, "error": why}
+            ended: Message = {"op": "undump", "id": info.connection_id, "code": code, "error": why}
             self._try_tell({**ended, "sent": channel.sent_bytes})
 
     def level(self, seconds: float) -> int | None:
@@ -343,7 +343,7 @@ class Worker:
         return answer.get("mended") is True
 
     def _dump_begins(self, dump: Dump) -> None:
-        facts, registration = dump.facts, dump.facts.registration
+        info, registration = dump.info, dump.info.registration
         slot = None
         if self._progress is not None and (slot := self._progress.allocate()) is not None:
             self._progress_slots[dump.id] = slot
@@ -353,8 +353,8 @@ class Worker:
                 "op": "dump",
                 "id": dump.id,
                 "server_id": dump.request.server_id,
-                "uuid": facts.replica_uuid or "",
-                "version": facts.client_version,
+                "uuid": info.replica_uuid or "",
+                "version": info.client_version,
                 "registered": registration is not None,
                 "report_host": registration.host if registration else "",
                 "report_port": registration.port if registration else 0,

@@ -42,7 +42,7 @@ from kingbus_node.binlog.groups import Groups, MysqlGroups
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.scan import COMPLETE, OFFSET_MASK, Bools, Events, Ints, format_checksum, packet_lengths
 from kingbus_node.binlog.transactions import TransactionTracker
-from kingbus_node.source.checks import SourceFacts
+from kingbus_node.source.checks import SourceInfo
 from kingbus_node.source.entry_builder import Batch, FrameEvents, Pile, Piles, Tally
 from kingbus_node.source.errors import Diverged, StreamError
 from kingbus_node.source.framing import Frame, Framer
@@ -91,7 +91,7 @@ class Batcher:
     def __init__(
         self,
         framer: Framer,
-        facts: SourceFacts,
+        info: SourceInfo,
         plan: Plan,
         repeated: Iterator[memoryview] | None,
         *,
@@ -104,16 +104,16 @@ class Batcher:
         `file_id`, `served`: the id and served name of the log's last file; 0 and None for an empty log.
         """
         self._framer = framer
-        self._flavor = facts.flavor
+        self._flavor = info.flavor
         self._plan = plan
         self._target = target
-        self._tracker = TransactionTracker(facts.flavor, facts.checksum)
-        self._scalar = ScalarParser(facts.flavor, plan.taken, semi_sync=facts.semi_sync)
+        self._tracker = TransactionTracker(info.flavor, info.checksum)
+        self._scalar = ScalarParser(info.flavor, plan.taken, semi_sync=info.semi_sync)
         self._verifier = BlockVerifier()
-        self._algorithm = facts.checksum
+        self._algorithm = info.checksum
         resumed = plan.held if plan.position is not None else None  # a file from when the source wrote none, maybe
-        written = facts.checksum if resumed is None else format_checksum(resumed.format)
-        self._without_checksums = ChecksumAlgorithm.NONE in (facts.checksum, written)
+        written = info.checksum if resumed is None else format_checksum(resumed.format)
+        self._without_checksums = ChecksumAlgorithm.NONE in (info.checksum, written)
         self._last_checked = False
         self._missing: int | None = COMPLETE
         self._unfinished: _Unfinished | None = None

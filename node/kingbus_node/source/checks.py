@@ -42,7 +42,7 @@ OWN_REPLICA: Final = (
 )
 _VERSION = re.compile(r"\d+(?:\.\d+)*")
 IDENTITY_VARIABLES: Final = {"uuid": "server_uuid", "server_id": "server_id"}
-"""The system variable behind each prefix of `SourceFacts.identity`."""
+"""The system variable behind each prefix of `SourceInfo.identity`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +56,7 @@ class Replica:
 
 
 @dataclass(frozen=True, slots=True)
-class SourceFacts:
+class SourceInfo:
     """The properties that a source reported before a dump.
 
     `version`: as from SELECT VERSION(). `checksum`: the current binlog_checksum; older files may differ.
@@ -117,7 +117,7 @@ def flavor_of(greeting: str) -> tuple[Flavor, str]:
 
 def introduce(
     connection: SourceConnection, settings: SourceSettings, replica: Replica, heartbeat: float, known: Flavor | None
-) -> SourceFacts:
+) -> SourceInfo:
     """Check the source, register as its replica, and negotiate checksums, heartbeats and semi-sync.
     `heartbeat`: its period in seconds. `known`: the flavor of the log. Raises Refused or Disconnected.
     """
@@ -135,20 +135,20 @@ def _understood(connection: SourceConnection) -> Iterator[None]:
         raise Refused(f"unexpected reply from the source at {connection.endpoint}: {error}") from error
 
 
-def with_oldest(connection: SourceConnection, facts: SourceFacts) -> SourceFacts:
-    """Return `facts` with the GTIDs that a MariaDB source has purged. MariaDB blocks these queries while two commits
+def with_oldest(connection: SourceConnection, info: SourceInfo) -> SourceInfo:
+    """Return `info` with the GTIDs that a MariaDB source has purged. MariaDB blocks these queries while two commits
     wait for a semi-sync acknowledgement, so a caller that must acknowledge them should ask only if necessary.
     """
-    if facts.flavor is Flavor.MYSQL:
-        return facts
+    if info.flavor is Flavor.MYSQL:
+        return info
     with _understood(connection):
         purged, first = _mariadb_oldest(connection)
-    return replace(facts, purged=purged, first=first)
+    return replace(info, purged=purged, first=first)
 
 
 def _introduce(
     connection: SourceConnection, settings: SourceSettings, replica: Replica, heartbeat: float, known: Flavor | None
-) -> SourceFacts:
+) -> SourceInfo:
     flavor, version = flavor_of(connection.greeting)
     for wanted, why in ((settings.flavor, "source.flavor is"), (known, "the log holds binlogs of")):
         if wanted not in (None, "auto", flavor):
@@ -173,8 +173,8 @@ def _introduce(
     clusters = _clusters(connection, replica)
     replicates = _refuse_replica(connection, flavor, replica)
     ask = _ask_mysql if flavor is Flavor.MYSQL else _ask_mariadb
-    facts = ask(connection, settings, replica, int(heartbeat * 1e9), version, server_id, clock_offset)
-    return replace(facts, clusters=clusters, replicates=replicates)
+    info = ask(connection, settings, replica, int(heartbeat * 1e9), version, server_id, clock_offset)
+    return replace(info, clusters=clusters, replicates=replicates)
 
 
 def clock_offset_of(connection: SourceConnection) -> float:
@@ -210,7 +210,7 @@ def _replicated(connection: SourceConnection, flavor: Flavor) -> Sequence[Row]:
 
 
 def _clusters(connection: SourceConnection, replica: Replica) -> str:
-    """Return `SourceFacts.clusters`. Raises Refused if this cluster is in the chain, which would be circular."""
+    """Return `SourceInfo.clusters`. Raises Refused if this cluster is in the chain, which would be circular."""
     clusters = _variable(connection, "kingbus_clusters") or ""
     if not clusters:
         return ""
@@ -234,7 +234,7 @@ def _ask_mysql(
     version: str,
     server_id: int,
     clock_offset: float,
-) -> SourceFacts:
+) -> SourceInfo:
     connection.query(f"SET @master_heartbeat_period = {heartbeat}, @source_heartbeat_period = {heartbeat}")
     connection.query(
         "SET @master_binlog_checksum = @@global.binlog_checksum, @source_binlog_checksum = @@global.binlog_checksum"
@@ -266,7 +266,7 @@ def _ask_mysql(
     semi_sync = enabled is not None
     if semi_sync:
         connection.query("SET @rpl_semi_sync_replica = 1, @rpl_semi_sync_slave = 1")
-    return SourceFacts(
+    return SourceInfo(
         flavor=Flavor.MYSQL,
         version=version,
         server_id=server_id,
@@ -293,7 +293,7 @@ def _ask_mariadb(
     version: str,
     server_id: int,
     clock_offset: float,
-) -> SourceFacts:
+) -> SourceInfo:
     connection.query(f"SET @master_heartbeat_period= {heartbeat}")
     connection.query("SET @master_binlog_checksum= @@global.binlog_checksum")
     checksum = _checksum(_value(connection, "SELECT @master_binlog_checksum"))
@@ -304,7 +304,7 @@ def _ask_mariadb(
     semi_sync = settings.semi_sync and _shown(connection, "rpl_semi_sync_master_enabled") == "ON"
     if semi_sync:
         connection.query("SET @rpl_semi_sync_slave= 1")
-    return SourceFacts(
+    return SourceInfo(
         flavor=Flavor.MARIADB,
         version=version,
         server_id=server_id,

@@ -10,12 +10,12 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.binlog.scan import event_of, format_checksum
-from kingbus_node.source.checks import SourceFacts
+from kingbus_node.source.checks import SourceInfo
 from kingbus_node.source.errors import Diverged, Refused
 from kingbus_node.source.metadata import known_identity
 from kingbus_node.store.entry import Entry, Kind
 from kingbus_node.store.readable import ReadableLog
-from kingbus_node.store.state import FACT_SOURCE, LogState
+from kingbus_node.store.state import KEY_SOURCE, LogState
 
 
 def forgotten(log: ReadableLog) -> frozenset[int]:
@@ -23,8 +23,8 @@ def forgotten(log: ReadableLog) -> frozenset[int]:
     all their transactions, and the source no longer expects them from a replica. A domain that the source never knew,
     as on a server built from a backup, is not deleted: see `inherited_state`.
     """
-    state, fact = log.state, log.state.facts.get(FACT_SOURCE)
-    ours, inherited = state.executed, fact.get("inherited") if isinstance(fact, dict) else None
+    state, stored = log.state, log.state.metadata.get(KEY_SOURCE)
+    ours, inherited = state.executed, stored.get("inherited") if isinstance(stored, dict) else None
     if known_identity(state) is None or not isinstance(ours, MariadbState) or not isinstance(inherited, str):
         return frozenset()
     assert state.file is not None
@@ -58,14 +58,14 @@ def gtid_list(entries: Iterable[Entry]) -> MariadbState | None:
     return None
 
 
-def known_to(facts: SourceFacts, ours: MariadbState) -> str:
+def known_to(info: SourceInfo, ours: MariadbState) -> str:
     """Return the log's position in GTIDs that a MariaDB source knows, since it rejects unknown ones.
 
     It also knows a GTID that it applied without logging it. A domain that it has never seen is omitted: all of it will
     be new. If it lacks a domain's newest GTID, after a forced switch, the dump starts after the highest common GTID, or
     else at the beginning of the domain.
     """
-    theirs = facts.executed
+    theirs = info.executed
     assert isinstance(theirs, MariadbState)
     parts = []
     for newest in ours.position().values():
@@ -75,7 +75,7 @@ def known_to(facts: SourceFacts, ours: MariadbState) -> str:
             # transactions replayed to the source come later in its binlog
             parts.append(str(theirs_newest if all_held else newest))
             continue
-        if newest == facts.applied.newest(newest.domain):
+        if newest == info.applied.newest(newest.domain):
             parts.append(str(newest))
             continue
         common = [
@@ -88,20 +88,20 @@ def known_to(facts: SourceFacts, ours: MariadbState) -> str:
     return ",".join(parts)
 
 
-def refuse_skipped_errant(state: LogState, facts: SourceFacts) -> None:
+def refuse_skipped_errant(state: LogState, info: SourceInfo) -> None:
     """Refuse a MariaDB source with errant transactions that the dump would skip. A dump starts after the log's newest
     GTID of each domain, so it misses the source's own transactions with lower sequence numbers.
     """
-    ours, theirs = state.executed, facts.executed
+    ours, theirs = state.executed, info.executed
     assert isinstance(ours, MariadbState)
     assert isinstance(theirs, MariadbState)
     begun = state.purged if isinstance(state.purged, MariadbState) else MariadbState()
     for newest in ours.position().values():
-        own, before = theirs.last_sequence(newest.domain, facts.server_id), begun.newest(newest.domain)
+        own, before = theirs.last_sequence(newest.domain, info.server_id), begun.newest(newest.domain)
         if (
             own is None
             or not theirs.has(newest)
-            or ours.has(gtid := newest._replace(server=facts.server_id, sequence=own))
+            or ours.has(gtid := newest._replace(server=info.server_id, sequence=own))
         ):
             continue
         if (0 if before is None else before.sequence) < own < newest.sequence:
@@ -113,66 +113,66 @@ def refuse_skipped_errant(state: LogState, facts: SourceFacts) -> None:
             )
 
 
-def lacking(ours: ExecutedSet, facts: SourceFacts, accepted: str = "", deleted: Collection[int] = ()) -> str:
+def lacking(ours: ExecutedSet, info: SourceInfo, accepted: str = "", deleted: Collection[int] = ()) -> str:
     """Return the GTIDs of `ours` that the source lacks, except those in `accepted`, as text; '' if there are none.
     `deleted`: the MariaDB domains that the previous source deleted (`forgotten`).
     """
-    theirs = facts.executed
+    theirs = info.executed
     if isinstance(ours, GtidSet) and isinstance(theirs, GtidSet):
-        return str(ours - theirs - facts.committing - GtidSet.parse(accepted))
+        return str(ours - theirs - info.committing - GtidSet.parse(accepted))
     assert isinstance(ours, MariadbState)
     allowed = MariadbState.parse(accepted)
-    return ",".join(str(gtid) for gtid in domains_behind(ours, facts, deleted) if not allowed.has(gtid))
+    return ",".join(str(gtid) for gtid in domains_behind(ours, info, deleted) if not allowed.has(gtid))
 
 
-def domains_behind(ours: MariadbState, facts: SourceFacts, deleted: Collection[int]) -> list[MariadbGtid]:
+def domains_behind(ours: MariadbState, info: SourceInfo, deleted: Collection[int]) -> list[MariadbGtid]:
     """Return the log's newest GTID of each domain in which a MariaDB server is behind. One built from a backup has an
     idle domain only in gtid_slave_pos. A domain that is not there either is acceptable only if it was deleted.
     """
-    theirs, position = facts.executed, ours.position()
+    theirs, position = info.executed, ours.position()
     assert isinstance(theirs, MariadbState)
-    lost = [gtid for gtid in position.values() if not theirs.has(gtid) and not _applied(gtid, facts)]
+    lost = [gtid for gtid in position.values() if not theirs.has(gtid) and not _applied(gtid, info)]
     if len(lost) == len(position):
         return lost  # an empty server knows no domain at all
     return [
         gtid
         for gtid in lost
-        if gtid.domain not in deleted or theirs.newest(gtid.domain) or facts.applied.newest(gtid.domain)
+        if gtid.domain not in deleted or theirs.newest(gtid.domain) or info.applied.newest(gtid.domain)
     ]
 
 
-def _applied(gtid: MariadbGtid, facts: SourceFacts) -> bool:
+def _applied(gtid: MariadbGtid, info: SourceInfo) -> bool:
     """Return whether a MariaDB server has applied a GTID as a replica, even if it did not log it."""
-    newest = facts.applied.newest(gtid.domain)
+    newest = info.applied.newest(gtid.domain)
     return newest is not None and newest.sequence >= gtid.sequence
 
 
-def position_in(ours: ExecutedSet, facts: SourceFacts) -> str:
+def position_in(ours: ExecutedSet, info: SourceInfo) -> str:
     """Return a MariaDB server's position in the log: its last GTID of each domain that the log also has."""
-    theirs, found = facts.executed, []
+    theirs, found = info.executed, []
     if not isinstance(ours, MariadbState) or not isinstance(theirs, MariadbState):
         return ""
     for domain in ours.position():
-        known = [gtid for gtid in (theirs.newest(domain), facts.applied.newest(domain)) if gtid and ours.has(gtid)]
+        known = [gtid for gtid in (theirs.newest(domain), info.applied.newest(domain)) if gtid and ours.has(gtid)]
         found += [max(known, key=lambda gtid: gtid.sequence)] if known else []
     return ",".join(map(str, found))
 
 
-def purged_at(ours: MariadbState, facts: SourceFacts) -> MariadbState:
+def purged_at(ours: MariadbState, info: SourceInfo) -> MariadbState:
     """Return the position up to which a MariaDB source has no binlogs; it would silently skip those transactions.
     For the log's domains this includes transactions that it applied without logging, and those removed by RESET MASTER,
     after which the first file has an empty GTID_LIST although the sequence numbers continue.
     """
-    purged = facts.purged.copy()
+    purged = info.purged.copy()
     assert isinstance(purged, MariadbState)
-    assert isinstance(facts.executed, MariadbState)
-    first = facts.first
+    assert isinstance(info.executed, MariadbState)
+    first = info.first
     if first is not None and ours.newest(first.domain) and not purged.newest(first.domain) and first.sequence > 1:
         purged.update(first.domain, first.server, first.sequence - 1)
-    for gtid in facts.applied.position().values():
+    for gtid in info.applied.position().values():
         known = purged.newest(gtid.domain)
         behind = known is None or known.sequence < gtid.sequence
-        if behind and ours.newest(gtid.domain) and not facts.executed.has(gtid):
+        if behind and ours.newest(gtid.domain) and not info.executed.has(gtid):
             purged.update(*gtid)
     return purged
 

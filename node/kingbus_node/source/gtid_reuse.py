@@ -33,7 +33,7 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.binlog.scan import CONTINUATION, event_of, format_checksum
 from kingbus_node.source import requests
-from kingbus_node.source.checks import SourceFacts
+from kingbus_node.source.checks import SourceInfo
 from kingbus_node.source.errors import Diverged, SourceError, Stopped
 from kingbus_node.source.framing import Buffers, Framer
 from kingbus_node.source.gtid_gaps import domains_behind, known_to
@@ -71,14 +71,14 @@ class _Question:
 
 
 def refuse_unlike(
-    log: ReadableLog, head: bytes, facts: SourceFacts, server_id: int, open_dump: OpenDump, stopping: threading.Event
+    log: ReadableLog, head: bytes, info: SourceInfo, server_id: int, open_dump: OpenDump, stopping: threading.Event
 ) -> None:
     """Raise Diverged if the source has reused the log's newest GTID, or Stopped soon after `stopping` is set.
     `head`: the FORMAT_DESCRIPTION event of the log's last file.
     """
     checked = format_checksum(head) is ChecksumAlgorithm.CRC32
     known, before = _newest(log, checked)
-    question = None if known is None else _question(known.gtid, before, facts, log, server_id)
+    question = None if known is None else _question(known.gtid, before, info, log, server_id)
     if known is None or question is None:
         return
     try:
@@ -99,18 +99,18 @@ def refuse_unlike(
     )
 
 
-def find_reused_gtid(log: ReadableLog, facts: SourceFacts, server_id: int, open_dump: OpenDump) -> str:
+def find_reused_gtid(log: ReadableLog, info: SourceInfo, server_id: int, open_dump: OpenDump) -> str:
     """Return a GTID that was reused by a MySQL server that lacks part of the log; '' if none is found.
     This must be checked before the missing transactions are replayed to the server, which would hide the reuse.
     """
-    newest = _first_lacking(log, facts)
+    newest = _first_lacking(log, info)
     for index in range(newest, max(log.first_index, newest - _ENTRIES) - 1, -1):
         entry = log.read(index)
         events = [event_of(memoryview(entry.payload), one) for one in entry.packets.tolist() if one < CONTINUATION]
         checked = bool(events) and _is_checked(log, index)
         for event in reversed(events):
             begun = _parse(event, checked) if event[4] in _BEGINNINGS else None
-            question = _question(begun, None, facts, log, server_id) if isinstance(begun, Gtid) else None
+            question = _question(begun, None, info, log, server_id) if isinstance(begun, Gtid) else None
             if question is None or not isinstance(begun, Gtid):
                 continue  # the newest common transaction is older
             with closing(open_dump(question.command, None)) as link:
@@ -120,12 +120,12 @@ def find_reused_gtid(log: ReadableLog, facts: SourceFacts, server_id: int, open_
     return ""
 
 
-def _first_lacking(log: ReadableLog, facts: SourceFacts) -> int:
+def _first_lacking(log: ReadableLog, info: SourceInfo) -> int:
     low, high = log.first_index, log.state.index
     while low < high:
         middle = (low + high) // 2
         ours = log.state_at(middle).executed
-        if isinstance(ours, GtidSet) and isinstance(facts.executed, GtidSet) and ours - facts.executed:
+        if isinstance(ours, GtidSet) and isinstance(info.executed, GtidSet) and ours - info.executed:
             high = middle
         else:
             low = middle + 1
@@ -172,35 +172,35 @@ def _backwards(log: ReadableLog) -> Iterator[memoryview]:
 
 
 def _question(
-    newest: Gtid | MariadbGtidEvent, before: MariadbGtid | None, facts: SourceFacts, log: ReadableLog, server_id: int
+    newest: Gtid | MariadbGtidEvent, before: MariadbGtid | None, info: SourceInfo, log: ReadableLog, server_id: int
 ) -> _Question | None:
     """Build the dump request for `newest`. Returns None if it is not in the source's binlogs or cannot be compared."""
-    theirs, ours = facts.executed, log.state.executed
+    theirs, ours = info.executed, log.state.executed
     flags = int(DumpFlag.NON_BLOCK)
     if isinstance(newest, Gtid):
         assert isinstance(theirs, GtidSet)
-        assert isinstance(facts.purged, GtidSet)
+        assert isinstance(info.purged, GtidSet)
         one = GtidSet()
         if newest.number:
             one.add(newest.uuid, newest.number, newest.tag)
-        if not newest.original_commit_timestamp or not (theirs - facts.purged).overlaps(one):
+        if not newest.original_commit_timestamp or not (theirs - info.purged).overlaps(one):
             return None
         return _Question(
             str(one), requests.binlog_dump_gtid("", FIRST_POSITION, flags, server_id, (theirs - one).encode())
         )
     assert isinstance(theirs, MariadbState)
     assert isinstance(ours, MariadbState)
-    assert isinstance(facts.purged, MariadbState)
-    wanted, place = newest.gtid, MariadbState.parse(known_to(facts, ours)).position()
+    assert isinstance(info.purged, MariadbState)
+    wanted, place = newest.gtid, MariadbState.parse(known_to(info, ours)).position()
     if not theirs.has(wanted):
         # The source applied it as a replica without logging it. Its own transactions are older, unless its binlogs were
         # reset and it counts from 1 again.
-        own = theirs.last_sequence(wanted.domain, facts.server_id)
+        own = theirs.last_sequence(wanted.domain, info.server_id)
         if own is None or own > wanted.sequence:
             return None
-        wanted = MariadbGtid(wanted.domain, facts.server_id, own)
+        wanted = MariadbGtid(wanted.domain, info.server_id, own)
         before = wanted._replace(sequence=own - 1)
-    if before is None or facts.purged.has(wanted):
+    if before is None or info.purged.has(wanted):
         return None
     place[before.domain] = before
     state = ",".join(str(gtid) for gtid in place.values() if gtid.sequence)
@@ -281,33 +281,33 @@ class Again:
     remedy: str
 
 
-def given_again(ours: ExecutedSet, facts: SourceFacts, deleted: Collection[int] = ()) -> Again | None:
+def given_again(ours: ExecutedSet, info: SourceInfo, deleted: Collection[int] = ()) -> Again | None:
     """Return the GTIDs of the log that a restored or reset server would reuse for its next writes, or None.
 
     MySQL uses the first free number of its server_uuid. MariaDB uses its server_id and the next sequence number of the
     domain, from its binlogs or gtid_slave_pos. A number below another server's is harmless, except that it permanently
     stops replicas with gtid_strict_mode. Replicas are assumed to have the same mode as the source.
     """
-    theirs = facts.executed
+    theirs = info.executed
     if isinstance(ours, GtidSet) and isinstance(theirs, GtidSet):
-        own = (ours - theirs - facts.committing).only(uuid.UUID(facts.server_uuid).bytes)
+        own = (ours - theirs - info.committing).only(uuid.UUID(info.server_uuid).bytes)
         return Again(str(own), f"SET GLOBAL gtid_purged = '+{own}'") if own else None
     assert isinstance(ours, MariadbState)
     assert isinstance(theirs, MariadbState)
-    numbered = [gtid for gtid in ours if gtid.server == facts.server_id]
+    numbered = [gtid for gtid in ours if gtid.server == info.server_id]
     if numbered and not theirs:
         # After a binlog reset it counts from 1, unless gtid_slave_pos was set since, which cannot be detected.
         return Again(f"1 to {', '.join(map(str, numbered))}", f"SET GLOBAL gtid_binlog_state = '{ours}'")
     highest: dict[int, MariadbGtid] = {}
-    for gtid in (*theirs, *facts.applied):
+    for gtid in (*theirs, *info.applied):
         highest[gtid.domain] = max(gtid, highest.get(gtid.domain, gtid), key=lambda one: one.sequence)
-    unknown = {gtid.domain for gtid in domains_behind(ours, facts, deleted)}
+    unknown = {gtid.domain for gtid in domains_behind(ours, info, deleted)}
     again = []
     for gtid in ours:
         last = highest.get(gtid.domain)
         begins = 1 if last is None else last.sequence + 1
         if (
-            (gtid.server == facts.server_id or facts.strict)
+            (gtid.server == info.server_id or info.strict)
             and gtid.sequence >= begins
             and (last or gtid.domain in unknown)
         ):

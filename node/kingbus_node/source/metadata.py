@@ -8,16 +8,16 @@ from typing import Final
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
-from kingbus_node.source.checks import SourceFacts
+from kingbus_node.source.checks import SourceInfo
 from kingbus_node.store.entry import Json
-from kingbus_node.store.state import FACT_SOURCE, FACT_UNTOLD, LogState
+from kingbus_node.store.state import KEY_SOURCE, KEY_UNLOGGED, LogState
 
-FACT_SEMI_SYNC: Final = "semi_sync"
+KEY_SEMI_SYNC: Final = "semi_sync"
 """A metadata key: true once a source has used semi-sync with this cluster."""
 
 
-def source_fact(
-    facts: SourceFacts, state: LogState, *, switched: bool = False, anew: bool = False
+def source_metadata(
+    info: SourceInfo, state: LogState, *, switched: bool = False, anew: bool = False
 ) -> dict[str, str | int]:
     """Return the metadata that lets a node recognize the source and report its properties to clients.
 
@@ -25,19 +25,19 @@ def source_fact(
     ``inherited``: for MariaDB, the log's GTID state before this source.
     `switched`: treat the whole log as coming from an earlier source. `anew`: the log is being reset.
     """
-    fact = None if switched else state.facts.get(FACT_SOURCE)
-    known = fact if isinstance(fact, dict) and fact.get("identity") == facts.identity else {}
+    stored = None if switched else state.metadata.get(KEY_SOURCE)
+    known = stored if isinstance(stored, dict) and stored.get("identity") == info.identity else {}
     since, inherited = known.get("since_file"), known.get("inherited")
-    held = str(state.executed or "") if facts.flavor is Flavor.MARIADB and not anew else ""
+    held = str(state.executed or "") if info.flavor is Flavor.MARIADB and not anew else ""
     return {
-        "flavor": facts.flavor.value,
-        "version": facts.version,
-        "identity": facts.identity,
-        "server_id": facts.server_id,
-        "server_uuid": facts.server_uuid,
-        "checksum": facts.checksum.name,
-        "row_metadata": facts.row_metadata,
-        "clusters": facts.clusters,
+        "flavor": info.flavor.value,
+        "version": info.version,
+        "identity": info.identity,
+        "server_id": info.server_id,
+        "server_uuid": info.server_uuid,
+        "checksum": info.checksum.name,
+        "row_metadata": info.row_metadata,
+        "clusters": info.clusters,
         "since_file": since if isinstance(since, int) else state.file_id + 1,
         "inherited": inherited if isinstance(inherited, str) else held,
     }
@@ -45,20 +45,20 @@ def source_fact(
 
 def known_identity(state: LogState) -> str | None:
     """Return the identity of the source that wrote the log's last file, if it is recorded."""
-    fact = state.facts.get(FACT_SOURCE)
-    if not isinstance(fact, dict):
+    stored = state.metadata.get(KEY_SOURCE)
+    if not isinstance(stored, dict):
         return None
-    identity, since = fact.get("identity"), fact.get("since_file")
+    identity, since = stored.get("identity"), stored.get("since_file")
     if not isinstance(since, int) or state.file_id < since:
         return None
     return identity if isinstance(identity, str) else None
 
 
-def still_untold(untold: Mapping[str, Json], facts: SourceFacts) -> dict[str, Json]:
+def still_untold(untold: Mapping[str, Json], info: SourceInfo) -> dict[str, Json]:
     """Return the unlogged MariaDB domain changes that still apply after a source switch. The new source may have a
     domain that a forced switch gave up. Replicas of the old source lack that domain, and must now receive it.
     """
-    theirs = facts.executed
+    theirs = info.executed
     assert isinstance(theirs, MariadbState)
     return {
         domain: entry
@@ -68,8 +68,8 @@ def still_untold(untold: Mapping[str, Json], facts: SourceFacts) -> dict[str, Js
 
 
 def inherited_state(state: LogState) -> MariadbState:
-    fact = state.facts.get(FACT_SOURCE)
-    inherited = fact.get("inherited") if isinstance(fact, dict) else None
+    stored = state.metadata.get(KEY_SOURCE)
+    inherited = stored.get("inherited") if isinstance(stored, dict) else None
     return MariadbState.parse(inherited) if isinstance(inherited, str) else MariadbState()
 
 
@@ -77,5 +77,5 @@ def never_logged(state: LogState) -> GtidSet:
     """Return the GTIDs that a MySQL source marked as executed without logging them, as when a dump is loaded.
     No binlog contains them, so it does not matter if another source lists them as purged.
     """
-    untold = state.facts.get(FACT_UNTOLD)
+    untold = state.metadata.get(KEY_UNLOGGED)
     return GtidSet.parse(untold) if isinstance(untold, str) else GtidSet()

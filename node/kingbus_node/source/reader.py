@@ -35,7 +35,7 @@ from kingbus_node.raft.errors import ConsensusError, NoRoomError, NotLeaderError
 from kingbus_node.source.batch import TARGET, Batcher
 from kingbus_node.source.checks import (
     Replica,
-    SourceFacts,
+    SourceInfo,
     dump_beside,
     flavor_of,
     gtid_position,
@@ -61,7 +61,7 @@ from kingbus_node.source.gtid_gaps import purged_behind
 from kingbus_node.source.gtid_reuse import refuse_unlike
 from kingbus_node.source.link import DumpSocket
 from kingbus_node.source.live import Lender, LiveIngest
-from kingbus_node.source.metadata import FACT_SEMI_SYNC, known_identity, source_fact, still_untold
+from kingbus_node.source.metadata import KEY_SEMI_SYNC, known_identity, source_metadata, still_untold
 from kingbus_node.source.names import following
 from kingbus_node.source.proposal_queue import Outbox, Proposer
 from kingbus_node.source.refusals import meaning_of
@@ -75,15 +75,15 @@ from kingbus_node.store.errors import CorruptLogError
 from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.source_variables import SourceVariables, stored_variables
 from kingbus_node.store.state import (
-    FACT_ACCEPTED_PURGED,
-    FACT_ANEW,
-    FACT_FLAVOR,
-    FACT_GIVEN_UP,
-    FACT_PURGED,
-    FACT_SETTINGS,
-    FACT_SOURCE,
-    FACT_UNTOLD,
-    FACT_VARIABLES,
+    KEY_ACCEPTED_PURGED,
+    KEY_DISCARDED,
+    KEY_FLAVOR,
+    KEY_PURGED,
+    KEY_RESET,
+    KEY_SETTINGS,
+    KEY_SOURCE,
+    KEY_UNLOGGED,
+    KEY_VARIABLES,
     LogState,
     accepted_purged,
 )
@@ -241,7 +241,7 @@ class SourceReader:
         self._tally = Tally()
         self._standing = _Standing(SourceState.STOPPED)
         self._endpoint = settings.endpoints[0]
-        self._facts: SourceFacts | None = None
+        self._info: SourceInfo | None = None
         self.clock_offset = 0.0
         """See `checks.clock_offset_of`. Measured at login, and updated by later queries."""
         self._batcher: Batcher | None = None
@@ -314,7 +314,7 @@ class SourceReader:
 
     def status(self) -> SourceStatus:
         """Return the current status. Thread-safe."""
-        standing, facts, batcher, tally = self._standing, self._facts, self._batcher, self._tally
+        standing, info, batcher, tally = self._standing, self._info, self._batcher, self._tally
         file, position = batcher.place if batcher is not None else (None, None)
         connected = standing.state is SourceState.CONNECTED
         return SourceStatus(
@@ -322,17 +322,17 @@ class SourceReader:
             error=standing.error,
             missing=standing.missing,
             endpoint=self._endpoint,
-            version=None if facts is None else facts.version,
-            identity=None if facts is None else facts.identity,
-            tls=facts.tls if facts is not None and connected else None,
-            compression=facts.compression if facts is not None and connected else None,
-            semi_sync=facts is not None and connected and self._uses_semi_sync(facts),
+            version=None if info is None else info.version,
+            identity=None if info is None else info.identity,
+            tls=info.tls if info is not None and connected else None,
+            compression=info.compression if info is not None and connected else None,
+            semi_sync=info is not None and connected and self._uses_semi_sync(info),
             source_waits=self._unasked_since is None or self._newest_whole - self._unasked_since < _UNASKED,
-            warnings=() if facts is None else facts.warnings,
+            warnings=() if info is None else info.warnings,
             file=file or None,
             position=position if file else None,
             lag_seconds=self._lag(connected),
-            clock=None if facts is None else time.monotonic() + self.clock_offset,
+            clock=None if info is None else time.monotonic() + self.clock_offset,
             events=tally.events,
             bytes=tally.bytes,
             transactions=tally.transactions,
@@ -340,13 +340,13 @@ class SourceReader:
             acks=self._acks,
         )
 
-    def _uses_semi_sync(self, facts: SourceFacts) -> bool:
+    def _uses_semi_sync(self, info: SourceInfo) -> bool:
         """Return whether the source has had semi-sync enabled at some time during this connection."""
-        return facts.semi_sync and (not facts.semi_sync_dormant or self._tally.asked > self._asked_before)
+        return info.semi_sync and (not info.semi_sync_dormant or self._tally.asked > self._asked_before)
 
     def _lag(self, connected: bool) -> float | None:
-        facts, heard = self._facts, self._heard
-        if facts is None or heard is None:
+        info, heard = self._info, self._heard
+        if info is None or heard is None:
             return None
         if not connected:
             return time.monotonic() - heard
@@ -419,7 +419,7 @@ class SourceReader:
         except PositionGone as error:
             logger.info("%s; resuming by GTID", error)
             state = self._log.state
-            self._gone = (self._facts.identity, state.file_id) if self._facts is not None else None
+            self._gone = (self._info.identity, state.file_id) if self._info is not None else None
             return True
         except Diverged as error:
             self._fail(SourceState.REFUSED, error if error.missing else self._way_out(error), error.missing)
@@ -480,28 +480,28 @@ class SourceReader:
         try:
             replica = self._presented(flavor_of(connection.greeting)[0])
             known = self._log.state.flavor
-            facts = introduce(connection, self._settings, replica, self._heartbeat, known)
-            same = known_identity(self._log.state) == facts.identity and self._open_switch() is None
+            info = introduce(connection, self._settings, replica, self._heartbeat, known)
+            same = known_identity(self._log.state) == info.identity and self._open_switch() is None
             if not same:
-                facts = with_oldest(connection, facts)
-            plan = self._plan(connection, facts, replica.server_id)
+                info = with_oldest(connection, info)
+            plan = self._plan(connection, info, replica.server_id)
             if same and plan.position is None:  # the source has purged a file; a refusal must name the missing GTIDs
-                facts = with_oldest(connection, facts)
-            self._compare(facts, plan)
-            variables = self._new_variables(connection, facts, same=same)
+                info = with_oldest(connection, info)
+            self._compare(info, plan)
+            variables = self._new_variables(connection, info, same=same)
             if plan.connect_state is not None:
                 set_connect_state(connection, plan.connect_state)
             link = connection.start_dump(plan.command, self._notice)
-            self._dump(link, facts, plan, variables)
+            self._dump(link, info, plan, variables)
         finally:
             if link is not None:
                 link.close()
             connection.close()
 
-    def _new_variables(self, connection: SourceConnection, facts: SourceFacts, *, same: bool) -> SourceVariables | None:
+    def _new_variables(self, connection: SourceConnection, info: SourceInfo, *, same: bool) -> SourceVariables | None:
         """Read the variables of a new or changed source, so that the log has them before that source's first event."""
         state = self._log.state
-        if same and state.facts.get(FACT_SOURCE) == source_fact(facts, state):
+        if same and state.metadata.get(KEY_SOURCE) == source_metadata(info, state):
             return None
         # Replication must not depend on them: if reading them breaks this connection, the next one does without.
         self._skip_variables = not self._skip_variables
@@ -545,51 +545,51 @@ class SourceReader:
             if self._stopping.is_set():
                 raise Stopped("stopped while waiting for the log")
 
-    def _plan(self, connection: SourceConnection, facts: SourceFacts, server_id: int) -> Plan:
-        if self._facts is None or facts.warnings != self._facts.warnings:  # log them once, not on every connection
-            for warning in facts.warnings:
+    def _plan(self, connection: SourceConnection, info: SourceInfo, server_id: int) -> Plan:
+        if self._info is None or info.warnings != self._info.warnings:  # log them once, not on every connection
+            for warning in info.warnings:
                 logger.warning("%s", warning)
-        self._facts, self.clock_offset = facts, facts.clock_offset
+        self._info, self.clock_offset = info, info.clock_offset
         return make_plan(
             self._log,
-            facts,
+            info,
             server_id,
             self._settings.start,
-            file_is_gone=self._gone == (facts.identity, self._log.state.file_id),
+            file_is_gone=self._gone == (info.identity, self._log.state.file_id),
             gtid_position=partial(gtid_position, connection),
             switch=self._open_switch(),
         )
 
-    def _compare(self, facts: SourceFacts, plan: Plan) -> None:
+    def _compare(self, info: SourceInfo, plan: Plan) -> None:
         """Before a dump by GTID alone, refuse a source that has reused the log's GTIDs for other transactions."""
         switch = self._open_switch()
         if plan.held is not None and plan.position is None and not (switch is not None and switch.forced):
-            replica = self._presented(facts.flavor)
+            replica = self._presented(info.flavor)
             wakeups, flavor = (self._stop_signal, self._notice), self._log.state.flavor
             open_dump = partial(dump_beside, self._endpoint, self._settings, replica, self._heartbeat, flavor, wakeups)
-            refuse_unlike(self._log, plan.held.format, facts, replica.server_id, open_dump, self._stopping)
+            refuse_unlike(self._log, plan.held.format, info, replica.server_id, open_dump, self._stopping)
 
     def _open_switch(self) -> Switch | None:
         """Return this reader's source switch, unless the log already records it."""
-        return None if self._switch is None or self._switch.is_made(self._log.state.facts) else self._switch
+        return None if self._switch is None or self._switch.is_made(self._log.state.metadata) else self._switch
 
     # The dump
 
-    def _dump(self, link: DumpSocket, facts: SourceFacts, plan: Plan, variables: SourceVariables | None = None) -> None:
+    def _dump(self, link: DumpSocket, info: SourceInfo, plan: Plan, variables: SourceVariables | None = None) -> None:
         state = self._log.state
-        framer = Framer(semi_sync=facts.semi_sync, buffers=self._buffers)
+        framer = Framer(semi_sync=info.semi_sync, buffers=self._buffers)
         repeated = plan.held.overlap.chunks(self._log) if plan.held is not None and plan.position is not None else None
         file_id, served = (0, None) if state.file is None else (state.file.id, state.file.name)
-        behind_gap = state.flavor is not None and file_id + 1 in accepted_purged(state.flavor, state.facts)
+        behind_gap = state.flavor is not None and file_id + 1 in accepted_purged(state.flavor, state.metadata)
         if served is not None and (plan.base is not None or plan.held is None or behind_gap):
             # A replica that got the last ROTATE will ask for the next name. Skip it: the new file does not follow on.
             served = next(following(served, 1), served)
         batcher = Batcher(
-            framer, facts, plan, repeated, file_id=file_id, served=served, tally=self._tally, target=self._entry_bytes
+            framer, info, plan, repeated, file_id=file_id, served=served, tally=self._tally, target=self._entry_bytes
         )
-        changes = _changes(state, facts, plan, self._open_switch())
-        if variables is not None and (FACT_SOURCE in changes or variables != stored_variables(state.facts)):
-            changes[FACT_VARIABLES] = variables.to_fact(facts.identity)
+        changes = _changes(state, info, plan, self._open_switch())
+        if variables is not None and (KEY_SOURCE in changes or variables != stored_variables(state.metadata)):
+            changes[KEY_VARIABLES] = variables.to_metadata(info.identity)
         self._batcher = batcher
         self._before, self._begun = self._tally.transactions, time.monotonic()
         self._asked_before = self._tally.asked
@@ -600,7 +600,7 @@ class SourceReader:
                 self._pass_on(batcher, outbox, changes, everything=True)
                 outbox.drain()
                 by_position = _unconfirmed(plan, batcher)
-                raise meaning_of(end, by_position=by_position, purged=_purged(state, facts, plan)) from end
+                raise meaning_of(end, by_position=by_position, purged=_purged(state, info, plan)) from end
             except StreamError as error:
                 if plan.held is None or not _unconfirmed(plan, batcher):
                     raise
@@ -758,17 +758,17 @@ class SourceReader:
         self._failures.clear()
         self._standing = _Standing(SourceState.CONNECTED)
         self._on_connect()
-        facts = self._facts
-        if facts is not None:
+        info = self._info
+        if info is not None:
             logger.info(
                 "source %s: connected to %s %s (%s), %s, %s, semi-sync %s, reading %s from %d",
                 self._endpoint,
-                facts.flavor,
-                facts.version,
-                facts.identity,
-                facts.tls or "no TLS",
-                facts.compression or UNCOMPRESSED,
-                "on" if self._uses_semi_sync(facts) else "off",
+                info.flavor,
+                info.version,
+                info.identity,
+                info.tls or "no TLS",
+                info.compression or UNCOMPRESSED,
+                "on" if self._uses_semi_sync(info) else "off",
                 *batcher.place,
             )
 
@@ -776,7 +776,7 @@ class SourceReader:
         """Propose the finished entries, preceded by the metadata `changes`, which are then cleared."""
         base = batcher.take_base()
         if base is not None:
-            changes[FACT_PURGED] = base.to_json()
+            changes[KEY_PURGED] = base.to_json()
         if not batcher.ready and not (everything and batcher.waiting):
             return
         batch = batcher.collect(everything=everything)
@@ -803,55 +803,55 @@ def _unconfirmed(plan: Plan, batcher: Batcher) -> bool:
     return plan.position is not None and not batcher.steady and batcher.place[1] <= plan.position
 
 
-def _purged(state: LogState, facts: SourceFacts, plan: Plan) -> str:
+def _purged(state: LogState, info: SourceInfo, plan: Plan) -> str:
     ours = state.executed if state.file is not None else plan.base
-    if not isinstance(facts.purged, MariadbState):
+    if not isinstance(info.purged, MariadbState):
         return ""
-    return purged_behind(ours if isinstance(ours, MariadbState) else MariadbState(), facts.purged)
+    return purged_behind(ours if isinstance(ours, MariadbState) else MariadbState(), info.purged)
 
 
-def _changes(state: LogState, facts: SourceFacts, plan: Plan, switch: Switch | None) -> dict[str, Json]:
+def _changes(state: LogState, info: SourceInfo, plan: Plan, switch: Switch | None) -> dict[str, Json]:
     """Return the changes to the cluster metadata that describe this source."""
     changes: dict[str, Json] = {}
     if state.flavor is None:
-        changes[FACT_FLAVOR] = facts.flavor.value
+        changes[KEY_FLAVOR] = info.flavor.value
     if switch is not None:
-        changes[FACT_SETTINGS] = dict(switch.settings)
-    if facts.semi_sync and not facts.semi_sync_dormant and state.facts.get(FACT_SEMI_SYNC) is not True:
-        changes[FACT_SEMI_SYNC] = True
+        changes[KEY_SETTINGS] = dict(switch.settings)
+    if info.semi_sync and not info.semi_sync_dormant and state.metadata.get(KEY_SEMI_SYNC) is not True:
+        changes[KEY_SEMI_SYNC] = True
     anew = switch is not None and switch.begin_anew
-    fact = source_fact(facts, state, switched=switch is not None, anew=anew)
-    if state.facts.get(FACT_SOURCE) != fact:
-        changes[FACT_SOURCE] = dict(fact)
-        untold = state.facts.get(FACT_UNTOLD)
-        if isinstance(untold, str) and known_identity(state) != facts.identity:
-            changes[FACT_UNTOLD] = None  # they belonged to the previous source
-        elif isinstance(untold, dict) and (left := still_untold(untold, facts)) != untold:
-            changes[FACT_UNTOLD] = dict(left) or None
-    if switch is not None and (switch.begin_anew or FACT_GIVEN_UP in state.facts):
-        changes[FACT_GIVEN_UP] = _given_up(state, facts, switch)
+    stored = source_metadata(info, state, switched=switch is not None, anew=anew)
+    if state.metadata.get(KEY_SOURCE) != stored:
+        changes[KEY_SOURCE] = dict(stored)
+        untold = state.metadata.get(KEY_UNLOGGED)
+        if isinstance(untold, str) and known_identity(state) != info.identity:
+            changes[KEY_UNLOGGED] = None  # they belonged to the previous source
+        elif isinstance(untold, dict) and (left := still_untold(untold, info)) != untold:
+            changes[KEY_UNLOGGED] = dict(left) or None
+    if switch is not None and (switch.begin_anew or KEY_DISCARDED in state.metadata):
+        changes[KEY_DISCARDED] = _given_up(state, info, switch)
     if anew:
         logger.warning("resetting the log, as requested with --reset-log: all its transactions are discarded")
-        changes |= {FACT_ANEW: state.file_id + 1, FACT_ACCEPTED_PURGED: None, FACT_UNTOLD: None}
+        changes |= {KEY_RESET: state.file_id + 1, KEY_ACCEPTED_PURGED: None, KEY_UNLOGGED: None}
     if plan.base is not None and not plan.base_in_file:
-        changes[FACT_PURGED] = plan.base.to_json()
+        changes[KEY_PURGED] = plan.base.to_json()
         if plan.held is not None:
             logger.warning("marking %s as executed and purged, as requested with --accept-purged", plan.base)
-            changes[FACT_ACCEPTED_PURGED] = _with_gap(state, plan.base)
+            changes[KEY_ACCEPTED_PURGED] = _with_gap(state, plan.base)
     return changes
 
 
-def _given_up(state: LogState, facts: SourceFacts, switch: Switch) -> str | None:
+def _given_up(state: LogState, info: SourceInfo, switch: Switch) -> str | None:
     """Return the GTIDs that the log once held and the source lacks. For MariaDB, a replica's position suffices."""
-    if not isinstance(state.executed, GtidSet) or not isinstance(facts.executed, GtidSet):
+    if not isinstance(state.executed, GtidSet) or not isinstance(info.executed, GtidSet):
         return None
-    before = GtidSet.parse(str(state.facts.get(FACT_GIVEN_UP) or ""))
-    return str((before | state.executed if switch.begin_anew else before) - facts.executed)
+    before = GtidSet.parse(str(state.metadata.get(KEY_DISCARDED) or ""))
+    return str((before | state.executed if switch.begin_anew else before) - info.executed)
 
 
 def _with_gap(state: LogState, base: ExecutedSet) -> dict[str, Json]:
     """Return all accepted gaps, with `base` added as the gap before the next file."""
-    gaps = accepted_purged(base.flavor, state.facts)
+    gaps = accepted_purged(base.flavor, state.metadata)
     gap = gaps.setdefault(state.file_id + 1, executed_set(base.flavor))  # a switch may end before its first file
     gap.apply_delta(base.encode())
     return {str(file): gtids.to_json() for file, gtids in gaps.items()}

@@ -32,7 +32,7 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.binlog.scan import CONTINUATION, OFFSET_MASK, PACKET_HEADER, event_of
 from kingbus_node.source import requests
-from kingbus_node.source.checks import SourceFacts, version_number
+from kingbus_node.source.checks import SourceInfo, version_number
 from kingbus_node.source.errors import Diverged, Refused
 from kingbus_node.source.gtid_gaps import (
     forgotten,
@@ -50,7 +50,7 @@ from kingbus_node.source.names import following
 from kingbus_node.source.settings import Switch, accepted_missing
 from kingbus_node.store.entry import Flag, Json
 from kingbus_node.store.readable import ReadableLog, written
-from kingbus_node.store.state import FACT_SETTINGS, CurrentFile, LogState
+from kingbus_node.store.state import KEY_SETTINGS, CurrentFile, LogState
 from kingbus_node.wire.commands import DumpFlag
 
 _TAGS_SINCE: Final = (8, 3)
@@ -144,7 +144,7 @@ def _overlap(log: ReadableLog, state: LogState) -> Overlap:
 
 def make_plan(
     log: ReadableLog,
-    facts: SourceFacts,
+    info: SourceInfo,
     server_id: int,
     start: str,
     *,
@@ -160,9 +160,9 @@ def make_plan(
     """
     held = None if switch is not None and switch.begin_anew else held_file(log)
     if held is None:
-        return _begin(facts, server_id, start)
-    settings = log.state.facts if switch is None else {FACT_SETTINGS: dict(switch.settings)}
-    same = switch is None and known_identity(log.state) == facts.identity
+        return _begin(info, server_id, start)
+    settings = log.state.metadata if switch is None else {KEY_SETTINGS: dict(switch.settings)}
+    same = switch is None and known_identity(log.state) == info.identity
     by_position = same and not file_is_gone
     ours, flags = log.state.executed, int(DumpFlag.MARIADB_ANNOTATE_ROWS)
     taken: tuple[MariadbGtid, ...] = ()
@@ -170,19 +170,19 @@ def make_plan(
         taken = tuple(inherited_state(log.state) if same else ours)
     if by_position and isinstance(ours, MariadbState):
         try:
-            confirmed = _is_confirmed(ours, facts, held.file, gtid_position)
+            confirmed = _is_confirmed(ours, info, held.file, gtid_position)
         except Diverged:
-            _refuse_lacking(log, facts, settings)  # its message is more specific
+            _refuse_lacking(log, info, settings)  # its message is more specific
             raise
         if confirmed:  # even if the source has deleted domains since
             place = held.overlap.position
             command = requests.binlog_dump(held.file.source_name, place, flags, server_id)
             return Plan(command, None, held, place, skips=False, same_source=True, taken=taken)
-    _refuse_lacking(log, facts, settings)
+    _refuse_lacking(log, info, settings)
     accept_purged = switch is not None and switch.accept_purged
-    if facts.flavor is Flavor.MYSQL:
+    if info.flavor is Flavor.MYSQL:
         accepted = GtidSet.parse(accepted_missing(settings))
-        return _continue_mysql(log, facts, server_id, held, same, by_position, accepted, accept_purged=accept_purged)
+        return _continue_mysql(log, info, server_id, held, same, by_position, accepted, accept_purged=accept_purged)
     assert isinstance(ours, MariadbState)
     next_file = _next_file(ours, held.file, gtid_position) if same else None
     if next_file is not None:
@@ -190,31 +190,31 @@ def make_plan(
         return Plan(command, None, held, None, skips=False, same_source=True, taken=taken)
     command = requests.binlog_dump("", FIRST_POSITION, flags, server_id)
     if same:
-        return Plan(command, known_to(facts, ours), held, None, skips=True, same_source=True, taken=taken)
-    gone = purged_at(ours, facts)
+        return Plan(command, known_to(info, ours), held, None, skips=True, same_source=True, taken=taken)
+    gone = purged_at(ours, info)
     if not accept_purged:
         refuse_purged(purged_behind(ours, gone), ours)
     if switch is None or not switch.forced:
-        refuse_skipped_errant(log.state, facts)
+        refuse_skipped_errant(log.state, info)
     base = MariadbState(purged_ends(ours, gone))
-    connect_state = known_to(facts, MariadbState([*ours, *base]))
+    connect_state = known_to(info, MariadbState([*ours, *base]))
     return Plan(command, connect_state, held, None, skips=True, same_source=False, base=base or None, taken=taken)
 
 
-def _begin(facts: SourceFacts, server_id: int, start: str) -> Plan:
-    theirs, purged = facts.executed, facts.purged
-    flags = _mysql_flags(facts) if facts.flavor is Flavor.MYSQL else int(DumpFlag.MARIADB_ANNOTATE_ROWS)
+def _begin(info: SourceInfo, server_id: int, start: str) -> Plan:
+    theirs, purged = info.executed, info.purged
+    flags = _mysql_flags(info) if info.flavor is Flavor.MYSQL else int(DumpFlag.MARIADB_ANNOTATE_ROWS)
     first_file = requests.binlog_dump("", FIRST_POSITION, flags, server_id)
     base: ExecutedSet
     try:
         if start == "earliest":
-            base = executed_set(facts.flavor)
+            base = executed_set(info.flavor)
         elif start == "current":
             base = theirs.copy()
         else:
-            base = MariadbState.parse(start) if facts.flavor is Flavor.MARIADB else GtidSet.parse(start)
+            base = MariadbState.parse(start) if info.flavor is Flavor.MARIADB else GtidSet.parse(start)
     except BinlogError:
-        raise Refused(f"source.start is {start!r}: expected a GTID set for {facts.flavor}, like the source") from None
+        raise Refused(f"source.start is {start!r}: expected a GTID set for {info.flavor}, like the source") from None
     if start == "earliest" or (isinstance(base, MariadbState) and not base):
         return Plan(first_file, None, None, None, skips=False, same_source=True, base=purged, base_in_file=True)
     if isinstance(base, MariadbState):
@@ -225,14 +225,14 @@ def _begin(facts: SourceFacts, server_id: int, start: str) -> Plan:
     return Plan(command, None, None, None, skips=True, same_source=True, base=base)
 
 
-def _mysql_flags(facts: SourceFacts) -> int:
-    old = version_number(facts.version) < _TAGS_SINCE
+def _mysql_flags(info: SourceInfo) -> int:
+    old = version_number(info.version) < _TAGS_SINCE
     return DumpFlag.MYSQL_HEARTBEAT_V2 | (DumpFlag.MYSQL_SKIP_TAGGED_GTIDS if old else 0)
 
 
 def _continue_mysql(
     log: ReadableLog,
-    facts: SourceFacts,
+    info: SourceInfo,
     server_id: int,
     held: Held,
     same: bool,
@@ -241,13 +241,13 @@ def _continue_mysql(
     *,
     accept_purged: bool,
 ) -> Plan:
-    ours, purged, flags = log.state.executed, facts.purged, _mysql_flags(facts)
+    ours, purged, flags = log.state.executed, info.purged, _mysql_flags(info)
     assert isinstance(ours, GtidSet)
     assert isinstance(purged, GtidSet)
-    assert isinstance(facts.executed, GtidSet)
+    assert isinstance(info.executed, GtidSet)
     taken = accepted - purged
-    if taken.overlaps(facts.executed):
-        raise came_again(taken & facts.executed)
+    if taken.overlaps(info.executed):
+        raise came_again(taken & info.executed)
     if by_position:
         repeated = GtidSet()
         for delta in held.overlap.gtids:
@@ -263,7 +263,7 @@ def _continue_mysql(
 
 
 def _is_confirmed(
-    ours: MariadbState, facts: SourceFacts, file: CurrentFile, gtid_position: Callable[[str, int], MariadbState | None]
+    ours: MariadbState, info: SourceInfo, file: CurrentFile, gtid_position: Callable[[str, int], MariadbState | None]
 ) -> bool:
     """Return whether a MariaDB dump can resume by position: source and log have the same GTID position there.
     Raises Diverged if the source has a different file of the same name.
@@ -271,7 +271,7 @@ def _is_confirmed(
     if file.end_pos > _MAX_FILE_POSITION:
         return False
     at_end = gtid_position(file.source_name, file.end_pos)
-    theirs = facts.executed
+    theirs = info.executed
     assert isinstance(theirs, MariadbState)
     known = _of_domains(ours, theirs)
     if at_end is not None and _of_domains(at_end, theirs) == known and (known or not ours):
@@ -307,20 +307,20 @@ def _next_file(
     return None
 
 
-def _refuse_lacking(log: ReadableLog, facts: SourceFacts, settings: Mapping[str, Json]) -> None:
+def _refuse_lacking(log: ReadableLog, info: SourceInfo, settings: Mapping[str, Json]) -> None:
     """Raise Diverged if the source lacks more of the log than a forced switch allows, or would reuse its GTIDs."""
     ours = log.state.executed
     if ours is None:
         return
-    deleted = forgotten(log) if lacking(ours, facts) else frozenset()
-    missing = lacking(ours, facts, accepted_missing(settings), deleted)
+    deleted = forgotten(log) if lacking(ours, info) else frozenset()
+    missing = lacking(ours, info, accepted_missing(settings), deleted)
     if missing:
         raise Diverged(
             f"the source lacks {missing}, which the log holds. It was reset, lost its newest transactions in a crash, "
             "or is the wrong server",
             missing=missing,
         )
-    again = given_again(ours, facts, deleted)
+    again = given_again(ours, info, deleted)
     if again is not None:
         raise Diverged(
             f"the source would reuse GTIDs that the log holds for other transactions: {again.gtids}. Before clients "

@@ -24,7 +24,7 @@ from typing import Final, get_args
 from kingbus_node.config.loader import ConfigError, with_source
 from kingbus_node.config.schema import Config, SourceSettings, TlsMode
 from kingbus_node.store.entry import Json
-from kingbus_node.store.state import FACT_SETTINGS
+from kingbus_node.store.state import KEY_SETTINGS
 from kingbus_node.util.addresses import Address
 
 GIVEN_UP: Final = "given_up"
@@ -34,7 +34,7 @@ KEYS: Final = ("endpoints", "flavor", "user", "server_id", "semi_sync", "compres
 
 _MODES: Final = get_args(TlsMode)
 
-Facts = Mapping[str, Json]
+Metadata = Mapping[str, Json]
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,32 +53,32 @@ class Switch:
     begin_anew: bool = False
     forced: bool = False
 
-    def is_made(self, facts: Facts) -> bool:
-        return facts.get(FACT_SETTINGS) == self.settings
+    def is_made(self, metadata: Metadata) -> bool:
+        return metadata.get(KEY_SETTINGS) == self.settings
 
 
 def seed(config: Config) -> dict[str, Json]:
     """Return the initial value, from this node's configuration file."""
-    return _fact(config.source, {})
+    return _to_stored(config.source, {})
 
 
-def is_seeded(facts: Facts) -> bool:
-    return isinstance(facts.get(FACT_SETTINGS), dict)
+def is_seeded(metadata: Metadata) -> bool:
+    return isinstance(metadata.get(KEY_SETTINGS), dict)
 
 
-def first_endpoint(config: Config, facts: Facts) -> Address:
+def first_endpoint(config: Config, metadata: Metadata) -> Address:
     """Return the source's first endpoint according to the cluster metadata; this node's file may be outdated."""
-    return _held(config, facts).endpoints[0]
+    return _held(config, metadata).endpoints[0]
 
 
-def effective(config: Config, facts: Facts) -> SourceSettings:
+def effective(config: Config, metadata: Metadata) -> SourceSettings:
     """Return the settings in effect: the cluster metadata, if it has any, combined with this node's configuration.
 
     In the result, ``get_public_key`` says whether the server may receive the password: its endpoint is in this node's
     file, which allows that or verifies the server's identity.
     Raises ConfigError if the settings conflict with the rest of this node's configuration.
     """
-    ours, held = config.source, _held(config, facts)
+    ours, held = config.source, _held(config, metadata)
     mode = ours.tls.mode if _is_laxer(held, ours) else held.tls.mode
     tls = ours.tls.model_copy(update={"mode": mode})
     named = set(held.endpoints) <= set(ours.servers)
@@ -89,27 +89,27 @@ def effective(config: Config, facts: Facts) -> SourceSettings:
     return held.model_copy(update=update)
 
 
-def managed(config: Config, facts: Facts) -> SourceSettings:
+def managed(config: Config, metadata: Metadata) -> SourceSettings:
     """Return the settings for all managed servers: those in this node's file, and the current source."""
-    now = effective(config, facts)
+    now = effective(config, metadata)
     return now.model_copy(update={"endpoints": tuple(dict.fromkeys((*config.source.endpoints, *now.endpoints)))})
 
 
-def wants_semi_sync(facts: Facts) -> bool:
-    return _known(facts).get("semi_sync") is True
+def wants_semi_sync(metadata: Metadata) -> bool:
+    return _known(metadata).get("semi_sync") is True
 
 
-def is_stopped(facts: Facts) -> bool:
-    return _known(facts).get("stopped") is True
+def is_stopped(metadata: Metadata) -> bool:
+    return _known(metadata).get("stopped") is True
 
 
-def accepted_missing(facts: Facts) -> str:
+def accepted_missing(metadata: Metadata) -> str:
     """Return the GTIDs of the log that the source is allowed to lack, as text; usually ''."""
-    value = _known(facts).get("accept_missing")
+    value = _known(metadata).get("accept_missing")
     return value if isinstance(value, str) else ""
 
 
-def changed(config: Config, facts: Facts, changes: Mapping[str, Json]) -> dict[str, Json]:
+def changed(config: Config, metadata: Metadata, changes: Mapping[str, Json]) -> dict[str, Json]:
     """Return the stored settings with `changes` applied; new endpoints clear ``accept_missing``. Raises ConfigError for
     an unknown key or an invalid value.
     """
@@ -119,40 +119,46 @@ def changed(config: Config, facts: Facts, changes: Mapping[str, Json]) -> dict[s
     tls = changes.get("tls")
     if tls is not None and (not isinstance(tls, dict) or set(tls) - {"mode"}):
         raise ConfigError("source settings", ["tls: expected only mode; its files are in each node's configuration"])
-    known = _known(facts)
+    known = _known(metadata)
     base: dict[str, Json] = {key: known[key] for key in KEYS if key in known}
     settings = with_source(config, {**base, **_merged(base, changes)})
     if tls is not None and _is_laxer(settings, config.source):
         told = f"tls.mode: {settings.tls.mode}: expected {config.source.tls.mode} or stricter, as in the configuration"
         raise ConfigError("source settings", [told])
-    kept = "" if "endpoints" in changes else accepted_missing(facts)
-    return _fact(settings, facts) | {"accept_missing": kept}
+    kept = "" if "endpoints" in changes else accepted_missing(metadata)
+    return _to_stored(settings, metadata) | {"accept_missing": kept}
 
 
-def switched(config: Config, facts: Facts, changes: Mapping[str, Json], accept_missing: str = "") -> dict[str, Json]:
+def switched(
+    config: Config, metadata: Metadata, changes: Mapping[str, Json], accept_missing: str = ""
+) -> dict[str, Json]:
     """Return the stored settings after a source switch, which also resumes replication. Raises like `changed`."""
-    once_more: dict[str, Json] = {"stopped": False, "accept_missing": accept_missing, "switches": _switches(facts) + 1}
-    return changed(config, facts, changes) | once_more
+    once_more: dict[str, Json] = {
+        "stopped": False,
+        "accept_missing": accept_missing,
+        "switches": _switches(metadata) + 1,
+    }
+    return changed(config, metadata, changes) | once_more
 
 
-def given_up(facts: Facts) -> list[Json]:
+def given_up(metadata: Metadata) -> list[Json]:
     """Return, for each forced switch to a MariaDB server, the GTIDs that it lacked and the log's state at the time.
     Only the last GTID of each domain is compared, so the same gap could not be detected on a later source.
     """
-    value = _known(facts).get(GIVEN_UP)
+    value = _known(metadata).get(GIVEN_UP)
     return value if isinstance(value, list) else []
 
 
-def stopped(config: Config, facts: Facts, value: bool) -> dict[str, Json]:
-    return _fact(_held(config, facts), facts) | {"stopped": value}
+def stopped(config: Config, metadata: Metadata, value: bool) -> dict[str, Json]:
+    return _to_stored(_held(config, metadata), metadata) | {"stopped": value}
 
 
-def ignored(config: Config, facts: Facts) -> list[str]:
+def ignored(config: Config, metadata: Metadata) -> list[str]:
     """Return a startup warning for each key in this node's file that the cluster metadata overrides."""
-    if not is_seeded(facts):
+    if not is_seeded(metadata):
         return []
-    ours, known = seed(config), _known(facts)
-    if _is_laxer(_held(config, facts), config.source):
+    ours, known = seed(config), _known(metadata)
+    if _is_laxer(_held(config, metadata), config.source):
         known = {**known, "tls": ours["tls"]}
     return [
         f"source.{key} is {_shown(ours[key])} in the configuration file, but the cluster uses {_shown(known[key])}. "
@@ -168,18 +174,18 @@ def _was_promoted(config: Config, endpoints: Json) -> bool:
     return config.source.failover.mode != "off" and isinstance(endpoints, list) and may_be >= {*map(str, endpoints)}
 
 
-def shown(config: Config, facts: Facts) -> dict[str, Json]:
-    return _fact(effective(config, facts), facts)
+def shown(config: Config, metadata: Metadata) -> dict[str, Json]:
+    return _to_stored(effective(config, metadata), metadata)
 
 
-def _switches(facts: Facts) -> int:
-    value = _known(facts).get("switches")
+def _switches(metadata: Metadata) -> int:
+    value = _known(metadata).get("switches")
     return value if isinstance(value, int) else 0
 
 
-def _held(config: Config, facts: Facts) -> SourceSettings:
+def _held(config: Config, metadata: Metadata) -> SourceSettings:
     """Return the settings from the cluster metadata, without this node's security restrictions."""
-    known = _known(facts)
+    known = _known(metadata)
     return with_source(config, {key: known[key] for key in KEYS if key in known})
 
 
@@ -187,8 +193,8 @@ def _is_laxer(settings: SourceSettings, other: SourceSettings) -> bool:
     return _MODES.index(settings.tls.mode) < _MODES.index(other.tls.mode)
 
 
-def _known(facts: Facts) -> dict[str, Json]:
-    value = facts.get(FACT_SETTINGS)
+def _known(metadata: Metadata) -> dict[str, Json]:
+    value = metadata.get(KEY_SETTINGS)
     return value if isinstance(value, dict) else {}
 
 
@@ -201,7 +207,7 @@ def _merged(base: Mapping[str, Json], changes: Mapping[str, Json]) -> dict[str, 
     return merged
 
 
-def _fact(settings: SourceSettings, before: Facts) -> dict[str, Json]:
+def _to_stored(settings: SourceSettings, before: Metadata) -> dict[str, Json]:
     """Return the stored form of `settings`. Keys that no configuration file has are copied from `before`."""
     return {
         "endpoints": [str(endpoint) for endpoint in settings.endpoints],

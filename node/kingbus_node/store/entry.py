@@ -143,7 +143,7 @@ class Meta:
             return NO_META
         gtids = members = b""
         file: SourceFile | None = None
-        facts: dict[str, Json] | None = None
+        document: dict[str, Json] | None = None
         view = memoryview(data)
         at, end = 0, len(view) - _U32.size
         if end < 0 or crc32(view[:end]) != _U32.unpack_from(view, end)[0]:
@@ -173,12 +173,12 @@ class Meta:
                     raise InvalidEntryError("meta FILE needs the strings name and source_name")
                 file = SourceFile(name, source_name)
             elif tag == _Tag.JSON:
-                facts = _json_object(view[start:at])
+                document = _json_object(view[start:at])
             elif tag == _Tag.MEMBERS:
                 members = bytes(view[start:at])
             else:
                 raise InvalidEntryError(f"unknown meta field {tag}: written by a newer release?")
-        return cls(gtids, file, facts, members)
+        return cls(gtids, file, document, members)
 
 
 NO_META = Meta()

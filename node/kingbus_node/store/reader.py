@@ -108,8 +108,8 @@ class LogReader:
                 self._snapshot = self._state.copy()
             return self._snapshot
 
-    def facts(self) -> dict[str, Json]:
-        return self.state().facts
+    def metadata(self) -> dict[str, Json]:
+        return self.state().metadata
 
     def purged(self) -> ExecutedSet | None:
         """Return the GTIDs executed before the oldest retained file, or None while the flavour is unknown."""

@@ -14,7 +14,7 @@ from functools import lru_cache
 from typing import Final
 
 from kingbus_node.store.entry import Json
-from kingbus_node.store.state import FACT_SOURCE, FACT_VARIABLES
+from kingbus_node.store.state import KEY_SOURCE, KEY_VARIABLES
 
 VariableValue = str | int | float | bool | None  # a bool is 1 or 0 in SELECT, and ON or OFF in SHOW
 
@@ -51,19 +51,19 @@ class SourceVariables:
     """The variables that have no global value, as a new session sees them."""
     utc_offset: int = 0  # seconds by which the source's SYSTEM time zone is ahead of UTC
 
-    def to_fact(self, identity: str) -> dict[str, Json]:
+    def to_metadata(self, identity: str) -> dict[str, Json]:
         """Encode the variables for the log. `identity` names the server that they were read from."""
         content = {"global": self.global_values, "session": self.session_values, "utc_offset": self.utc_offset}
         text = json.dumps(content, sort_keys=True, separators=(",", ":"))
         return {"identity": identity, "zlib": base64.b64encode(zlib.compress(text.encode(), 9)).decode()}
 
 
-def stored_variables(facts: Mapping[str, Json]) -> SourceVariables | None:
+def stored_variables(metadata: Mapping[str, Json]) -> SourceVariables | None:
     """Return the current source's variables, or None if the log does not have them.
 
     A leader of an older release switches to another source without replacing them, so their identity is checked.
     """
-    match facts.get(FACT_VARIABLES), facts.get(FACT_SOURCE):
+    match metadata.get(KEY_VARIABLES), metadata.get(KEY_SOURCE):
         case {"identity": identity, "zlib": str(packed)}, {"identity": current} if identity == current:
             return _decode(packed)
         case _:

@@ -7,7 +7,7 @@ The rules for each entry:
    follow, and the one with LAST ends it. CANCEL ends it too, and undoes it, including its binlog positions.
 3. An entry is visible if no transaction is open after it. Readers stop at `LogState.visible_index`.
 4. Binlog files are numbered 1, 2, 3 … by their FILE_START entries. Positions in a file never decrease.
-5. STATE merges its JSON into the cluster metadata, `facts`; null removes a key. Three keys are interpreted here:
+5. STATE merges its JSON into the cluster metadata, `metadata`; null removes a key. Three keys are interpreted here:
    - ``flavor``: "mysql" or "mariadb". It cannot change.
    - ``purged``: GTIDs that the source had purged before the log began or before a switch to that source. They count as
      executed and purged. Those of a switch are also in ``accepted_purged``, and stay purged.
@@ -33,29 +33,29 @@ from kingbus_node.store.errors import InvalidEntryError
 
 _DATA = int(Kind.DATA)
 _DATA_FLAGS = Flag.FIRST | Flag.LAST | Flag.FILE_START | Flag.FILE_END
-FACT_FLAVOR = "flavor"
-FACT_SOURCE = "source"  # the server whose binlogs the log holds: see `source.metadata.source_fact`
-FACT_SETTINGS = "source_settings"  # see `source.settings`
-FACT_VARIABLES = "source_variables"  # see `store.source_variables`
-FACT_PURGED = "purged"
-FACT_ACCEPTED_PURGED = "accepted_purged"
-FACT_ANEW = "anew"
-FACT_GIVEN_UP = "given_up"  # MySQL GTIDs that a log reset discarded
-FACT_UNTOLD = "untold"  # the current source's unlogged GTIDs: see `ingest.source_probe.SourceProbe.untold`
+KEY_FLAVOR = "flavor"
+KEY_SOURCE = "source"  # the server whose binlogs the log holds: see `source.metadata.source_metadata`
+KEY_SETTINGS = "source_settings"  # see `source.settings`
+KEY_VARIABLES = "source_variables"  # see `store.source_variables`
+KEY_PURGED = "purged"
+KEY_ACCEPTED_PURGED = "accepted_purged"
+KEY_RESET = "anew"
+KEY_DISCARDED = "given_up"  # MySQL GTIDs that a log reset discarded
+KEY_UNLOGGED = "untold"  # the current source's unlogged GTIDs: see `ingest.source_probe.SourceProbe.untold`
 # {"cluster", "parts", "foreign"}: the cluster that writes to the newest of these `archive.catalog.Part`s, and the URL
 # at which another history was found. Nothing is ever stored at that URL again.
-FACT_ARCHIVE = "archive"
-FACT_PROMOTION = "promotion"  # the promotion in progress: see `failover.state.Promotion`
-FACT_PROTECTED = "protected"  # servers on which no client can have seen a commit succeed that is not in the log
+KEY_ARCHIVE = "archive"
+KEY_PROMOTION = "promotion"  # the promotion in progress: see `failover.state.Promotion`
+KEY_PROTECTED = "protected"  # servers on which no client can have seen a commit succeed that is not in the log
 # {"server": …} for the server last made writable; false while none is. "closing": true is added while a switchover
 # makes it read-only: load balancers still route to it, and a later leader knows that Kingbus did that.
-FACT_OPENED = "opened"
-FACT_CLUSTER_UUID = "cluster_uuid"  # the server_uuid that the cluster presents to replicas and to the source
+KEY_WRITABLE = "opened"
+KEY_CLUSTER_UUID = "cluster_uuid"  # the server_uuid that the cluster presents to replicas and to the source
 
 
-def accepted_purged(flavor: Flavor, facts: Mapping[str, Json]) -> dict[int, ExecutedSet]:
+def accepted_purged(flavor: Flavor, metadata: Mapping[str, Json]) -> dict[int, ExecutedSet]:
     """Return the GTIDs that new sources had purged and the log never held, by next file id. Raises ValueError."""
-    gaps = facts.get(FACT_ACCEPTED_PURGED)
+    gaps = metadata.get(KEY_ACCEPTED_PURGED)
     return {
         int(file): executed_from_json(flavor, str(gtids))
         for file, gtids in (gaps.items() if isinstance(gaps, dict) else ())
@@ -83,7 +83,7 @@ class LogState:
     flavor: Flavor | None = None
     executed: ExecutedSet | None = None
     purged: ExecutedSet | None = None
-    facts: dict[str, Json] = field(default_factory=dict)
+    metadata: dict[str, Json] = field(default_factory=dict)
     file: CurrentFile | None = None
     open_index: int | None = None  # the first fragment of the open transaction, if any
     open_pos: int = 0  # where it begins in the source file
@@ -114,7 +114,7 @@ class LogState:
             self,
             executed=None if self.executed is None else self.executed.copy(),
             purged=None if self.purged is None else self.purged.copy(),
-            facts=dict(self.facts),
+            metadata=dict(self.metadata),
         )
 
     def fold(self, header: Header, meta: Meta) -> None:
@@ -129,7 +129,7 @@ class LogState:
         elif kind == Kind.CANCEL:
             self._cancel()
         elif kind == Kind.STATE:
-            self._fold_facts(header, meta)
+            self._apply_metadata(header, meta)
         elif kind == Kind.PURGE:
             self._fold_purge(header, meta)
         elif kind == Kind.CONFIGURATION:
@@ -217,41 +217,41 @@ class LogState:
             self.timestamp = self.open_timestamp
         self.open_index = None
 
-    def _fold_facts(self, header: Header, meta: Meta) -> None:
+    def _apply_metadata(self, header: Header, meta: Meta) -> None:
         changes = _json_of(header, meta)
         flavor = self.flavor
-        if FACT_FLAVOR in changes:
+        if KEY_FLAVOR in changes:
             try:
-                flavor = Flavor(str(changes[FACT_FLAVOR]))
+                flavor = Flavor(str(changes[KEY_FLAVOR]))
             except ValueError:
-                raise InvalidEntryError(f"flavor {changes[FACT_FLAVOR]!r} is neither mysql nor mariadb") from None
+                raise InvalidEntryError(f"flavor {changes[KEY_FLAVOR]!r} is neither mysql nor mariadb") from None
             if self.flavor not in (None, flavor):
                 raise InvalidEntryError(f"the log is of flavor {self.flavor}, it cannot become {flavor}")
         executed, purged = self.executed, self.purged
         if flavor is not None and (executed is None or purged is None):
             executed, purged = executed_set(flavor), executed_set(flavor)
-        anew = changes.get(FACT_ANEW)
+        anew = changes.get(KEY_RESET)
         if anew is not None:
             if flavor is None or anew != self.file_id + 1 or self.open_index is not None:
                 raise InvalidEntryError(
                     f"entry {header.index} resets the log at file {anew}, but the log cannot be reset there"
                 )
             executed, purged = executed_set(flavor), executed_set(flavor)
-        if FACT_PURGED in changes:
+        if KEY_PURGED in changes:
             if flavor is None or executed is None or purged is None:
                 raise InvalidEntryError(f"entry {header.index} gives purged GTIDs before the flavor is known")
-            base = _restore(header, flavor, changes[FACT_PURGED])
+            base = _restore(header, flavor, changes[KEY_PURGED])
             executed, purged = _union(executed, base), _union(purged, base)
         self.flavor, self.executed, self.purged = flavor, executed, purged
         if anew is not None:
             self.oldest_file, self.first_index = self.file_id + 1, header.index
         for key, value in changes.items():
-            if key == FACT_PURGED:
+            if key == KEY_PURGED:
                 continue
             if value is None:
-                self.facts.pop(key, None)
+                self.metadata.pop(key, None)
             else:
-                self.facts[key] = value
+                self.metadata[key] = value
 
     def _fold_purge(self, header: Header, meta: Meta) -> None:
         order = _json_of(header, meta)
@@ -265,7 +265,7 @@ class LogState:
                 f"entry {header.index} purges up to entry {first} of file {file_id}, which is past the end of the log"
             )
         purged = _restore(header, self.flavor, order.get("purged"))
-        for gap in accepted_purged(self.flavor, self.facts).values():
+        for gap in accepted_purged(self.flavor, self.metadata).values():
             purged = _union(purged, gap)
         if file_id > self.oldest_file:  # a purge that a later one has overtaken changes nothing
             self.oldest_file, self.first_index, self.purged = file_id, first, purged
@@ -281,7 +281,7 @@ class LogState:
             "flavor": self.flavor,
             "executed": None if self.executed is None else self.executed.to_json(),
             "purged": None if self.purged is None else self.purged.to_json(),
-            "facts": dict(self.facts),
+            "facts": dict(self.metadata),
             "file": file,
             "open": [self.open_index, self.open_pos, self.open_timestamp],
             "timestamp": self.timestamp,
@@ -294,8 +294,8 @@ class LogState:
     def from_json(cls, value: dict[str, Json]) -> LogState:
         """Parse the output of `to_json`. Raises ValueError, KeyError or TypeError if it is invalid."""
         flavor = None if value["flavor"] is None else Flavor(str(value["flavor"]))
-        facts, opened, file, members = value["facts"], value["open"], value["file"], value["members"]
-        if not isinstance(facts, dict) or not isinstance(opened, list) or not isinstance(file, list | None):
+        metadata, opened, file, members = value["facts"], value["open"], value["file"], value["members"]
+        if not isinstance(metadata, dict) or not isinstance(opened, list) or not isinstance(file, list | None):
             raise TypeError("invalid snapshot: facts must be an object, and open and file must be lists")
         if not isinstance(members, list):
             raise TypeError("invalid snapshot: members must be a list")
@@ -305,7 +305,7 @@ class LogState:
             flavor=flavor,
             executed=None if flavor is None else executed_from_json(flavor, str(value["executed"])),
             purged=None if flavor is None else executed_from_json(flavor, str(value["purged"])),
-            facts=dict(facts),
+            metadata=dict(metadata),
             file=None if file is None else _file_of(file),
             open_index=None if opened[0] is None else _int(opened[0]),
             open_pos=_int(opened[1]),

@@ -8,11 +8,11 @@ class Declined(Exception):
 
     :param status: the HTTP status code
     :param later: no node could run the command just now, so a retry may succeed
-    :param facts: extra members of the problem details (RFC 9457), for programs
+    :param extra: extra members of the problem details (RFC 9457), for programs
     """
 
-    def __init__(self, status: int, detail: str, *, later: bool = False, **facts: object) -> None:
+    def __init__(self, status: int, detail: str, *, later: bool = False, **extra: object) -> None:
         super().__init__(detail)
         self.status = status
         self.later = later
-        self.facts = facts
+        self.extra = extra

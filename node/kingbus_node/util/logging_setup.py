@@ -33,7 +33,7 @@ def configure(
         logging.getLogger(chatty).setLevel(max(logging.WARNING, root.level))
 
 
-def _facts(record: logging.LogRecord) -> dict[str, object]:
+def _extra_fields(record: logging.LogRecord) -> dict[str, object]:
     return {name: value for name, value in vars(record).items() if name not in _STANDARD and value is not None}
 
 
@@ -57,9 +57,9 @@ class TextFormatter(logging.Formatter):
     """``2026-11-22T19:03:22.123Z INFO    source.reader  connected to the source endpoint=127.0.0.1:3306``."""
 
     def format(self, record: logging.LogRecord) -> str:
-        facts = "".join(f" {name}={self._shown(value)}" for name, value in _facts(record).items())
+        fields = "".join(f" {name}={self._shown(value)}" for name, value in _extra_fields(record).items())
         name = record.name.removeprefix(_PACKAGE)
-        line = f"{_time(record)} {record.levelname:<7} {name}  {_in_one_line(record.getMessage())}{facts}"
+        line = f"{_time(record)} {record.levelname:<7} {name}  {_in_one_line(record.getMessage())}{fields}"
         trace = _trace(self, record)
         return f"{line}\n{trace}" if trace else line
 
@@ -79,7 +79,7 @@ class JsonFormatter(logging.Formatter):
             "logger": record.name.removeprefix(_PACKAGE),
             "message": record.getMessage(),
         }
-        line |= {name: value for name, value in _facts(record).items() if name not in line}
+        line |= {name: value for name, value in _extra_fields(record).items() if name not in line}
         if trace := _trace(self, record):
             line["exception"] = trace
         return json.dumps(line, default=str, ensure_ascii=False)

@@ -64,9 +64,9 @@ def notes(log: Log) -> list[str]:
     """Return the texts of the committed notes, in order."""
     found = []
     for index in range(log.first_index, log.commit_index + 1):
-        facts = log.read(index).meta.json
-        if facts is not None and "note" in facts:
-            found.append(str(facts["note"]))
+        metadata = log.read(index).meta.json
+        if metadata is not None and "note" in metadata:
+            found.append(str(metadata["note"]))
     return found
 
 

@@ -8,7 +8,7 @@ from kingbus_node.admin.status import bytes_after, ends_of, source_unknown, told
 from kingbus_node.admin.views import Binlog
 from kingbus_node.ingest.status import source_view
 from kingbus_node.source.reader import SourceState, SourceStatus
-from kingbus_node.store.state import FACT_SETTINGS, LogState
+from kingbus_node.store.state import KEY_SETTINGS, LogState
 from kingbus_node.util.addresses import Address
 
 FILES = [Binlog("b.000001", 500, True), Binlog("b.000002", 800, True), Binlog("b.000003", 1000, False)]
@@ -45,7 +45,7 @@ def test_stopped_is_only_what_somebody_has_stopped(
     reader: SourceState, leads: bool, by_command: bool, told: str
 ) -> None:
     now = SourceStatus(reader, Address("db1", 3306))
-    state = LogState(facts={FACT_SETTINGS: {"stopped": by_command}})
+    state = LogState(metadata={KEY_SETTINGS: {"stopped": by_command}})
     assert source_view(now, state, leads=leads).state == told
 
 

@@ -92,7 +92,7 @@ def test_it_has_the_whole_transactions_and_none_of_the_members(lost: Lost) -> No
         assert (str(log.state.executed), log.state.file, log.state.open_index) == (executed(20), end.file, None)
         assert (cluster.cluster_id, len(cluster.members()), cluster.awaited_voters) == ("new", 1, 3)
         assert offers(log)[-1].last_index > end.index, "others can copy it"
-        assert not is_stopped(log.state.facts)
+        assert not is_stopped(log.state.metadata)
         with pytest.raises(Declined, match="already belongs to a running cluster"):
             node.begin(Birth(from_archive=True))
 
@@ -101,7 +101,7 @@ def test_the_new_cluster_may_be_lost_after_its_first_parcel(lost: Lost, monkeypa
     monkeypatch.setattr(uploader, "MAX_OBJECT_BYTES", 1 << 20)
     with lost.node() as (node, log, _):
         node.begin(ORDER)
-        fact = log.state.facts["archive"]
+        fact = log.state.metadata["archive"]
         assert isinstance(fact, dict)
         parts = Part.all_of(fact["parts"])
         stored(log.directory, parcels_in(lost.bucket, *parts, keys=Keys()))
@@ -124,7 +124,7 @@ def test_what_was_known_of_the_source_is_not_believed(lost: Lost, known: dict[st
     lost.note({"protected": ["db1:3306"], "promotion": {"number": 1}, "cluster_uuid": "old", **known})
     with lost.node() as (node, log, _):
         assert "kingbus source start" in node.begin(ORDER).warnings[1]
-        facts = log.state.facts
+        facts = log.state.metadata
     assert (is_stopped(facts), facts["opened"], facts.keys() & {"protected", "promotion"}) == (True, False, set())
     assert facts["cluster_uuid"] != "old"
 
@@ -211,7 +211,7 @@ def test_a_kill_leaves_an_empty_disk_or_the_whole_cluster(lost: Lost, monkeypatc
 def test_an_archive_is_taken_over_only_by_one_that_has_all_of_it(lost: Lost) -> None:
     with lost.node() as (node, log, _):
         node.begin(ORDER)
-        fact = log.state.facts["archive"]
+        fact = log.state.metadata["archive"]
         assert isinstance(fact, dict)
         stored(log.directory, parcels_in(lost.bucket, *Part.all_of(fact["parts"]), keys=Keys()))
     with lost.node("third") as (node, log, _):
@@ -227,7 +227,7 @@ def test_an_archive_is_taken_over_only_by_one_that_has_all_of_it(lost: Lost) -> 
 def test_a_cold_archive_that_was_taken_over_is_not_needed(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:
     with lost.node() as (node, log, _):
         node.begin(ORDER)
-        parts = Part.all_of(log.state.facts["archive"]["parts"])
+        parts = Part.all_of(log.state.metadata["archive"]["parts"])
         stored(log.directory, parcels_in(lost.bucket, *parts, keys=Keys()))
     read = Bucket.read
 
@@ -266,7 +266,7 @@ def test_none_begins_beside_one_that_has_begun_meanwhile(lost: Lost, monkeypatch
         monkeypatch.setattr(bootstrap, "stage", stage)
         with lost.node("other") as (node, log, _):
             node.begin(Birth(from_archive=True))
-            fact = log.state.facts["archive"]
+            fact = log.state.metadata["archive"]
             assert isinstance(fact, dict)
             stored(log.directory, parcels_in(lost.bucket, *Part.all_of(fact["parts"]), keys=Keys()))
         return stage(staged)

@@ -164,7 +164,7 @@ def test_before_a_switch_by_force_nothing_is_given_up(flavor: Flavor, behind: li
         lost, at = source.told[1]
         for moment, given_up in ((at + MINUTE // 2, ""), (at + 10 * MINUTE, lost)):
             with closing(Restore(parcels_of(settings), folder / "restore", 1 << 30, Until(moment=moment))) as found:
-                assert accepted_missing(found.state.facts) == given_up
+                assert accepted_missing(found.state.metadata) == given_up
 
 
 @pytest.mark.parametrize("flavor", Flavor)

@@ -11,7 +11,7 @@ from support.servers.documents import ROOT
 from unit.serve.fakes import FakeNeighbours, FakeView
 
 from kingbus_node.ingest import variable_refresh
-from kingbus_node.serve.session_state import SessionFacts
+from kingbus_node.serve.session_state import ConnectionInfo
 from kingbus_node.serve.sql import executor, expressions, statements, variable_tables
 from kingbus_node.serve.sql.lexer import Dialect
 from kingbus_node.wire.resultset import Ok, ResultSet
@@ -109,7 +109,7 @@ def listed(names):
 
 def execute(statement, mariadb):
     view = FakeView.of_mariadb() if mariadb else FakeView()
-    facts = SessionFacts(42, host="127.0.0.1", port=5, user="repl")
+    facts = ConnectionInfo(42, host="127.0.0.1", port=5, user="repl")
     return executor.SqlSession(facts, view, FakeNeighbours()).execute(statement.encode())
 
 

@@ -14,7 +14,7 @@ from support.single_node import lead_alone
 from unit.leader.played import PlayedReign
 from unit.source.harness import MemoryLog
 
-from kingbus_node.cluster.metadata import Facts
+from kingbus_node.cluster.metadata import Metadata
 from kingbus_node.raft.errors import (
     ConsensusClosedError,
     DeadlineError,
@@ -38,7 +38,7 @@ class Lazy(MemoryLog):
 
     def wait_committed(self, index: int, deadline: float) -> bool:
         for entry in self.waiting:
-            self.folded.facts |= entry.meta.json or {}
+            self.folded.metadata |= entry.meta.json or {}
         self.waiting.clear()
         return super().wait_committed(index, deadline)
 
@@ -51,7 +51,7 @@ def adds(name: str, facts: Mapping[str, Json]) -> dict[str, Json]:
 
 def test_nobody_reads_a_fact_while_somebody_else_changes_it() -> None:
     log = Lazy()
-    facts, reign = Facts(log), PlayedReign(log)
+    facts, reign = Metadata(log), PlayedReign(log)
 
     def slow(latest: Mapping[str, Json]) -> dict[str, Json]:
         with ThreadPoolExecutor(1) as other, pytest.raises(DeadlineError):
@@ -61,16 +61,16 @@ def test_nobody_reads_a_fact_while_somebody_else_changes_it() -> None:
     facts.change(reign, slow, soon())
     facts.change(reign, lambda now: adds("b", now), soon())
     reign.catch_up(0)
-    assert log.state.facts["names"] == ["a", "b"]
+    assert log.state.metadata["names"] == ["a", "b"]
 
 
 def test_a_change_that_was_given_up_waiting_for_counts_for_the_next_one() -> None:
     log = Lazy()
-    facts, reign = Facts(log), PlayedReign(log)
+    facts, reign = Metadata(log), PlayedReign(log)
     for name in "abc":
         facts.change(reign, lambda now, name=name: adds(name, now), soon())  # type: ignore[misc]
     reign.catch_up(0)
-    assert log.state.facts["names"] == ["a", "b", "c"]
+    assert log.state.metadata["names"] == ["a", "b", "c"]
 
 
 def test_what_was_read_in_one_reign_is_not_proposed_in_another() -> None:
@@ -82,13 +82,13 @@ def test_what_was_read_in_one_reign_is_not_proposed_in_another() -> None:
         return adds("a", latest)
 
     with pytest.raises(NotLeaderError):
-        Facts(log).change(reign, overtaken, soon())
+        Metadata(log).change(reign, overtaken, soon())
     assert log.waiting == []
 
 
 def test_nothing_is_proposed_when_nothing_changes() -> None:
     log = Lazy()
-    assert Facts(log).change(PlayedReign(log), lambda _: {}, soon()) is None
+    assert Metadata(log).change(PlayedReign(log), lambda _: {}, soon()) is None
     assert log.waiting == []
 
 
@@ -104,7 +104,7 @@ def test_a_leader_knows_the_latest_facts_when_all_that_it_holds_is_committed(
 
     log = Log.open(tmp_path)
     cluster = lead_alone(log)
-    facts, reign = Facts(log), cluster.reign()
+    facts, reign = Metadata(log), cluster.reign()
     monkeypatch.setattr(durable, "fdatasync", slow)
     facts.change(reign, lambda now: adds("a", now), soon())
     with pytest.raises(DeadlineError, match="not committed in time: check that the cluster has a quorum"):
@@ -113,7 +113,7 @@ def test_a_leader_knows_the_latest_facts_when_all_that_it_holds_is_committed(
     index = facts.change(reign, lambda now: adds("b", now), soon())
     assert index is not None
     assert reign.wait_committed(index, soon())
-    assert log.state.facts["names"] == ["a", "b"]
+    assert log.state.metadata["names"] == ["a", "b"]
     cluster.close()
     with pytest.raises(ConsensusClosedError):
         reign.catch_up(soon())

@@ -31,7 +31,7 @@ from kingbus_node.raft.errors import (
 from kingbus_node.source.reader import SourceReader, SourceState
 from kingbus_node.source.settings import Switch, changed, seed, stopped, switched
 from kingbus_node.store.entry import Entry, Flag, Json, Kind, Meta
-from kingbus_node.store.state import FACT_CLUSTER_UUID, FACT_SETTINGS
+from kingbus_node.store.state import KEY_CLUSTER_UUID, KEY_SETTINGS
 from kingbus_node.util.addresses import Address
 
 
@@ -110,7 +110,7 @@ class Setup:
         self.source.cut()
 
     def change_settings(self, value: dict[str, Json]) -> None:
-        index = self.cluster.propose([Entry(Kind.STATE, meta=Meta(json={FACT_SETTINGS: value}))])
+        index = self.cluster.propose([Entry(Kind.STATE, meta=Meta(json={KEY_SETTINGS: value}))])
         self.work.reconsider(self.cluster.reign(), index)
 
     def holds_all(self) -> bool:
@@ -140,15 +140,15 @@ def is_reading(setup: Setup) -> bool:
 def test_the_first_leader_writes_down_once_what_all_must_agree_on(setup: Setup) -> None:
     setup.cluster.lead(1)
     eventually(setup.holds_all, "the log to hold the source's file")
-    facts = setup.cluster.state.facts
-    assert facts[FACT_SETTINGS] == seed(setup.config)
+    facts = setup.cluster.state.metadata
+    assert facts[KEY_SETTINGS] == seed(setup.config)
     assert "open sesame" not in str(facts)
-    uuid, states = facts[FACT_CLUSTER_UUID], setup.cluster.kinds().count(Kind.STATE)
+    uuid, states = facts[KEY_CLUSTER_UUID], setup.cluster.kinds().count(Kind.STATE)
     setup.cluster.lose()
     setup.cluster.lead(2)
     setup.write(b"two")
     eventually(setup.holds_all, "the second transaction")
-    assert setup.cluster.state.facts[FACT_CLUSTER_UUID] == uuid
+    assert setup.cluster.state.metadata[KEY_CLUSTER_UUID] == uuid
     assert setup.cluster.kinds().count(Kind.STATE) == states
 
 
@@ -156,7 +156,7 @@ def test_what_goes_on_from_a_log_is_another_server_than_the_cluster_that_has_wri
     """Both may read from one source, which sends away who has the server_uuid of a later one."""
 
     def uuid() -> Json:
-        return setup.cluster.state.facts.get(FACT_CLUSTER_UUID)
+        return setup.cluster.state.metadata.get(KEY_CLUSTER_UUID)
 
     setup.cluster.lead(1)
     eventually(setup.holds_all, "all to be read")
@@ -180,14 +180,14 @@ def test_settings_that_are_made_while_the_first_leader_writes_down_its_own_stay(
 
     def meanwhile(config: Config) -> dict[str, Json]:
         """The leader has found that there are none, and is about to write."""
-        if FACT_SETTINGS not in setup.cluster.state.facts:
+        if KEY_SETTINGS not in setup.cluster.state.metadata:
             setup.change_settings(wanted)
         return seed(config)
 
     monkeypatch.setattr(leader, "seed", meanwhile)
     setup.cluster.lead(1)
     eventually(setup.holds_all, "the log to hold the source's file")
-    assert setup.cluster.state.facts[FACT_SETTINGS] == wanted
+    assert setup.cluster.state.metadata[KEY_SETTINGS] == wanted
 
 
 def test_what_the_leader_before_left_unfinished_is_cancelled_first(setup: Setup) -> None:
@@ -264,7 +264,7 @@ def test_work_that_fails_is_tried_again_as_long_as_the_reign_lasts(setup: Setup)
 def test_a_source_that_was_stopped_by_command_is_not_read_until_it_is_started(setup: Setup) -> None:
     setup.cluster.lead(1)
     eventually(setup.holds_all, "the log to hold the source's file")
-    facts = setup.cluster.state.facts
+    facts = setup.cluster.state.metadata
     setup.change_settings(stopped(setup.config, facts, True))
     assert setup.work.await_obeyed(setup.cluster.reign(), 60)
     assert not is_reading(setup)
@@ -272,7 +272,7 @@ def test_a_source_that_was_stopped_by_command_is_not_read_until_it_is_started(se
     setup.cluster.lose()
     setup.cluster.lead(2)
     assert not setup.holds_all()
-    facts = setup.cluster.state.facts
+    facts = setup.cluster.state.metadata
     setup.change_settings(stopped(setup.config, facts, False))
     eventually(setup.holds_all, "the second transaction")
 
@@ -311,7 +311,7 @@ def test_a_pause_that_takes_too_long_is_none(setup: Setup) -> None:
 
 
 def switch_to(setup: Setup, endpoint: Address) -> Switch:
-    return Switch(switched(setup.config, setup.cluster.state.facts, {"endpoints": [str(endpoint)]}), endpoint)
+    return Switch(switched(setup.config, setup.cluster.state.metadata, {"endpoints": [str(endpoint)]}), endpoint)
 
 
 def test_another_source_is_named_by_the_log_when_something_has_come_of_it(setup: Setup) -> None:
@@ -324,16 +324,16 @@ def test_another_source_is_named_by_the_log_when_something_has_come_of_it(setup:
         assert setup.work.take(switch, reign, 60) is None
         assert is_reading(setup)
         assert setup.work.status().endpoint == other.endpoint
-        assert setup.cluster.state.facts[FACT_SETTINGS] == switch.settings
+        assert setup.cluster.state.metadata[KEY_SETTINGS] == switch.settings
         assert len(setup.cluster.files()) == 2, "what the log held is not looked for in its files"
-        later = changed(setup.config, setup.cluster.state.facts, {"server_id": 77})
+        later = changed(setup.config, setup.cluster.state.metadata, {"server_id": 77})
         connections = setup.work.status().reconnects
         setup.change_settings(later)
         eventually(lambda: is_reading(setup) and setup.work.status().reconnects > connections, "a new connection")
         setup.source.origin.write(b"two")
         other.cut()
         eventually(lambda: b"two" in b"".join(setup.cluster.files().values()), "the second transaction")
-        assert setup.cluster.state.facts[FACT_SETTINGS] == later, "an order after the switch stays"
+        assert setup.cluster.state.metadata[KEY_SETTINGS] == later, "an order after the switch stays"
         setup.cluster.lose()
         setup.cluster.lead(2)
         eventually(lambda: is_reading(setup) and setup.work.status().endpoint == other.endpoint, "the next leader")
@@ -358,7 +358,7 @@ def test_one_that_does_not_answer_changes_nothing(setup: Setup, monkeypatch: pyt
 def test_a_switch_ends_with_the_leadership_that_it_began_in(setup: Setup) -> None:
     setup.cluster.lead(1)
     eventually(setup.holds_all, "the log to hold the source's file")
-    before = setup.cluster.state.facts[FACT_SETTINGS]
+    before = setup.cluster.state.metadata[KEY_SETTINGS]
     with FakeSource(setup.source.origin) as other:
         reign = setup.cluster.reign()
         assert setup.work.pause(reign, 60)
@@ -369,14 +369,14 @@ def test_a_switch_ends_with_the_leadership_that_it_began_in(setup: Setup) -> Non
             setup.work.take(switch, reign, 60)
         setup.write(b"two")
         eventually(setup.holds_all, "the old source to be read on")
-        assert setup.cluster.state.facts[FACT_SETTINGS] == before
+        assert setup.cluster.state.metadata[KEY_SETTINGS] == before
 
 
 def test_settings_that_are_committed_late_are_gone_by_then(setup: Setup) -> None:
     setup.cluster.lead(1)
     eventually(lambda: setup.holds_all() and is_reading(setup), "the log to hold the source's file")
     setup.cluster.held_back = True
-    setup.change_settings(stopped(setup.config, setup.cluster.state.facts, True))
+    setup.change_settings(stopped(setup.config, setup.cluster.state.metadata, True))
     assert not setup.work._restart
     assert is_reading(setup)
     setup.cluster.release()

@@ -19,7 +19,7 @@ from kingbus_node.binlog.constants import ChecksumAlgorithm, Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.cluster.forwarding import LeaderlessError
 from kingbus_node.cluster.members import MemberKind
-from kingbus_node.cluster.metadata import Facts
+from kingbus_node.cluster.metadata import Metadata
 from kingbus_node.config.loader import parse
 from kingbus_node.config.schema import Config, SourceSettings
 from kingbus_node.failover.controller import Failover
@@ -29,14 +29,14 @@ from kingbus_node.ingest.switch import Switching
 from kingbus_node.raft.errors import ChangeRefusedError, NotLeaderError
 from kingbus_node.serve.connections import ConnectionTable
 from kingbus_node.serve.sql.view import PurgeOutcome
-from kingbus_node.source.checks import Replica, SourceFacts
+from kingbus_node.source.checks import Replica, SourceInfo
 from kingbus_node.source.errors import Disconnected
 from kingbus_node.source.errors import Refused as SourceRefused
 from kingbus_node.source.reader import SourceState, SourceStatus
 from kingbus_node.source.settings import Switch, seed
 from kingbus_node.store.entry import Entry, Kind
 from kingbus_node.store.errors import UnknownLogError
-from kingbus_node.store.state import FACT_SETTINGS, LogState
+from kingbus_node.store.state import KEY_SETTINGS, LogState
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import Declined
 
@@ -82,7 +82,7 @@ class Cluster:
     def propose(self, entries: Sequence[Entry]) -> int:
         for entry in entries:
             assert entry.kind == Kind.STATE
-            self.state.facts.update(entry.meta.json or {})
+            self.state.metadata.update(entry.meta.json or {})
         return 2
 
     def wait_committed(self, index: int, _deadline: float) -> bool:
@@ -120,7 +120,7 @@ class Cluster:
 class Work:
     """A fake `LeaderWork` that records its calls."""
 
-    facts: Facts
+    metadata: Metadata
     told: list[str] = field(default_factory=list)
     settles: bool = True
     why_not: str | None = None
@@ -138,7 +138,7 @@ class Work:
     def take(self, switch: Switch, reign: PlayedReign, _timeout: float) -> str | None:
         self.told.append("take")
         if self.why_not is None:
-            self.facts.change(reign, lambda _: {FACT_SETTINGS: dict(switch.settings)}, 0.0)
+            self.metadata.change(reign, lambda _: {KEY_SETTINGS: dict(switch.settings)}, 0.0)
         return self.why_not
 
     def resume(self) -> None:
@@ -195,14 +195,14 @@ class Bench:
 
     @property
     def settings(self) -> dict[str, object]:
-        value = self.cluster.state.facts[FACT_SETTINGS]
+        value = self.cluster.state.metadata[KEY_SETTINGS]
         assert isinstance(value, dict)
         return dict(value)
 
 
 FOUND = Survey(
     Address("db2", 3306),
-    SourceFacts(
+    SourceInfo(
         Flavor.MYSQL, "9.7.4", 2, UUID, ChecksumAlgorithm.CRC32, semi_sync=False, clock_offset=0.0, executed=HELD,
         purged=GtidSet(),
     ),
@@ -214,10 +214,10 @@ FOUND = Survey(
 @pytest.fixture
 def bench(monkeypatch: pytest.MonkeyPatch) -> Bench:
     state = LogState(flavor=Flavor.MYSQL, executed=HELD, purged=GtidSet())
-    state.facts[FACT_SETTINGS] = seed(config())
+    state.metadata[KEY_SETTINGS] = seed(config())
     log = MemoryLog()
     log.folded = state
-    cluster, work = Cluster(log), Work(Facts(log))
+    cluster, work = Cluster(log), Work(Metadata(log))
     readers = ConnectionTable()
     parts: tuple[Any, Any] = cluster, work
     switching = Switching(config(), log, *parts, readers.reports)
@@ -282,7 +282,7 @@ def test_one_that_lacks_something_is_refused_with_what_it_lacks_and_nothing_chan
     before = bench.settings
     with pytest.raises(Declined, match=f"db2:3306 lacks {UUID}:8-9") as refused:
         bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=False)
-    assert (refused.value.status, refused.value.facts) == (409, {"missing": f"{UUID}:8-9"})
+    assert (refused.value.status, refused.value.extra) == (409, {"missing": f"{UUID}:8-9"})
     assert bench.settings == before
     assert bench.work.told == ["pause", "resume"]
 
@@ -297,14 +297,14 @@ def test_a_mariadb_that_replicates_may_be_our_own_replica_and_force_knows_better
     """Finding its server_id among the readers proves nothing, because readers choose their own ids."""
     reader = bench.readers.open(0, "10.0.0.9", 4711)
     bench.readers.note(0, {"op": "login", "id": reader, "user": "cdc"})
-    bench.readers.note(0, {"op": "dump", "id": reader, "server_id": FOUND.facts.server_id})
-    mariadb = replace(FOUND.facts, flavor=Flavor.MARIADB, replicates=True)
-    bench.answers = [replace(FOUND, facts=mariadb)]
+    bench.readers.note(0, {"op": "dump", "id": reader, "server_id": FOUND.info.server_id})
+    mariadb = replace(FOUND.info, flavor=Flavor.MARIADB, replicates=True)
+    bench.answers = [replace(FOUND, info=mariadb)]
     with pytest.raises(Declined, match=r"If cdc from 10\.0\.0\.9.* `kingbus replicas kill server-2`"):
         bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=False)
     bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=True)
-    for nobodys in (replace(mariadb, replicates=False), replace(FOUND.facts, replicates=True)):
-        bench.answers = [replace(FOUND, facts=nobodys)]
+    for nobodys in (replace(mariadb, replicates=False), replace(FOUND.info, replicates=True)):
+        bench.answers = [replace(FOUND, info=nobodys)]
         bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=False)
 
 

@@ -31,7 +31,7 @@ class Importer:
     """A converter that appends binlog files to a log as entries."""
 
     def __init__(
-        self, log: Log, flavor: Flavor, *, target: int = 1 << 20, facts: dict[str, Json] | None = None
+        self, log: Log, flavor: Flavor, *, target: int = 1 << 20, metadata: dict[str, Json] | None = None
     ) -> None:
         """`target`: payload bytes of an entry; transactions that are bigger are fragmented."""
         self._log = log
@@ -40,7 +40,7 @@ class Importer:
         self._file_id = 0
         self._names = SourceFile("", "")
         self._position = 4
-        append(log, [Entry(Kind.STATE, meta=Meta(json={"flavor": str(flavor), **(facts or {})}))], 1)
+        append(log, [Entry(Kind.STATE, meta=Meta(json={"flavor": str(flavor), **(metadata or {})}))], 1)
 
     def file(self, path: Path) -> None:
         """Append a binlog file under its own name."""

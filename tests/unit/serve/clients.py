@@ -19,7 +19,7 @@ from unit.serve.fakes import FakeNeighbours, FakeView
 from kingbus_node.serve.channel import Channel
 from kingbus_node.serve.keys import SERVER_CERTIFICATE, SERVER_KEY, RsaPair, ensure_keys
 from kingbus_node.serve.session import Session, Shared, Timeouts
-from kingbus_node.serve.session_state import SessionFacts
+from kingbus_node.serve.session_state import ConnectionInfo
 from kingbus_node.serve.tls import TlsContext
 from kingbus_node.serve.users import Users
 from kingbus_node.wire.commands import DumpRequest
@@ -71,11 +71,11 @@ class TestServer:
         require_tls: bool = False,
         unready: str | None = None,
         timeouts: Timeouts | None = None,
-        dump: Callable[[DumpRequest, SessionFacts, Channel], None] | None = None,
+        dump: Callable[[DumpRequest, ConnectionInfo, Channel], None] | None = None,
     ) -> None:
         self.view = FakeView.of_mariadb() if mariadb else FakeView()
         self.neighbours = FakeNeighbours()
-        self.dumps: list[tuple[DumpRequest, SessionFacts]] = []
+        self.dumps: list[tuple[DumpRequest, ConnectionInfo]] = []
         self.logins: list[str] = []
         self.sessions: list[Session] = []
         self.threads: list[threading.Thread] = []
@@ -89,7 +89,7 @@ class TestServer:
             unready=lambda: unready,
             dump=dump or self._note_dump,
             timeouts=timeouts or PATIENT,
-            on_login=lambda facts, _: self.logins.append(facts.user),
+            on_login=lambda state, _: self.logins.append(state.user),
         )
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.port: int = self._listener.getsockname()[1]
@@ -121,8 +121,8 @@ class TestServer:
             self.threads.append(thread)
             thread.start()
 
-    def _note_dump(self, request: DumpRequest, facts: SessionFacts, channel: Channel) -> None:
-        self.dumps.append((request, facts))
+    def _note_dump(self, request: DumpRequest, state: ConnectionInfo, channel: Channel) -> None:
+        self.dumps.append((request, state))
         channel.send_packet(b"\0an event")
         channel.send_packet(b"\xfe\0\0\x02\0")
 

@@ -26,7 +26,7 @@ from kingbus_node.serve.dump.stream import (
     DumpSettings,
     run_dump,
 )
-from kingbus_node.serve.session_state import SessionFacts, UserValue
+from kingbus_node.serve.session_state import ConnectionInfo, UserValue
 from kingbus_node.store.entry import Json
 from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
@@ -193,12 +193,12 @@ class Served:
         *,
         target: int = 1 << 20,
         segment_bytes: int = 1 << 27,
-        facts: dict[str, Json] | None = None,
+        metadata: dict[str, Json] | None = None,
     ) -> None:
         """`target`: payload bytes of an entry."""
         self.flavor = flavor
         self.log = Log.open(folder, segment_bytes=segment_bytes)
-        self.importer = Importer(self.log, flavor, target=target, facts=facts)
+        self.importer = Importer(self.log, flavor, target=target, metadata=metadata)
         self.reader = LogReader(folder)
         self.settings = DumpSettings(SERVER_ID, patience=0.0)
         self.registry = Registry(on_add=lambda _: None)
@@ -229,16 +229,16 @@ class Served:
         theirs.settimeout(SECONDS)
         self._connections += 1
         variables = (CRC32 if self.flavor is Flavor.MYSQL else CAPABLE) if variables is None else variables
-        facts = SessionFacts(self._connections, user_variables=dict(variables))
+        state = ConnectionInfo(self._connections, user_variables=dict(variables))
         if replica:
-            facts.registration = Registration(request.server_id, "", "", 3306, 0, 0)
+            state.registration = Registration(request.server_id, "", "", 3306, 0, 0)
         channel = Channel(ours, timeout=None)
         channel.sequence = 1
         client = Client(theirs, self.registry, threading.Thread())
 
         def run() -> None:
             try:
-                run_dump(request, facts, channel, self.reader, self.settings, self.registry)
+                run_dump(request, state, channel, self.reader, self.settings, self.registry)
             except (MySQLError, DisconnectedError) as error:
                 client.raised.append(error)
                 if isinstance(error, MySQLError):

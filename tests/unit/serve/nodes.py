@@ -38,7 +38,7 @@ class Node:
     def __init__(self, folder: Path) -> None:
         self.log = Log.open(folder / "log", segment_bytes=1 << 20)
         self._importer = Importer(
-            self.log, Flavor.MYSQL, facts={"source": {"version": "9.7.4-2", "server_id": 1}, "cluster_uuid": UUID}
+            self.log, Flavor.MYSQL, metadata={"source": {"version": "9.7.4-2", "server_id": 1}, "cluster_uuid": UUID}
         )
         self._events = events("mysql-9.7.4-000001")
         self._importer.events("binlog.000001", self._events[:-1])

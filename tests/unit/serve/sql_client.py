@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from unit.serve.fakes import FakeNeighbours, FakeView
 
-from kingbus_node.serve.session_state import SessionFacts
+from kingbus_node.serve.session_state import ConnectionInfo
 from kingbus_node.serve.sql.executor import SqlSession
 from kingbus_node.wire.errors import MySQLError
 from kingbus_node.wire.resultset import Ok, ResultSet
@@ -15,10 +15,10 @@ class Connection:
     """An SQL session that returns decoded results."""
 
     def __init__(self, *, mariadb: bool = False) -> None:
-        self.facts = SessionFacts(42, host="127.0.0.1", port=5, user="repl")
+        self.info = ConnectionInfo(42, host="127.0.0.1", port=5, user="repl")
         self.neighbours = FakeNeighbours()
         self.view = FakeView.of_mariadb() if mariadb else FakeView()
-        self.sql = SqlSession(self.facts, self.view, self.neighbours)
+        self.sql = SqlSession(self.info, self.view, self.neighbours)
 
     def ok(self, statement: str) -> None:
         assert isinstance(self.sql.execute(statement.encode()), Ok), statement

@@ -26,7 +26,7 @@ from kingbus_node.serve.dump.registry import (
     StopReason,
 )
 from kingbus_node.serve.dump.stream import run_dump
-from kingbus_node.serve.session_state import SessionFacts
+from kingbus_node.serve.session_state import ConnectionInfo
 from kingbus_node.store import segments
 from kingbus_node.store.entry import Entry, Kind, Meta
 from kingbus_node.util.wakeup import Wakeup
@@ -276,7 +276,7 @@ def test_a_kill_cuts_a_dump_whose_client_does_not_read(log: Growing) -> None:
 )
 def test_stalled_dump_ends_after_net_write_timeout_or_when_it_is_stopped(log, default, net_write_timeout, stop):
     log.append([MAKER.gtid(1), MAKER.query(b"BEGIN"), MAKER.event(_T.WRITE_ROWS, bytes(9_000_000)), MAKER.xid()])
-    served, facts = log.served, SessionFacts(1, user_variables=dict(CRC32), write_timeout=net_write_timeout)
+    served, facts = log.served, ConnectionInfo(1, user_variables=dict(CRC32), write_timeout=net_write_timeout)
     ours, theirs = socket.socketpair()
     channel = Channel(ours, timeout=default)
     with ThreadPoolExecutor() as threads, ours, theirs:

@@ -31,7 +31,7 @@ from kingbus_node.serve.dump.stream import (
     DumpSettings,
     run_dump,
 )
-from kingbus_node.serve.session_state import SessionFacts
+from kingbus_node.serve.session_state import ConnectionInfo
 from kingbus_node.store.entry import NO_META, WHOLE, Entry, Kind
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.log import Log
@@ -97,7 +97,7 @@ def serve_in_thread(
     ours, client = socket.socketpair()
     ours.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
     channel = Channel(ours, timeout=None)
-    facts = SessionFacts(1, user_variables={"source_binlog_checksum": b"CRC32"})
+    facts = ConnectionInfo(1, user_variables={"source_binlog_checksum": b"CRC32"})
 
     def run() -> None:
         try:

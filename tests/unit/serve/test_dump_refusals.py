@@ -34,7 +34,7 @@ MYSQL_FILE, MARIADB_FILE = "mysql-9.7.4-000001", "mariadb-10.11.19-000001"
 @pytest.fixture
 def mysql(tmp_path: Path) -> Iterator[Served]:
     """One file, after transactions 1 to 10 of a server that were purged before the log began."""
-    with Served(tmp_path, Flavor.MYSQL, facts={"purged": f"{UUID}:1-10", "cluster_uuid": UUID}) as served:
+    with Served(tmp_path, Flavor.MYSQL, metadata={"purged": f"{UUID}:1-10", "cluster_uuid": UUID}) as served:
         served.importer.events(MYSQL_FILE, events(MYSQL_FILE))
         yield served
 

@@ -65,7 +65,7 @@ def test_as_many_events_as_a_client_can_say_are_all_of_them(session: Connection)
     "statement", ["SELECT 1", "SHOW BINARY LOGS", "SHOW BINLOG EVENTS LIMIT 5, 1", "SHOW VARIABLES"]
 )
 def test_kill_query_ends_a_statement_wherever_it_is(session: Connection, statement: str) -> None:
-    session.facts.interrupted = True
+    session.info.interrupted = True
     with pytest.raises(Exception, match="Query execution was interrupted") as caught:
         session.rows(statement)
     assert getattr(caught.value, "code", None) == 1317

@@ -37,7 +37,7 @@ class Logs:
     ) -> LogView:
         log = Log.open(self._folder / f"log-{len(self._logs)}", segment_bytes=1 << 20)
         self._logs.append(log)
-        importer = Importer(log, flavor, facts={"source": SOURCE, "cluster_uuid": UUID} if facts is None else facts)
+        importer = Importer(log, flavor, metadata={"source": SOURCE, "cluster_uuid": UUID} if facts is None else facts)
         log.commit(log.last_index)
         for number, file in enumerate(files, 1):
             importer.events(f"binlog.{number:06}", events(file) if isinstance(file, str) else file)

@@ -17,7 +17,7 @@ from kingbus_node.serve.dump.registry import (
     Registry,
     StopReason,
 )
-from kingbus_node.serve.session_state import SessionFacts
+from kingbus_node.serve.session_state import ConnectionInfo
 from kingbus_node.util.wakeup import Wakeup
 from kingbus_node.wire.commands import DumpKind, DumpRequest
 
@@ -33,7 +33,7 @@ class Dumps:
         ours, theirs = socket.socketpair()
         self._sockets += ours, theirs
         self._last_id += 1
-        facts = SessionFacts(self._last_id)
+        facts = ConnectionInfo(self._last_id)
         if uuid is not None:
             facts.user_variables["replica_uuid"] = uuid.encode()
         return Dump(facts, Channel(ours, timeout=5), DumpRequest(DumpKind.GTID, 0, server_id, "", 4), 0.0)
@@ -154,14 +154,14 @@ VALUES = st.one_of(st.none(), st.binary(max_size=10), st.integers(), st.decimals
 
 @given(VALUES)
 def test_facts_are_numbers_or_texts_whatever_was_set(value: object) -> None:
-    facts = SessionFacts(1)
+    facts = ConnectionInfo(1)
     facts.user_variables["x"] = value  # type: ignore[assignment]
     number, text = facts.number("x"), facts.text("x")
     assert (number is None) == (text is None) == (value is None)
 
 
 def test_the_newer_of_two_words_wins() -> None:
-    facts = SessionFacts(1)
+    facts = ConnectionInfo(1)
     facts.user_variables |= {"master_heartbeat_period": 1, "source_heartbeat_period": b"2000"}
     assert facts.number("source_heartbeat_period", "master_heartbeat_period") == 2000
     assert facts.number("nope", "master_heartbeat_period") == 1

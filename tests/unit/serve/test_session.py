@@ -18,7 +18,7 @@ from unit.serve.clients import PASSWORD, Client, Keys, RawClient, TestServer
 from kingbus_node.serve import login_throttle
 from kingbus_node.serve.channel import Channel
 from kingbus_node.serve.session import Timeouts
-from kingbus_node.serve.session_state import SessionFacts
+from kingbus_node.serve.session_state import ConnectionInfo
 from kingbus_node.serve.sql.view import LogFile
 from kingbus_node.store.errors import PurgedError
 from kingbus_node.wire import limits
@@ -483,7 +483,7 @@ def test_a_dump_gets_the_request_and_the_facts(server: TestServer) -> None:
 
 
 def test_a_refused_dump_is_told_and_ends_the_connection(keys: Keys) -> None:
-    def refuse(request: DumpRequest, facts: SessionFacts, channel: Channel) -> None:
+    def refuse(request: DumpRequest, facts: ConnectionInfo, channel: Channel) -> None:
         channel.send_packet(b"\0one event")
         raise error(1236, f"Could not find {request.file} for {facts.user}")
 
@@ -555,7 +555,7 @@ def test_a_failure_of_ours_is_logged_told_and_ends_this_connection_only(
 def test_abort_ends_a_dump(keys: Keys) -> None:
     entered = threading.Event()
 
-    def endless(_: DumpRequest, __: SessionFacts, channel: Channel) -> None:
+    def endless(_: DumpRequest, __: ConnectionInfo, channel: Channel) -> None:
         entered.set()
         while True:
             channel.send_packet(b"\0" + bytes(100_000))
@@ -706,7 +706,7 @@ def test_a_client_that_reads_on_too_late_gets_nothing_behind_half_an_event(keys:
     event = b"\0" + b"e" * 99
     given_up = threading.Event()
 
-    def stream(_: DumpRequest, __: SessionFacts, channel: Channel) -> None:
+    def stream(_: DumpRequest, __: ConnectionInfo, channel: Channel) -> None:
         try:
             while True:
                 channel.send_packets([event] * 1000)

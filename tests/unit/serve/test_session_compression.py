@@ -10,7 +10,7 @@ import pytest
 from unit.serve.clients import PASSWORD, Keys, RawClient, TestServer
 
 from kingbus_node.serve.channel import Channel
-from kingbus_node.serve.session_state import SessionFacts
+from kingbus_node.serve.session_state import ConnectionInfo
 from kingbus_node.wire.auth import native_response
 from kingbus_node.wire.capabilities import Capability
 from kingbus_node.wire.commands import DumpRequest
@@ -106,7 +106,7 @@ def test_a_client_gets_what_it_asks_for_and_zlib_before_zstd(
 
 
 def test_a_dump_is_compressed_as_well(keys: Keys) -> None:
-    def many(_: DumpRequest, __: SessionFacts, channel: Channel) -> None:
+    def many(_: DumpRequest, __: ConnectionInfo, channel: Channel) -> None:
         for number in range(300):
             channel.send_packet(b"\0" + b"%d" % number * 1000)
 

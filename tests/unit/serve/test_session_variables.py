@@ -57,11 +57,11 @@ def test_system_time_zone_is_the_sources(client):
 
 def test_net_timeouts_reach_the_connection_until_they_are_reset(client):
     client.ok("SET net_write_timeout = 7200, net_read_timeout = 5")
-    assert (client.facts.write_timeout, client.facts.read_timeout) == (7200, 5)
+    assert (client.info.write_timeout, client.info.read_timeout) == (7200, 5)
     client.ok("SET net_read_timeout = DEFAULT")
-    assert (client.facts.write_timeout, client.facts.read_timeout) == (7200, None)
+    assert (client.info.write_timeout, client.info.read_timeout) == (7200, None)
     client.sql.reset()
-    assert client.facts.write_timeout is None
+    assert client.info.write_timeout is None
 
 
 @pytest.mark.parametrize(
@@ -91,7 +91,7 @@ def test_set_statement_restores_variables_after_an_error(client):
     client.ok("SET net_write_timeout = 100")
     assert client.error("SET STATEMENT net_write_timeout = 5, sql_select_limit = 0 FOR SELECT @@nope").code == 1193
     assert client.row("SELECT @@net_write_timeout") == ("100",)
-    assert client.facts.write_timeout == 100
+    assert client.info.write_timeout == 100
 
 
 def test_max_statement_time_ends_a_statement(client):

@@ -62,16 +62,16 @@ def test_a_mysql_9_7_replica_gets_its_answers(mysql: Connection) -> None:
     assert mysql.row("SELECT @@GLOBAL.SERVER_UUID") == (CLUSTER_UUID,)
     uuid = "AAAAAAAA-e696-11f1-83d2-02fc00000001"
     mysql.ok(f"SET @slave_uuid = '{uuid}', @replica_uuid = '{uuid}'")
-    assert mysql.facts.replica_uuid == "aaaaaaaa-e696-11f1-83d2-02fc00000001"
-    assert mysql.facts.number("source_heartbeat_period", "master_heartbeat_period") == 30000001024
-    assert mysql.facts.text("source_binlog_checksum") == "CRC32"
+    assert mysql.info.replica_uuid == "aaaaaaaa-e696-11f1-83d2-02fc00000001"
+    assert mysql.info.number("source_heartbeat_period", "master_heartbeat_period") == 30000001024
+    assert mysql.info.text("source_binlog_checksum") == "CRC32"
 
 
 def test_semi_sync_is_offered_in_both_vocabularies(mysql: Connection, mariadb: Connection) -> None:
     assert mysql.row("SELECT @@global.rpl_semi_sync_source_enabled") == ("1",)
     assert mysql.types("SELECT @@global.rpl_semi_sync_source_enabled") == [ColumnType.LONGLONG]
     mysql.ok("SET @rpl_semi_sync_replica = 1")
-    assert mysql.facts.number("rpl_semi_sync_replica", "rpl_semi_sync_slave") == 1
+    assert mysql.info.number("rpl_semi_sync_replica", "rpl_semi_sync_slave") == 1
     for client in (mysql, mariadb):
         found = client.rows("SHOW VARIABLES LIKE 'rpl_semi_sync_master_enabled'")
         assert found == [("rpl_semi_sync_master_enabled", "ON")]
@@ -97,8 +97,8 @@ def test_a_mariadb_replica_gets_its_answers(mariadb: Connection) -> None:
     mariadb.ok("SET @slave_connect_state='0-11-7'")
     mariadb.ok("SET @slave_gtid_strict_mode=0")
     mariadb.ok("SET @slave_gtid_ignore_duplicates=0")
-    assert mariadb.facts.text("slave_connect_state") == "0-11-7"
-    assert mariadb.facts.number("mariadb_slave_capability") == 4
+    assert mariadb.info.text("slave_connect_state") == "0-11-7"
+    assert mariadb.info.number("mariadb_slave_capability") == 4
 
 
 def test_a_mariadb_replica_learns_that_a_mysql_source_has_no_mysql_gtids_for_it(mariadb: Connection) -> None:
@@ -130,7 +130,7 @@ def test_a_place_that_is_nowhere_has_no_gtid(mariadb: Connection) -> None:
 def test_mysqlbinlog_gets_its_answers(mysql: Connection) -> None:
     assert mysql.row("SELECT VERSION()") == ("9.7.4-2",)
     mysql.ok("SET @master_binlog_checksum = 'NONE', @source_binlog_checksum = 'NONE'")
-    assert mysql.facts.text("source_binlog_checksum", "master_binlog_checksum") == "NONE"
+    assert mysql.info.text("source_binlog_checksum", "master_binlog_checksum") == "NONE"
 
 
 def test_python_mysql_replication_gets_its_answers(mysql: Connection) -> None:
@@ -195,7 +195,7 @@ def test_user_variables_keep_their_types(mysql: Connection) -> None:
         ColumnType.MEDIUM_BLOB,
     ]
     assert mysql.types("SELECT @nope") == [ColumnType.VAR_STRING]
-    assert mysql.facts.user_variables["e"] == Decimal("1.5")
+    assert mysql.info.user_variables["e"] == Decimal("1.5")
 
 
 def test_names_of_user_variables_ignore_case_and_quotes(mysql: Connection) -> None:
@@ -460,8 +460,8 @@ def test_the_process_list_is_cut_unless_it_is_full(mysql: Connection, mariadb: C
 
 def test_grants_are_those_of_the_login(mysql: Connection, mariadb: Connection) -> None:
     for client in (mysql, mariadb):
-        client.facts.user = "re`pl"
-        client.facts.require_tls = True
+        client.info.user = "re`pl"
+        client.info.require_tls = True
     assert mysql.names("SHOW GRANTS") == ["Grants for re`pl@%"]
     assert mysql.rows("SHOW GRANTS FOR CURRENT_USER") == [
         ("GRANT PROCESS, REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO `re``pl`@`%`",),
@@ -472,7 +472,7 @@ def test_grants_are_those_of_the_login(mysql: Connection, mariadb: Connection) -
         "SLAVE MONITOR ON *.* TO `re``pl`@`%` REQUIRE SSL"
     )
     assert mariadb.rows("SHOW GRANTS FOR 're`pl'@'%'") == [(all_of_them,)]
-    mysql.facts.privileges = mariadb.facts.privileges = frozenset()
+    mysql.info.privileges = mariadb.info.privileges = frozenset()
     assert mysql.rows("SHOW GRANTS") == [("GRANT USAGE ON *.* TO `re``pl`@`%`",)]
     assert mariadb.rows("SHOW GRANTS") == [("GRANT USAGE ON *.* TO `re``pl`@`%` REQUIRE SSL",)]
     assert mysql.error("SHOW GRANTS FOR other").code == ErrorCode.TABLEACCESS_DENIED

@@ -19,7 +19,7 @@ from kingbus_node.serve import users
 from kingbus_node.serve.channel import Channel
 from kingbus_node.serve.dump.registry import Dump
 from kingbus_node.serve.keys import ensure_keys
-from kingbus_node.serve.session_state import SessionFacts
+from kingbus_node.serve.session_state import ConnectionInfo
 from kingbus_node.serve.settings import ServeOptions, WorkerSettings
 from kingbus_node.serve.worker import Worker
 from kingbus_node.store.errors import CorruptLogError
@@ -127,7 +127,7 @@ def test_the_end_of_the_lease_is_not_slept_through(core: Core, monkeypatch: pyte
 def stream(number: int) -> Iterator[Dump]:
     """A dump that goes on."""
     ours, client = socket.socketpair()
-    facts = SessionFacts(number, user_variables={"replica_uuid": str(number).encode()})
+    facts = ConnectionInfo(number, user_variables={"replica_uuid": str(number).encode()})
     with client, contextlib.closing(Channel(ours, timeout=None)) as channel:
         yield Dump(facts, channel, DumpRequest(DumpKind.FILE, 0, number, "", 4), 0.0)
 

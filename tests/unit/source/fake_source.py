@@ -146,7 +146,7 @@ class FakeSource:
 
     def _values(self) -> dict[str, str | None]:
         origin = self.origin
-        facts = origin.facts()
+        info = origin.info()
         checksum = "CRC32" if origin.checksum else "NONE"
         semi_sync = str(int(self.semi_sync))
         return {
@@ -160,9 +160,9 @@ class FakeSource:
             "master_binlog_checksum": checksum,
             "binlog_format": "ROW",
             "gtid_owned": str(origin.committing),
-            "gtid_executed": str(facts.executed),
-            "gtid_purged": str(facts.purged),
-            "gtid_binlog_state": facts.executed.to_json(),
+            "gtid_executed": str(info.executed),
+            "gtid_purged": str(info.purged),
+            "gtid_binlog_state": info.executed.to_json(),
             "rpl_semi_sync_source_enabled": semi_sync,
             "rpl_semi_sync_master_enabled": semi_sync
             if origin.flavor is Flavor.MYSQL

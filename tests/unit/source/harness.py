@@ -17,7 +17,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster.leader_term import CommitListener
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.raft.errors import ConsensusError
-from kingbus_node.source.checks import Replica, SourceFacts
+from kingbus_node.source.checks import Replica, SourceInfo
 from kingbus_node.source.errors import Disconnected, PositionGone, SourceEnd, SourceError
 from kingbus_node.source.live import LiveIngest
 from kingbus_node.source.reader import SourceReader
@@ -227,7 +227,7 @@ class Harness:
         damage = damage or (lambda data: data if cut is None else data[:cut])
         error = self._session(origin, damage, portions or everything(), semi_sync, wanted)
         if isinstance(error, PositionGone):
-            self.gone = (origin.facts().identity, self.log.state.file_id)
+            self.gone = (origin.info().identity, self.log.state.file_id)
             error = self._session(origin, damage, portions or everything(), semi_sync, wanted)
         return error
 
@@ -241,8 +241,8 @@ class Harness:
     ) -> SourceError:
         try:
             self.reader._settle()
-            facts = origin.facts(semi_sync=semi_sync)
-            plan = self._plan(origin, facts)
+            info = origin.info(semi_sync=semi_sync)
+            plan = self._plan(origin, info)
             self.commands.append(plan.command)
             events: list[bytes] = []
             end: SourceError | None = None
@@ -254,19 +254,19 @@ class Harness:
             damaged = damage(data)
             link = Script(damaged, portions, end if len(damaged) == len(data) else None)
             try:
-                self.reader._facts = facts
-                self.reader._dump(link, facts, plan)  # type: ignore[arg-type]
+                self.reader._info = info
+                self.reader._dump(link, info, plan)  # type: ignore[arg-type]
             finally:
                 self.acks += link.sent
         except SourceError as error:
             return error
         raise AssertionError("a session ends with an error")
 
-    def _plan(self, origin: Origin, facts: SourceFacts) -> Plan:
-        gone = self.gone == (facts.identity, self.log.state.file_id)
+    def _plan(self, origin: Origin, info: SourceInfo) -> Plan:
+        gone = self.gone == (info.identity, self.log.state.file_id)
         return make_plan(
             self.log,
-            facts,
+            info,
             100,
             self.start,
             file_is_gone=gone,
@@ -276,7 +276,7 @@ class Harness:
 
     def length(self, origin: Origin) -> int:
         """Return the size in bytes of the next session's dump."""
-        plan = self._plan(origin, origin.facts())
+        plan = self._plan(origin, origin.info())
         return len(stream(list(origin.dump(plan.command, plan.connect_state))))
 
 

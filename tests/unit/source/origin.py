@@ -23,7 +23,7 @@ from kingbus_node.binlog.build import (
 from kingbus_node.binlog.constants import ChecksumAlgorithm, EventType, Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
-from kingbus_node.source.checks import SourceFacts
+from kingbus_node.source.checks import SourceInfo
 from kingbus_node.source.errors import SourceEnd
 from kingbus_node.wire.commands import Command, DumpKind, DumpRequest, parse_binlog_dump, parse_binlog_dump_gtid
 
@@ -216,9 +216,9 @@ class Origin:
 
     # Queries and dumps
 
-    def facts(self, *, semi_sync: bool = False) -> SourceFacts:
+    def info(self, *, semi_sync: bool = False) -> SourceInfo:
         """Return the result of the checks before a dump."""
-        return SourceFacts(
+        return SourceInfo(
             flavor=self.flavor,
             version=_VERSIONS[self.flavor],
             server_id=self.server_id,

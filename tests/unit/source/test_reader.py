@@ -131,7 +131,7 @@ def test_a_reader_connects_and_the_log_holds_what_the_source_has(setup: Setup) -
     assert (status.state, status.error, status.file, status.version) == ("connected", None, "binlog.000001", "9.7.4-2")
     assert status.position == setup.source.origin.files[0].end
     assert (status.transactions, status.reconnects, status.semi_sync) == (1, 0, False)
-    assert setup.log.state.facts["source"] == {
+    assert setup.log.state.metadata["source"] == {
         "flavor": "mysql",
         "version": "9.7.4-2",
         "identity": f"uuid:{setup.source.origin.server_uuid}",

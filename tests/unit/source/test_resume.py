@@ -21,7 +21,7 @@ from kingbus_node.source.gtid_reuse import given_again
 from kingbus_node.source.names import following
 from kingbus_node.source.settings import Switch
 from kingbus_node.store.entry import Entry, Flag, Kind, Meta
-from kingbus_node.store.state import FACT_SETTINGS
+from kingbus_node.store.state import KEY_SETTINGS
 from kingbus_node.util.addresses import Address
 from kingbus_node.wire.commands import parse_binlog_dump_gtid
 
@@ -403,7 +403,7 @@ def test_what_a_mariadb_source_has_purged_is_told_by_domain(ours: str, purged: s
 )
 def test_a_mariadb_server_has_what_a_replica_could_go_on_from(state: str, applied: str, missing: str) -> None:
     origin = Origin(Flavor.MARIADB, executed=MariadbState.parse(state))
-    facts = replace(origin.facts(), applied=MariadbState.parse(applied))
+    facts = replace(origin.info(), applied=MariadbState.parse(applied))
     assert lacking(MariadbState.parse("0-1-10,7-2-4"), facts) == missing
 
 
@@ -413,7 +413,7 @@ def test_a_mariadb_server_has_what_a_replica_could_go_on_from(state: str, applie
 )
 def test_a_domain_that_the_source_has_deleted_need_not_be_known(state: str, applied: str, missing: str) -> None:
     origin = Origin(Flavor.MARIADB, executed=MariadbState.parse(state))
-    facts = replace(origin.facts(), applied=MariadbState.parse(applied))
+    facts = replace(origin.info(), applied=MariadbState.parse(applied))
     assert lacking(MariadbState.parse("0-1-10,7-2-4"), facts, deleted={7}) == missing
 
 
@@ -452,7 +452,7 @@ def test_a_mariadb_server_that_went_back_is_told_where_to_go_on(
     ours: str, state: str, applied: str, gtids: str, position: str
 ) -> None:
     origin = Origin(Flavor.MARIADB, server_id=1, executed=MariadbState.parse(state))
-    again = given_again(MariadbState.parse(ours), replace(origin.facts(), applied=MariadbState.parse(applied)))
+    again = given_again(MariadbState.parse(ours), replace(origin.info(), applied=MariadbState.parse(applied)))
     found = None if again is None else (again.gtids, again.remedy)
     assert found == ((gtids, f"SET GLOBAL gtid_slave_pos = '{position}'") if gtids else None)
 
@@ -460,7 +460,7 @@ def test_a_mariadb_server_that_went_back_is_told_where_to_go_on(
 def test_numbers_that_a_restored_server_gives_again_are_not_taken_from_its_replica_either() -> None:
     origin, harness = small(Flavor.MARIADB), Harness()  # 0-1-1 to 0-1-3
     harness.session(origin)
-    harness.log.propose([Entry(Kind.STATE, meta=Meta(json={FACT_SETTINGS: {"accept_missing": "0-1-3"}}))])
+    harness.log.propose([Entry(Kind.STATE, meta=Meta(json={KEY_SETTINGS: {"accept_missing": "0-1-3"}}))])
     relay = Origin(Flavor.MARIADB, server_id=2, base="second")
     relay.write(b"one", server_id=1)
     relay.write(b"its own")
@@ -479,7 +479,7 @@ def test_numbers_that_a_restored_mysql_gives_again_are_not_taken_from_its_replic
     origin, harness = small(Flavor.MYSQL), Harness()
     harness.session(origin)
     lost = f"{origin.server_uuid}:2-3"
-    harness.log.propose([Entry(Kind.STATE, meta=Meta(json={FACT_SETTINGS: {"accept_missing": lost}}))])
+    harness.log.propose([Entry(Kind.STATE, meta=Meta(json={KEY_SETTINGS: {"accept_missing": lost}}))])
     relay = Origin(Flavor.MYSQL, server_uuid=OTHER_UUID, server_id=2, base="second")
 
     def write(row: bytes, server: Origin) -> None:
@@ -491,15 +491,15 @@ def test_numbers_that_a_restored_mysql_gives_again_are_not_taken_from_its_replic
     write(b"its own", relay)
     for _ in range(2):  # by GTID, and by position
         assert isinstance(harness.session(relay), Disconnected)
-    before, facts = harness.log.files(), relay.facts()
+    before, facts = harness.log.files(), relay.info()
     write(b"another two", origin)
     if connected:  # it did not have that GTID yet when it was checked
-        relay.facts = lambda **_: facts  # type: ignore[method-assign]
+        relay.info = lambda **_: facts  # type: ignore[method-assign]
     error = harness.session(relay)
     assert isinstance(error, Diverged)
     assert error.missing == f"{origin.server_uuid}:2"
     assert harness.log.files() == before
-    harness.log.propose([Entry(Kind.STATE, meta=Meta(json={FACT_SETTINGS: {"accept_missing": ""}}))])
+    harness.log.propose([Entry(Kind.STATE, meta=Meta(json={KEY_SETTINGS: {"accept_missing": ""}}))])
     vars(relay).pop("facts", None)
     write(b"another three", origin)
     write(b"new", relay)
@@ -514,7 +514,7 @@ def test_what_both_have_does_not_come_again_from_a_source_that_never_knew_the_la
     harness.session(first)
     first.write(b"lost", server_id=3)
     harness.session(first)
-    harness.log.propose([Entry(Kind.STATE, meta=Meta(json={FACT_SETTINGS: {"accept_missing": "0-3-2"}}))])
+    harness.log.propose([Entry(Kind.STATE, meta=Meta(json={KEY_SETTINGS: {"accept_missing": "0-3-2"}}))])
     second.write(b"new")
     assert isinstance(harness.session(second), Disconnected)
     assert sum(entry.transaction_count for entry in harness.log.live()) == 3
@@ -533,7 +533,7 @@ def test_what_both_have_does_not_come_again_from_a_source_that_never_knew_the_la
 )
 def test_what_a_mariadb_source_has_forgotten_to_have_purged(purged: str, first: str | None, missing: str) -> None:
     ours, origin = MariadbState.parse("0-1-17"), Origin(Flavor.MARIADB, executed=MariadbState.parse(purged))
-    facts = replace(origin.facts(), first=None if first is None else MariadbGtid.parse(first))
+    facts = replace(origin.info(), first=None if first is None else MariadbGtid.parse(first))
     assert purged_behind(ours, purged_at(ours, facts)) == missing
 
 
@@ -541,7 +541,7 @@ def test_what_a_mariadb_source_has_forgotten_to_have_purged(purged: str, first: 
 def test_what_a_mariadb_server_has_replicated_and_not_logged_is_in_no_binlog_either(state: str) -> None:
     ours, origin = MariadbState.parse("0-1-17"), Origin(Flavor.MARIADB, executed=MariadbState.parse(state))
     for applied, missing in (("0-1-21", "domain 0: after 0-1-17, up to 0-1-21"), ("0-1-17", ""), ("9-1-4", "")):
-        facts = replace(origin.facts(), applied=MariadbState.parse(applied), purged=MariadbState())
+        facts = replace(origin.info(), applied=MariadbState.parse(applied), purged=MariadbState())
         assert purged_behind(ours, purged_at(ours, facts)) == missing
 
 
@@ -553,7 +553,7 @@ def test_a_mariadb_source_that_lacks_our_newest_by_force_is_asked_for_what_follo
     second.write(b"two", b"three", server_id=1)
     second.write(b"instead of four")
     assert isinstance(harness.session(second), Diverged)
-    harness.log.propose([Entry(Kind.STATE, meta=Meta(json={FACT_SETTINGS: {"accept_missing": "0-1-3"}}))])
+    harness.log.propose([Entry(Kind.STATE, meta=Meta(json={KEY_SETTINGS: {"accept_missing": "0-1-3"}}))])
     for newest in ("0-2-3", "0-2-4"):
         assert isinstance(harness.session(second), Disconnected)
         assert str(harness.log.state.executed) == newest

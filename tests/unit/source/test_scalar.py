@@ -37,7 +37,7 @@ def ends_of_transactions(origin: Origin) -> list[bytes]:
 
 def one_transaction_at_a_time(origin: Origin, *, semi_sync: bool) -> list[int]:
     """Return the sizes of the pieces of a dump that is cut behind every XID event."""
-    events = list(origin.dump(Harness()._plan(origin, origin.facts()).command))
+    events = list(origin.dump(Harness()._plan(origin, origin.info()).command))
     ends = accumulate(len(stream([event], semi_sync=semi_sync)) for event in events)
     cuts = [end for end, event in zip(ends, events, strict=True) if event[4] == EventType.XID]
     return [end - start for start, end in zip([0, *cuts], cuts, strict=False)]

@@ -11,7 +11,7 @@ from kingbus_node.config.loader import ConfigError, parse
 from kingbus_node.config.schema import Config
 from kingbus_node.source import settings
 from kingbus_node.store.entry import Json
-from kingbus_node.store.state import FACT_SETTINGS
+from kingbus_node.store.state import KEY_SETTINGS
 from kingbus_node.util.addresses import Address
 
 DB1 = Address("db1", 3306)
@@ -28,7 +28,7 @@ def config(**source: object) -> Config:
 
 
 def facts(value: dict[str, Json]) -> dict[str, Json]:
-    return {FACT_SETTINGS: json.loads(json.dumps(value))}
+    return {KEY_SETTINGS: json.loads(json.dumps(value))}
 
 
 def test_an_empty_log_leaves_the_configuration_as_it_is() -> None:

@@ -132,7 +132,7 @@ def test_an_entry_out_of_turn_or_of_a_newer_release_is_refused() -> None:
 def test_facts_are_merged_and_null_removes_one() -> None:
     folded, source = begun()
     state = folded.add(Entry(Kind.STATE, meta=Meta(json={"a": [1, {"b": None}], "source_version": None})))
-    assert state.facts == {"flavor": "mysql", "a": [1, {"b": None}]}
+    assert state.metadata == {"flavor": "mysql", "a": [1, {"b": None}]}
     folded.refuse(Entry(Kind.STATE, meta=Meta(json={"flavor": "mariadb"})), "cannot become mariadb")
     folded.refuse(Entry(Kind.STATE, meta=Meta(json={"flavor": "oracle"})), "neither mysql nor mariadb")
     folded.refuse(Entry(Kind.STATE), "no JSON")
@@ -221,7 +221,7 @@ def test_a_copy_does_not_change_with_its_original() -> None:
     copy = folded.add(source.transaction()).copy()
     folded.add(source.transaction(), Entry(Kind.STATE, meta=Meta(json={"x": 1})))
     assert str(copy.executed) == executed(1)
-    assert "x" not in copy.facts
+    assert "x" not in copy.metadata
 
 
 def test_the_last_configuration_is_kept() -> None:

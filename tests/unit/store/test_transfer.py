@@ -171,7 +171,7 @@ def test_segments_of_different_logs_make_no_log(tmp_path: Path) -> None:
         intake.write(offer, 0, SegmentReader(origin.directory, offer.first_index).read(0, offer.size))
         intake.finish(offer)
     state = origin.state_at(wanted[1].first_index - 1)
-    state.facts["another"] = "past"
+    state.metadata["another"] = "past"
     path = log_path(tmp_path / "incoming", wanted[1].first_index)
     header = SegmentHeader(wanted[1].first_index, 1, state.to_json()).encode()
     old = Segments(origin.directory, lambda: 0).open(wanted[1].first_index).header().data_start

@@ -76,9 +76,9 @@ def ask_source(endpoint: Address, user: str, password: Path, port: int) -> tuple
         taken = _taken(connection)
         ids = (number for number in itertools.count(100) if number not in taken)
         settings = settings.model_copy(update={"server_id": next(ids)})
-        facts = introduce(connection, settings, Replica(settings.server_id, str(uuid.uuid4())), _HEARTBEAT, None)
+        info = introduce(connection, settings, Replica(settings.server_id, str(uuid.uuid4())), _HEARTBEAT, None)
         connection.query("SHOW BINARY LOGS")  # checks the REPLICATION CLIENT privilege
-        keys = connection.query(_KEY_OF_MYSQL) if facts.flavor is Flavor.MYSQL else ()
+        keys = connection.query(_KEY_OF_MYSQL) if info.flavor is Flavor.MYSQL else ()
     except Refused as error:
         if error.code is None:
             raise
@@ -99,7 +99,7 @@ def ask_source(endpoint: Address, user: str, password: Path, port: int) -> tuple
     if keys and keys[0][1]:
         source["public_key_file"] = "source.pem"
         written["source.pem"] = keys[0][1].encode()
-    told = "; ".join((f"{facts.flavor} {facts.version}", *facts.warnings))
+    told = "; ".join((f"{info.flavor} {info.version}", *info.warnings))
     common: dict[str, Mapping[str, object]] = {
         "node": {"data_dir": "/var/lib/kingbus"},
         "raft": {"tls": _TLS},

@@ -30,18 +30,18 @@ from kingbus_node.serve.dump.artificial import Artificial
 from kingbus_node.serve.dump.mariadb_filter import MariadbFilter, Position, missing
 from kingbus_node.serve.dump.refusals import duplicate_domain, malformed_gtid_position, state_not_found
 from kingbus_node.serve.dump.start import MaybeLateError, Start
-from kingbus_node.serve.session_state import SessionFacts
+from kingbus_node.serve.session_state import ConnectionInfo
 from kingbus_node.store.errors import PurgedError
 from kingbus_node.store.reader import LogReader
-from kingbus_node.store.state import FACT_UNTOLD, accepted_purged
+from kingbus_node.store.state import KEY_UNLOGGED, accepted_purged
 
 
 def start_by_gtid_position(
-    reader: LogReader, facts: SessionFacts, artificial: Artificial, connect_state: str, *, annotate: bool
+    reader: LogReader, info: ConnectionInfo, artificial: Artificial, connect_state: str, *, annotate: bool
 ) -> Start:
     """Return the dump's start and filter. Raises `MySQLError` or `MaybeLateError`."""
     start = parse_position(connect_state)
-    asked_until = facts.text("slave_until_gtid")
+    asked_until = info.text("slave_until_gtid")
     until = None if asked_until is None else parse_position(asked_until)
     forgotten = take_for_granted(reader, start)
     check_start(
@@ -49,10 +49,10 @@ def start_by_gtid_position(
         until,
         _state(reader.state().executed),
         forgotten,
-        ignore_duplicates=bool(facts.number("slave_gtid_ignore_duplicates")),
+        ignore_duplicates=bool(info.number("slave_gtid_ignore_duplicates")),
     )
     file = reader.newest_file_where(lambda before: holds_all(start, _state(before)))
-    gaps = accepted_purged(Flavor.MARIADB, reader.facts()).values()
+    gaps = accepted_purged(Flavor.MARIADB, reader.metadata()).values()
     if file is None or not all(_is_past(start, _state(gap).position().values()) for gap in gaps):  # rule 6
         raise state_not_found()
     forget_reached(start, until, _state(reader.executed_at_file_start(file.id)))
@@ -61,8 +61,8 @@ def start_by_gtid_position(
         annotate=annotate,
         start=start,
         until=until,
-        strict=bool(facts.number("slave_gtid_strict_mode")),
-        capability=facts.number("mariadb_slave_capability") or 0,
+        strict=bool(info.number("slave_gtid_strict_mode")),
+        capability=info.number("mariadb_slave_capability") or 0,
         executed=lambda: _state(reader.state().executed),
     )
     return Start(file, FIRST_POSITION, filter_)
@@ -88,7 +88,7 @@ def parse_position(text: str) -> Position:
 
 def take_for_granted(reader: LogReader, start: Position) -> set[MariadbGtid]:
     """Apply rule 5 to `start`. Return the last GTIDs of the domains that the source has forgotten."""
-    untold = reader.facts().get(FACT_UNTOLD)
+    untold = reader.metadata().get(KEY_UNLOGGED)
     forgotten = {}
     for entry in untold.values() if isinstance(untold, dict) else ():
         match entry:

@@ -46,14 +46,14 @@ from kingbus_node.serve.dump.refusals import (
     replica_ahead,
 )
 from kingbus_node.serve.dump.start import MaybeLateError, Start, check_position, find_file
-from kingbus_node.serve.session_state import SessionFacts
+from kingbus_node.serve.session_state import ConnectionInfo
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.reader import LogReader
-from kingbus_node.store.state import FACT_CLUSTER_UUID, FACT_GIVEN_UP, FACT_SOURCE, FACT_UNTOLD, LogState
+from kingbus_node.store.state import KEY_CLUSTER_UUID, KEY_DISCARDED, KEY_SOURCE, KEY_UNLOGGED, LogState
 from kingbus_node.wire.commands import DumpKind, DumpRequest
 
 _BLOCK = 65536
-FACT_WRITERS = "writers"  # only in a restore's log: `writers` of the whole archive, even past the restore target
+KEY_WRITERS = "writers"  # only in a restore's log: `writers` of the whole archive, even past the restore target
 
 
 def start_by_gtid_set(reader: LogReader, request: DumpRequest, artificial: Artificial) -> Start:
@@ -84,7 +84,7 @@ def decode_set(data: bytes) -> GtidSet:
 def check_given_up(reader: LogReader, held: GtidSet) -> None:
     """Refuse a replica that has discarded transactions (rule 7)."""
     state = reader.state()
-    before = state.facts.get(FACT_GIVEN_UP)
+    before = state.metadata.get(KEY_DISCARDED)
     if isinstance(before, str) and isinstance(state.executed, GtidSet):
         wrong = held & (GtidSet.parse(before) - state.executed)
         if wrong:
@@ -93,18 +93,18 @@ def check_given_up(reader: LogReader, held: GtidSet) -> None:
 
 def writers(state: LogState) -> set[str]:
     """Return the server_uuids of the source and all earlier writers; in a restore, of later writers too."""
-    source, executed = state.facts.get(FACT_SOURCE), state.executed
+    source, executed = state.metadata.get(KEY_SOURCE), state.executed
     found = {str(UUID(bytes=uuid)) for (uuid, _), _ in executed.sources()} if isinstance(executed, GtidSet) else set()
-    if isinstance(known := state.facts.get(FACT_WRITERS), list):
+    if isinstance(known := state.metadata.get(KEY_WRITERS), list):
         found.update(map(str, known))
     return found | {str(source["server_uuid"])} if isinstance(source, dict) and source.get("server_uuid") else found
 
 
-def check_fits(request: DumpRequest, facts: SessionFacts, state: LogState) -> None:
+def check_fits(request: DumpRequest, info: ConnectionInfo, state: LogState) -> None:
     """Refuse to restore a server that has a source's server_uuid, or has transactions past the restore target."""
     known = writers(state)
-    if facts.replica_uuid in known:
-        raise has_written(facts.replica_uuid)
+    if info.replica_uuid in known:
+        raise has_written(info.replica_uuid)
     if request.kind is DumpKind.GTID and isinstance(state.executed, GtidSet):
         held = decode_set(request.gtid_set)
         more = GtidSet()
@@ -117,8 +117,8 @@ def check_fits(request: DumpRequest, facts: SessionFacts, state: LogState) -> No
 def check_ahead(reader: LogReader, held: GtidSet) -> None:
     """Raise `MaybeLateError` if the replica is ahead of the log (rule 2)."""
     state = reader.state()
-    source = state.facts.get(FACT_SOURCE)
-    uuids = state.facts.get(FACT_CLUSTER_UUID), source.get("server_uuid") if isinstance(source, dict) else None
+    source = state.metadata.get(KEY_SOURCE)
+    uuids = state.metadata.get(KEY_CLUSTER_UUID), source.get("server_uuid") if isinstance(source, dict) else None
     for uuid in uuids:
         if isinstance(uuid, str) and uuid:
             own = held.only(parse_uuid(uuid))
@@ -141,7 +141,7 @@ def unavailable(reader: LogReader) -> GtidSet:
     """Return the executed GTIDs that this node cannot send, which a replica must therefore already have."""
     state = reader.state()
     gone = state.purged if isinstance(state.purged, GtidSet) else GtidSet()
-    untold = state.facts.get(FACT_UNTOLD)
+    untold = state.metadata.get(KEY_UNLOGGED)
     if isinstance(untold, str) and isinstance(state.executed, GtidSet):
         return gone | (GtidSet.parse(untold) - state.executed)
     return gone

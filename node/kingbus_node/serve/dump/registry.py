@@ -18,7 +18,7 @@ from kingbus_node.serve.dump.live import LiveLoop
 from kingbus_node.serve.dump.semisync import Acknowledgements
 from kingbus_node.serve.dump.sent_gtids import ReportedState
 from kingbus_node.serve.progress_table import private_cell
-from kingbus_node.serve.session_state import SessionFacts
+from kingbus_node.serve.session_state import ConnectionInfo
 from kingbus_node.util.wakeup import Wakeup
 from kingbus_node.wire.commands import DumpKind, DumpRequest
 
@@ -42,7 +42,7 @@ class StopReason(StrEnum):
 class Dump:
     """One dump. Its thread writes the progress fields; other threads only read them and call `request_stop`."""
 
-    facts: SessionFacts
+    info: ConnectionInfo
     channel: Channel
     request: DumpRequest
     started: float  # Unix seconds
@@ -60,7 +60,7 @@ class Dump:
 
     @property
     def id(self) -> int:
-        return self.facts.connection_id
+        return self.info.connection_id
 
     @property
     def index(self) -> int:
@@ -74,7 +74,7 @@ class Dump:
     @property
     def by_gtid(self) -> bool:
         """Whether the client connected by GTID rather than by file and position."""
-        return self.request.kind is DumpKind.GTID or self.facts.text("slave_connect_state") is not None
+        return self.request.kind is DumpKind.GTID or self.info.text("slave_connect_state") is not None
 
     def request_stop(self, reason: StopReason) -> None:
         """Ask the dump to stop, from any thread. The first reason wins. KILLED also aborts a blocked send."""
@@ -88,8 +88,8 @@ class Dump:
     def is_same_replica(self, uuid: str | None, server_id: int) -> bool:
         """Match a replica as MySQL does: by UUID if there is one, otherwise by a nonzero server_id."""
         if uuid:
-            return self.facts.replica_uuid == uuid
-        return server_id != 0 and not self.facts.replica_uuid and self.request.server_id == server_id
+            return self.info.replica_uuid == uuid
+        return server_id != 0 and not self.info.replica_uuid and self.request.server_id == server_id
 
 
 class Registry:
@@ -116,7 +116,7 @@ class Registry:
             zombies = [
                 other
                 for other in self._dumps.values()
-                if other.is_same_replica(dump.facts.replica_uuid, dump.request.server_id)
+                if other.is_same_replica(dump.info.replica_uuid, dump.request.server_id)
             ]
             self._dumps[dump.id] = dump
             closing = self._closing

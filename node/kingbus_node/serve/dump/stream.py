@@ -70,7 +70,7 @@ from kingbus_node.serve.dump.replica_ahead import AskedSource, Lateness
 from kingbus_node.serve.dump.semisync import ENDS_TRANSACTION, SemiSyncOutgoing
 from kingbus_node.serve.dump.sent_gtids import SentGtids
 from kingbus_node.serve.dump.start import MaybeLateError, Start, start_at_position
-from kingbus_node.serve.session_state import SessionFacts
+from kingbus_node.serve.session_state import ConnectionInfo
 from kingbus_node.serve.sql.logview import CLUSTERS, passed_through
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.cursor import Block, Cursor
@@ -83,7 +83,7 @@ from kingbus_node.store.errors import (
     PurgedError,
 )
 from kingbus_node.store.reader import LogReader
-from kingbus_node.store.state import FACT_ANEW, accepted_purged
+from kingbus_node.store.state import KEY_RESET, accepted_purged
 from kingbus_node.wire.commands import DumpFlag, DumpKind, DumpRequest
 from kingbus_node.wire.errors import MySQLError, shutting_down, unknown_command
 
@@ -116,7 +116,7 @@ class DumpSettings:
 
 def run_dump(
     request: DumpRequest,
-    facts: SessionFacts,
+    info: ConnectionInfo,
     channel: Channel,
     reader: LogReader,
     settings: DumpSettings,
@@ -129,8 +129,8 @@ def run_dump(
     `PeerTimeoutError` if the client is gone, and `StoreError` if the log cannot be read. `source` is asked about data
     that is not in the log.
     """
-    channel.set_write_timeout(facts.write_timeout)
-    dump = Dump(facts, channel, request, time.time())
+    channel.set_write_timeout(info.write_timeout)
+    dump = Dump(info, channel, request, time.time())
     registry.add(dump)
     try:
         _Stream(dump, reader, settings, source, registry).run()
@@ -148,14 +148,14 @@ class _Stream:
     def __init__(
         self, dump: Dump, reader: LogReader, settings: DumpSettings, source: AskedSource | None, registry: Registry
     ) -> None:
-        request, facts = dump.request, dump.facts
+        request, info = dump.request, dump.info
         flavor = reader.state().flavor
         if flavor is None:
             raise shutting_down()
         if flavor is Flavor.MARIADB and request.kind is DumpKind.GTID:
             raise unknown_command()
         if settings.ends:
-            check_fits(request, facts, reader.state())
+            check_fits(request, info, reader.state())
         self._dump = dump
         self._reader = reader
         self._settings = settings
@@ -163,9 +163,9 @@ class _Stream:
         self._registry = registry
         self._catches_up = False
         self._flavor = flavor
-        period = max(facts.number("source_heartbeat_period", "master_heartbeat_period") or 0, 0) / 1e9
+        period = max(info.number("source_heartbeat_period", "master_heartbeat_period") or 0, 0) / 1e9
         self._period = max(period, _SHORTEST_PERIOD) if period else 0.0
-        checksum = facts.text("source_binlog_checksum", "master_binlog_checksum")
+        checksum = info.text("source_binlog_checksum", "master_binlog_checksum")
         self._checksum_known = checksum is not None
         second = flavor is Flavor.MYSQL and bool(request.flags & DumpFlag.MYSQL_HEARTBEAT_V2)
         wants_checksum = checksum is not None and checksum.upper() == "CRC32"
@@ -180,7 +180,7 @@ class _Stream:
         self._last_size = 0  # of the last event that was sent
         self._begun_in = 0  # the id of the file in which the dump started
         self._known_gaps: frozenset[int] = frozenset()  # the gaps that existed when the dump started: see `_cross`
-        dump.semi_sync = bool(facts.number("rpl_semi_sync_replica", "rpl_semi_sync_slave"))
+        dump.semi_sync = bool(info.number("rpl_semi_sync_replica", "rpl_semi_sync_slave"))
         self._out = SemiSyncOutgoing(dump.channel) if dump.semi_sync else Outgoing(dump.channel)
         self._last_sent = time.monotonic()
         self._poll = select.poll()
@@ -265,7 +265,7 @@ class _Stream:
             self._flush()
 
     def _start(self) -> Start:
-        request, facts = self._dump.request, self._dump.facts
+        request, info = self._dump.request, self._dump.info
         if self._reader.current_file() is None:
             raise MaybeLateError(shutting_down())
         if self._flavor is Flavor.MYSQL:
@@ -273,10 +273,10 @@ class _Stream:
                 return start_by_gtid_set(self._reader, request, self._artificial)
             return start_at_position(self._reader, self._flavor, request.file, request.position, None)
         annotate = bool(request.flags & DumpFlag.MARIADB_ANNOTATE_ROWS)
-        connect_state = facts.text("slave_connect_state")
+        connect_state = info.text("slave_connect_state")
         if connect_state is not None:
-            return start_by_gtid_position(self._reader, facts, self._artificial, connect_state, annotate=annotate)
-        capability = facts.number("mariadb_slave_capability") or 0
+            return start_by_gtid_position(self._reader, info, self._artificial, connect_state, annotate=annotate)
+        capability = info.number("mariadb_slave_capability") or 0
         filter_ = MariadbFilter(self._artificial, annotate=annotate, capability=capability)
         return start_at_position(self._reader, self._flavor, request.file, request.position, filter_)
 
@@ -334,7 +334,7 @@ class _Stream:
     def _leap(self, position: int) -> None:
         """Move the replica past a range that the source skipped (rule 3)."""
         self._announce(position)
-        if self._dump.facts.registration is not None:
+        if self._dump.info.registration is not None:
             self._out.event(fix_format_description(self._format, zero_log_pos=True, zero_create_timestamp=True))
 
     def _describe(self, event: bytes, *, resets: bool) -> None:
@@ -491,8 +491,8 @@ class _Stream:
             file = self._reader.file(block.file_id)
             self._look_anew()
             self._cross(file)
-            told = self._dump.facts.text(CLUSTERS)
-            if told is not None and told != passed_through(self._reader.facts()):
+            told = self._dump.info.text(CLUSTERS)
+            if told is not None and told != passed_through(self._reader.metadata()):
                 self._flush()
                 raise shutting_down()  # the client is another cluster, and must repeat its check for a replication loop
             self._enter(file, FIRST_POSITION)
@@ -527,7 +527,7 @@ class _Stream:
 
     def _look_anew(self) -> None:
         """Disconnect the client if the log was reset during the dump: its transactions may have been discarded."""
-        anew = self._reader.facts().get(FACT_ANEW)
+        anew = self._reader.metadata().get(KEY_RESET)
         if isinstance(anew, int) and self._begun_in < anew:
             self._flush()
             raise shutting_down()
@@ -548,7 +548,7 @@ class _Stream:
         raise purged_between(self._flavor, gap, file.name)
 
     def _gaps(self) -> dict[int, ExecutedSet]:
-        return accepted_purged(self._flavor, self._reader.facts())
+        return accepted_purged(self._flavor, self._reader.metadata())
 
     def _carry_out(self, plan: Choice, view: BlockView) -> bool:
         behind = len(view) if plan.stop is None else plan.stop

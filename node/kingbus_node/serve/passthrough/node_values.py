@@ -69,9 +69,9 @@ class NodeValues:
                 self._replace_rows(result, statement, b"SHOW STATUS", _NODE_STATUS)
                 self._translate_snapshot(result)
             case _:
-                facts = self._sql.facts
-                held = facts.privileges & _REPLICATION_PRIVILEGES
-                own = grants(facts.user, held, require_tls=False, mariadb=self._dialect.mariadb) if held else []
+                info = self._sql.info
+                held = info.privileges & _REPLICATION_PRIVILEGES
+                own = grants(info.user, held, require_tls=False, mariadb=self._dialect.mariadb) if held else []
                 result.rows = [[_without_replication(row[0] or b"")] for row in result.rows]
                 result.rows += [[line.encode("utf-8", "surrogateescape")] for line in own]
 

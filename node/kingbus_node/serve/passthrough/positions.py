@@ -16,7 +16,7 @@ from kingbus_node.source.metadata import known_identity
 from kingbus_node.source.names import comes_after, served_name
 from kingbus_node.store.errors import PurgedError
 from kingbus_node.store.reader import LogReader
-from kingbus_node.store.state import FACT_SOURCE, LogState
+from kingbus_node.store.state import KEY_SOURCE, LogState
 from kingbus_node.wire.errors import ErrorCode, error
 
 _CATCH_UP_SECONDS: Final = 0.5
@@ -65,7 +65,7 @@ class Positions:
         return executed is not None and executed >= GtidSet.parse(gtids)
 
     def _served_name(self, state: LogState, name: str) -> str:
-        source = state.facts.get(FACT_SOURCE)
+        source = state.metadata.get(KEY_SOURCE)
         first = source.get("since_file") if isinstance(source, dict) else None
         if state.file is not None and known_identity(state) == self._identity and isinstance(first, int):
             if comes_after(name, state.file.source_name):

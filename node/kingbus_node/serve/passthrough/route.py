@@ -12,7 +12,7 @@ from kingbus_node.source import settings
 from kingbus_node.source.connection import read_user
 from kingbus_node.source.errors import Refused
 from kingbus_node.store.entry import Json
-from kingbus_node.store.state import FACT_SOURCE
+from kingbus_node.store.state import KEY_SOURCE
 from kingbus_node.util.control import Message, text_of
 
 
@@ -51,7 +51,7 @@ def current_route(config: Config, metadata: Mapping[str, Json], *, writable: boo
     """Return the route, or raise `UnavailableError`. `writable`: failover has not fenced the source."""
     if not writable and config.source.failover.mode != "off":
         raise UnavailableError("the source is fenced, and no other server has been promoted yet")
-    source = metadata.get(FACT_SOURCE)
+    source = metadata.get(KEY_SOURCE)
     if not isinstance(source, dict):
         raise UnavailableError("the cluster has not reached its source yet")
     try:

@@ -105,8 +105,8 @@ class PassThrough:
         except (UnavailableError, MySQLError) as problem:
             self._offline_reason = str(problem)
             self._release()
-            facts = self._sql.facts
-            logger.warning("connection %d of %s cannot query the source: %s", facts.connection_id, facts.user, problem)
+            info = self._sql.info
+            logger.warning("connection %d of %s cannot query the source: %s", info.connection_id, info.user, problem)
             return
         self._has_place = True
         self._node_values = NodeValues(self._sql, upstream, self._services.reader, self._dialect)
@@ -250,8 +250,8 @@ class PassThrough:
     def _check_client(self) -> None:
         """Raise if the client has left or was killed, and pass KILL QUERY on."""
         self._channel.pause(0)
-        if self._sql.facts.interrupted and self._upstream is not None:
-            self._sql.facts.interrupted = False
+        if self._sql.info.interrupted and self._upstream is not None:
+            self._sql.info.interrupted = False
             self._upstream.cancel()
 
     def _copy_settings(self, upstream: Upstream, names: tuple[str, ...]) -> None:

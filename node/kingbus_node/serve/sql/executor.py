@@ -113,13 +113,13 @@ class SqlSession(SessionState):
 
     def kill(self, connection_id: int, *, query_only: bool = False) -> None:
         """Execute KILL or COM_PROCESS_KILL. Killing another user's connection needs CONNECTION ADMIN."""
-        if connection_id == self.facts.connection_id:
+        if connection_id == self.info.connection_id:
             if query_only:
                 raise interrupted()
             code = ErrorCode.CONNECTION_KILLED if self.view.mariadb else ErrorCode.QUERY_INTERRUPTED
             text = "Connection was killed" if self.view.mariadb else INTERRUPTED
             raise MalformedError(code, sqlstate_of(code), text)
-        owner = None if Privilege.CONNECTION_ADMIN in self.facts.privileges else self.facts.user
+        owner = None if Privilege.CONNECTION_ADMIN in self.info.privileges else self.info.user
         match self.neighbours.kill(connection_id, owner, query_only=query_only):
             case KillOutcome.DENIED:
                 raise error(ErrorCode.KILL_DENIED, f"You are not owner of thread {connection_id}")
@@ -150,7 +150,7 @@ class SqlSession(SessionState):
         changes, users = self._prepare(statement)
         self._check_user_variables(users)
         self.variables.apply(changes)
-        self.facts.user_variables.update(users)
+        self.info.user_variables.update(users)
         if changes.warning is None:
             return Ok()
         self.diagnostic = Diagnostic("Warning", _TRUNCATED_WRONG_VALUE, changes.warning)
@@ -178,7 +178,7 @@ class SqlSession(SessionState):
         return changes, users
 
     def _check_user_variables(self, new: dict[str, UserValue]) -> None:
-        merged = self.facts.user_variables | new
+        merged = self.info.user_variables | new
         if len(merged) > limits.USER_VARIABLES or size_of(merged) > limits.USER_VARIABLE_BYTES:
             raise error(
                 ErrorCode.OUT_OF_RESOURCES,

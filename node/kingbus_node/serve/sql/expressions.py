@@ -41,7 +41,7 @@ def evaluate(session: SessionState, expression: Expression) -> UserValue:
 def _column(session: SessionState, expression: Expression, label: bytes) -> tuple[Column, Value]:
     match expression:
         case UserVariable():
-            known = session.facts.user_variables
+            known = session.info.user_variables
             empty = ColumnType.VAR_STRING if expression.name not in known else ColumnType.MEDIUM_BLOB
             if session.view.mariadb:
                 empty = ColumnType.LONG_BLOB
@@ -87,7 +87,7 @@ def _value(session: SessionState, expression: Expression) -> UserValue:
         case Literal():
             return expression.value
         case UserVariable():
-            return session.facts.user_variables.get(expression.name)
+            return session.info.user_variables.get(expression.name)
         case SystemVariable():
             value = session.variables.read(expression.name, expression.scope)
             if isinstance(value, float):
@@ -188,11 +188,11 @@ def _time_in(session: SessionState, zone: tzinfo) -> bytes:
 
 
 def _user(session: SessionState) -> UserValue:
-    return f"{session.facts.user}@{session.facts.host}".encode()
+    return f"{session.info.user}@{session.info.host}".encode()
 
 
 def _current_user(session: SessionState) -> UserValue:
-    return f"{session.facts.user}@%".encode()
+    return f"{session.info.user}@%".encode()
 
 
 def _database(session: SessionState) -> UserValue:
@@ -211,7 +211,7 @@ _FUNCTIONS: Final[dict[str, Callable[[SessionState], UserValue]]] = {
     "DATABASE": _database,
     "SCHEMA": _database,
     "VERSION": _version,
-    "CONNECTION_ID": lambda session: session.facts.connection_id,
+    "CONNECTION_ID": lambda session: session.info.connection_id,
     "UNIX_TIMESTAMP": lambda session: int(session.started),
     "LAST_INSERT_ID": lambda _: 0,
     "ROW_COUNT": lambda _: 0,

@@ -16,7 +16,7 @@ from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import NoEventError, PositionPastEndError, StoreError
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.source_variables import SourceVariables, stored_variables
-from kingbus_node.store.state import FACT_CLUSTER_UUID, FACT_SOURCE
+from kingbus_node.store.state import KEY_CLUSTER_UUID, KEY_SOURCE
 from kingbus_node.wire.compression import ALLOWED
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error
 
@@ -25,11 +25,11 @@ CLUSTERS = "kingbus_clusters"
 _UNKNOWN_VERSION = {False: "8.0.0-kingbus", True: "10.11.0-MariaDB-kingbus"}
 
 
-def passed_through(facts: Mapping[str, Json]) -> str:
+def passed_through(metadata: Mapping[str, Json]) -> str:
     """Return the value of `ServerView.clusters`."""
-    source = facts.get(FACT_SOURCE)
+    source = metadata.get(KEY_SOURCE)
     others = source.get("clusters") if isinstance(source, dict) else None
-    return ",".join(str(one) for one in (facts.get(FACT_CLUSTER_UUID), others) if one)
+    return ",".join(str(one) for one in (metadata.get(KEY_CLUSTER_UUID), others) if one)
 
 
 class LogView:
@@ -67,8 +67,8 @@ class LogView:
         return None
 
     def _source(self, key: str) -> str:
-        fact = self._reader.facts().get(FACT_SOURCE)
-        value = fact.get(key) if isinstance(fact, dict) else None
+        source = self._reader.metadata().get(KEY_SOURCE)
+        value = source.get(key) if isinstance(source, dict) else None
         return value if isinstance(value, str) else ""
 
     @property
@@ -83,7 +83,7 @@ class LogView:
 
     @property
     def server_uuid(self) -> str:
-        value = self._reader.facts().get(FACT_CLUSTER_UUID)
+        value = self._reader.metadata().get(KEY_CLUSTER_UUID)
         return value if isinstance(value, str) else ""
 
     @property
@@ -96,11 +96,11 @@ class LogView:
 
     @property
     def source_variables(self) -> SourceVariables | None:
-        return stored_variables(self._reader.facts())
+        return stored_variables(self._reader.metadata())
 
     @property
     def clusters(self) -> str:
-        return passed_through(self._reader.facts())
+        return passed_through(self._reader.metadata())
 
     def uptime(self) -> int:
         return int(time.monotonic() - self._started)

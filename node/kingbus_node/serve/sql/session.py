@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from datetime import timedelta, timezone, tzinfo
 from typing import Final, TypeVar
 
-from kingbus_node.serve.session_state import SessionFacts, UserValue
+from kingbus_node.serve.session_state import ConnectionInfo, UserValue
 from kingbus_node.serve.sql.datetimes import time_zone
 from kingbus_node.serve.sql.privileges import check
 from kingbus_node.serve.sql.statements import to_bytes
@@ -35,11 +35,11 @@ class Diagnostic:
 class SessionState:
     """The state that a connection's statements read and change. Used by its thread only."""
 
-    def __init__(self, facts: SessionFacts, view: ServerView, neighbours: Neighbours) -> None:
-        self.facts = facts
+    def __init__(self, info: ConnectionInfo, view: ServerView, neighbours: Neighbours) -> None:
+        self.info = info
         self.view = view
         self.neighbours = neighbours
-        self.variables = SystemVariables(view, facts)
+        self.variables = SystemVariables(view, info)
         self.database: str | None = None
         self.diagnostic: Diagnostic | None = None
         self.started = 0.0  # Unix time at which the statement began
@@ -56,7 +56,7 @@ class SessionState:
     @property
     def kept(self) -> int:
         """The bytes held by the session's variables."""
-        return size_of(self.facts.user_variables) + self.variables.size
+        return size_of(self.info.user_variables) + self.variables.size
 
     @property
     def autocommit(self) -> bool:
@@ -76,7 +76,7 @@ class SessionState:
     def reset(self) -> None:
         """Clear all variables and diagnostics, for COM_RESET_CONNECTION."""
         self.variables.reset()
-        self.facts.user_variables.clear()
+        self.info.user_variables.clear()
         self.diagnostic = None
 
     def begin_statement(self) -> None:
@@ -85,7 +85,7 @@ class SessionState:
 
     def check_privilege(self, what: str) -> None:
         """Raise the server's error unless the user may run the statement `what`."""
-        check(self.facts.privileges, what, mariadb=self.view.mariadb)
+        check(self.info.privileges, what, mariadb=self.view.mariadb)
 
     def count_diagnostics(self, *, errors_only: bool) -> int:
         """Return the number of errors, or of errors and warnings, of the previous statement."""
@@ -98,7 +98,7 @@ class SessionState:
 
     def reserve(self, size: int) -> None:
         """Count `size` bytes toward those that a statement may read."""
-        if self.facts.interrupted:
+        if self.info.interrupted:
             raise interrupted()
         self._read += size
         if self._read > limits.READ:
@@ -116,7 +116,7 @@ class SessionState:
 
         def checked() -> Iterator[_T]:
             for row in rows:
-                if self.facts.interrupted:
+                if self.info.interrupted:
                     raise interrupted()
                 if time.monotonic() > deadline:
                     raise self.timeout_error()

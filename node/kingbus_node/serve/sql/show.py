@@ -61,13 +61,13 @@ def _status(session: SessionState) -> Iterator[tuple[str, str]]:
         current = session.view.current_file()
         yield "Binlog_snapshot_file", current.name if current else ""
         yield "Binlog_snapshot_position", str(current.size if current else 0)
-    facts = session.facts
-    yield "Compression", "ON" if facts.compression else "OFF"
+    info = session.info
+    yield "Compression", "ON" if info.compression else "OFF"
     if not session.view.mariadb:
-        yield "Compression_algorithm", facts.compression
-        yield "Compression_level", str(facts.compression_level)
-    yield "Ssl_cipher", session.facts.tls_cipher
-    yield "Ssl_version", session.facts.tls
+        yield "Compression_algorithm", info.compression
+        yield "Compression_level", str(info.compression_level)
+    yield "Ssl_cipher", session.info.tls_cipher
+    yield "Ssl_version", session.info.tls
     yield "Threads_connected", str(len(session.neighbours.processes()))
     yield "Uptime", str(session.view.uptime())
     yield "Uptime_since_flush_status", str(session.view.uptime())
@@ -191,9 +191,9 @@ def _process_list(session: SessionState, full: bool) -> ResultSet:
         flags = ColumnFlag.BINARY | ColumnFlag.NOT_NULL
         columns.append(Column(b"Progress", ColumnType.DOUBLE, 7, flags, 3, BINARY_CHARSET))
     rows: list[list[Value]] = []
-    others = Privilege.PROCESS in session.facts.privileges
+    others = Privilege.PROCESS in session.info.privileges
     for process in session.neighbours.processes():
-        if not others and process.user != session.facts.user:
+        if not others and process.user != session.info.user:
             continue
         info = None if process.info is None else process.info.encode()
         row: list[Value] = [
@@ -238,17 +238,17 @@ def show_events(session: SessionState, show: ShowBinlogEvents) -> ResultSet:
 
 def show_grants(session: SessionState, show: ShowGrants) -> ResultSet:
     """Answer SHOW GRANTS. Asking about another user fails as it does without access to the grant tables."""
-    own, mariadb = session.facts.user, session.view.mariadb
+    own, mariadb = session.info.user, session.view.mariadb
     host = "%" if show.host is None or (mariadb and not show.host) else show.host
     if show.user is not None and mariadb and (show.user, host) != (own, "%"):
         raise error(ErrorCode.DBACCESS_DENIED, f"Access denied for user '{own}'@'%' to database 'mysql'")
     if show.user is not None and show.user != own:
-        message = f"SELECT command denied to user '{own}'@'{session.facts.host}' for table 'user'"
+        message = f"SELECT command denied to user '{own}'@'{session.info.host}' for table 'user'"
         raise error(ErrorCode.TABLEACCESS_DENIED, message)
     if host != "%":
         message = f"There is no such grant defined for user '{own}' on host '{host}'"
         raise error(ErrorCode.NONEXISTING_GRANT, message)
-    lines = grants(own, session.facts.privileges, require_tls=session.facts.require_tls, mariadb=mariadb)
+    lines = grants(own, session.info.privileges, require_tls=session.info.require_tls, mariadb=mariadb)
     column = text_column(f"Grants for {own}@%", 4096)
     return ResultSet([column], [(line.encode("utf-8", "surrogateescape"),) for line in lines])
 

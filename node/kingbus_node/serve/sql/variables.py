@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from kingbus_node.serve.session_state import SessionFacts
+from kingbus_node.serve.session_state import ConnectionInfo
 from kingbus_node.serve.sql.privileges import missing
 from kingbus_node.serve.sql.variable_tables import DEFAULTS, OWN, Only, Scope, Variable
 from kingbus_node.serve.sql.view import ServerView
@@ -67,9 +67,9 @@ def unknown_variable(name: str) -> MySQLError:
 class SystemVariables:
     """The variables as one session sees them: the server's, and what the session has SET."""
 
-    def __init__(self, view: ServerView, facts: SessionFacts) -> None:
+    def __init__(self, view: ServerView, info: ConnectionInfo) -> None:
         self._view = view
-        self._facts = facts
+        self._info = info
         self._assigned: dict[str, VariableValue] = {}
 
     def find(self, name: str) -> Variable:
@@ -109,7 +109,7 @@ class SystemVariables:
             return "utf8mb4"
         if name == "collation_connection":
             return self.default_collation("utf8mb4")
-        return self._facts.connection_id if name == "pseudo_thread_id" else variable.read(self._view)
+        return self._info.connection_id if name == "pseudo_thread_id" else variable.read(self._view)
 
     def default_collation(self, charset: str) -> str:
         """Return the collation that the source uses for a character set if none is named."""
@@ -194,8 +194,8 @@ class SystemVariables:
     def _store(self, assigned: dict[str, VariableValue]) -> None:
         self._assigned = assigned
         read, write = assigned.get("net_read_timeout"), assigned.get("net_write_timeout")
-        self._facts.read_timeout = read if isinstance(read, int) else None
-        self._facts.write_timeout = write if isinstance(write, int) else None
+        self._info.read_timeout = read if isinstance(read, int) else None
+        self._info.write_timeout = write if isinstance(write, int) else None
 
     @property
     def size(self) -> int:
