@@ -18,7 +18,7 @@ _SERVER_ID = 4711
 Change = Callable[[bytes], Iterable[bytes]]
 
 
-def sealed(event: bytes | bytearray) -> bytes:
+def rechecksum(event: bytes | bytearray) -> bytes:
     """Return the event with a correct checksum."""
     return with_checksum(bytes(event[:-4]))
 
@@ -26,7 +26,7 @@ def sealed(event: bytes | bytearray) -> bytes:
 def field(event: bytes, where: slice, value: int) -> bytes:
     changed = bytearray(event)
     changed[where] = value.to_bytes(where.stop - where.start, "little")
-    return sealed(changed)
+    return rechecksum(changed)
 
 
 def instead(change: Change, *kinds: int) -> Callable[[Stage], None]:
@@ -66,7 +66,7 @@ def big_event(stage: Stage) -> None:
 
 def short_event(event: bytes) -> Iterable[bytes]:
     """Yield the event without its body."""
-    yield sealed(of_size(event, HEADER_LENGTH + 4)[:HEADER_LENGTH] + bytes(4))
+    yield rechecksum(of_size(event, HEADER_LENGTH + 4)[:HEADER_LENGTH] + bytes(4))
 
 
 def twice(stage: Stage) -> None:
@@ -106,7 +106,7 @@ def instead_of_heads(change: Change, kind: int) -> Callable[[Stage], None]:
 
 
 def version(name: bytes) -> Change:
-    return lambda event: [sealed(event[: HEADER_LENGTH + 2] + name.ljust(50, b"\0") + event[HEADER_LENGTH + 52 :])]
+    return lambda event: [rechecksum(event[: HEADER_LENGTH + 2] + name.ljust(50, b"\0") + event[HEADER_LENGTH + 52 :])]
 
 
 def body(data: bytes) -> Change:
@@ -114,7 +114,7 @@ def body(data: bytes) -> Change:
 
     def change(event: bytes) -> Iterable[bytes]:
         room = len(event) - HEADER_LENGTH - 4
-        yield sealed(event[:HEADER_LENGTH] + (data * room)[:room] + event[-4:])
+        yield rechecksum(event[:HEADER_LENGTH] + (data * room)[:room] + event[-4:])
 
     return change
 

@@ -71,7 +71,7 @@ class Liar:
             pass
         body: dict[str, object] = {"source_settings": {"endpoints": [source]}}
         index = end.hint_index + 1
-        entry = Draft(Entry(Kind.STATE, meta=Meta(json=body))).seal(index, TERM)  # type: ignore[arg-type]
+        entry = Draft(Entry(Kind.STATE, meta=Meta(json=body))).to_entry(index, TERM)  # type: ignore[arg-type]
         self._say(Append(TERM, 3, end.hint_index, end.hint_term, index, (entry,)))
         while self._answer().match < index:
             pass

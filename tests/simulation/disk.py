@@ -32,7 +32,7 @@ class Text:
 
     data: bytes
 
-    def seal(self, index: int, term: int) -> Entry:
+    def to_entry(self, index: int, term: int) -> Entry:
         """Implement ``Proposal``."""
         return Entry(index, term, Kind.DATA, (self.data,), len(self.data))
 
@@ -264,7 +264,7 @@ class Disk:
             size += entry.size
         return out
 
-    def seal_control(self, kind: Kind, body: bytes, index: int, term: int) -> Entry:
+    def control_entry(self, kind: Kind, body: bytes, index: int, term: int) -> Entry:
         return Entry(index, term, kind, (body,), len(body))
 
     def control_body(self, entry: Entry) -> bytes:

@@ -94,7 +94,7 @@ class Memory:
     def read(self, index: int, max_bytes: int) -> Sequence[Entry]:  # noqa: ARG002
         return self.entries[index - 1 :]
 
-    def seal_control(self, kind: Kind, body: bytes, index: int, term: int) -> Entry:
+    def control_entry(self, kind: Kind, body: bytes, index: int, term: int) -> Entry:
         return Entry(index, term, kind, (body,), len(body))
 
     def control_body(self, entry: Entry) -> bytes:

@@ -133,9 +133,9 @@ class JournaledDisk(Disk):
         """Convert a simulated entry to a real log entry, as received from a peer."""
         if entry.kind is Kind.DATA:
             state = store.Entry(store.Kind.STATE, meta=store.Meta(json={"simulated": bytes_of(entry).decode()}))
-            real = Draft(state).seal(entry.index, entry.term)
+            real = Draft(state).to_entry(entry.index, entry.term)
         else:
-            real = self._journal.seal_control(entry.kind, bytes_of(entry), entry.index, entry.term)
+            real = self._journal.control_entry(entry.kind, bytes_of(entry), entry.index, entry.term)
         return Entry(real.index, real.term, real.kind, (bytes_of(real),), real.size)
 
 

@@ -128,7 +128,7 @@ class Keys:
             )
         return cls(keys, plain=_PLAIN in lines)
 
-    def seal(self, data: bytes, name: str) -> bytes:
+    def encrypt(self, data: bytes, name: str) -> bytes:
         """Encrypt `data` and bind it to `name`. Without a key, return it unchanged."""
         if not self.newest:
             return data
@@ -176,7 +176,7 @@ def pack(about: About, entries: bytes | bytearray, keys: Keys, name: str) -> byt
         "offset": about.offset,
     }
     parts = [
-        keys.seal(zstd.compress(data, options=_OPTIONS), f"{name}/{part}")
+        keys.encrypt(zstd.compress(data, options=_OPTIONS), f"{name}/{part}")
         for part, data in (("about", json.dumps(told, separators=(",", ":")).encode()), ("entries", entries))
     ]
     head = _HEAD.pack(_MAGIC, _VERSION, 0, keys.newest, len(parts[0]), len(parts[1]), 0)[:-4]

@@ -47,7 +47,7 @@ _KINDS: dict[int, Kind] = {
 }  # the store's entry kinds as Raft sees them
 
 
-class Sealed(Entry):
+class LocalEntry(Entry):
     """An entry created on this node, so it needs no verification. `parts` is built on demand: it is rarely needed."""
 
     __slots__ = ("encoded",)
@@ -70,8 +70,8 @@ class Draft:
         self._encoded = prepare(entry)
         self.size = self._encoded.header.size
 
-    def seal(self, index: int, term: int) -> Entry:
-        return Sealed(self._encoded.at(index, term))
+    def to_entry(self, index: int, term: int) -> Entry:
+        return LocalEntry(self._encoded.at(index, term))
 
 
 class Journal:
@@ -221,12 +221,12 @@ class Journal:
         try:
             self._log.append([_encoded(entry) for entry in entries])
         except InvalidEntryError as error:
-            if all(isinstance(entry, Sealed) for entry in entries):
+            if all(isinstance(entry, LocalEntry) for entry in entries):
                 raise
             text = f"invalid entries {entries[0].index} to {entries[-1].index} from a peer: {error}"
             raise DamagedError(entries[0].index, text) from error
         self._proposed = None
-        if len(entries) == 1 and isinstance(only := entries[0], Sealed) and only.size <= _READ:
+        if len(entries) == 1 and isinstance(only := entries[0], LocalEntry) and only.size <= _READ:
             self._proposed = (Entry(only.index, only.term, only.kind, (b"".join(only.parts),), only.size),)
         for number, entry in enumerate(entries, before + 1):
             if entry.term != term:
@@ -310,14 +310,14 @@ class Journal:
 
     # No-op and configuration entries
 
-    def seal_control(self, kind: Kind, body: bytes, index: int, term: int) -> Entry:
+    def control_entry(self, kind: Kind, body: bytes, index: int, term: int) -> Entry:
         if kind is Kind.CONFIGURATION:
             made = stored_entry.Entry(stored_entry.Kind.CONFIGURATION, meta=Meta(members=body))
         elif kind is Kind.NOOP and not body:
             made = stored_entry.Entry(stored_entry.Kind.NOOP)
         else:
             raise ValueError(f"Raft has no {kind.name} entries of its own with {len(body)} bytes")
-        return Sealed(prepare(made).at(index, term))
+        return LocalEntry(prepare(made).at(index, term))
 
     def control_body(self, entry: Entry) -> bytes:
         try:
@@ -351,7 +351,7 @@ class Journal:
 
 def _encoded(entry: Entry) -> Encoded:
     """Return the entry in the store's form, verifying it if it came from a peer. Raises InvalidEntryError."""
-    if isinstance(entry, Sealed):
+    if isinstance(entry, LocalEntry):
         return entry.encoded
     data = entry.parts[0] if len(entry.parts) == 1 else b"".join(map(bytes, entry.parts))
     stored = parse(bytes(data) if isinstance(data, FileSlice) else data)

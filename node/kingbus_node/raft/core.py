@@ -521,7 +521,7 @@ class Raft:
         only = Member(self.address, incarnation=self.disk.identity.incarnation, name=name)
         index = self.storage.last_index + 1
         body = Configuration((only,)).encode()
-        self.append_own([self.storage.seal_control(Kind.CONFIGURATION, body, index, self.term)])
+        self.append_own([self.storage.control_entry(Kind.CONFIGURATION, body, index, self.term)])
         self.hurry()
 
     def hurry(self) -> None:

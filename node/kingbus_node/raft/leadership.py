@@ -221,7 +221,7 @@ class Leadership:
     def propose(self, proposals: Sequence[Proposal]) -> int:
         self._check_writable()
         first, term = self._storage.last_index + 1, self._raft.term
-        self._raft.append_own([p.seal(index, term) for index, p in enumerate(proposals, first)])
+        self._raft.append_own([p.to_entry(index, term) for index, p in enumerate(proposals, first)])
         return self._storage.last_index
 
     def count(self) -> None:
@@ -420,7 +420,7 @@ class Leadership:
 
     def _append_control(self, kind: Kind, body: bytes) -> None:
         raft = self._raft
-        raft.append_own([self._storage.seal_control(kind, body, self._storage.last_index + 1, raft.term)])
+        raft.append_own([self._storage.control_entry(kind, body, self._storage.last_index + 1, raft.term)])
 
     def _follow_configuration(self) -> None:
         raft = self._raft

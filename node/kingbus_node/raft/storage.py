@@ -51,7 +51,7 @@ class Snapshot:
 class Proposal(Protocol):
     """An entry that has no index and term yet."""
 
-    def seal(self, index: int, term: int) -> Entry:
+    def to_entry(self, index: int, term: int) -> Entry:
         """Return the entry with this index and term."""
 
 
@@ -102,11 +102,11 @@ class Storage(Protocol):
         Raises PurgedError after a concurrent purge, or CorruptLogError, which a later repair may end.
         """
 
-    def seal_control(self, kind: Kind, body: bytes, index: int, term: int) -> Entry:
+    def control_entry(self, kind: Kind, body: bytes, index: int, term: int) -> Entry:
         """Create a no-op or configuration entry."""
 
     def control_body(self, entry: Entry) -> bytes:
-        """Return the body of a ``seal_control`` entry. Raises ProtocolError if a peer's does not match its kind."""
+        """Return the body of a ``control_entry`` entry. Raises ProtocolError if a peer's does not match its kind."""
 
     def configurations(self) -> Sequence[tuple[int, Configuration]]:
         """Return the last configuration up to ``commit_floor`` and all later ones, in order, with their indexes."""

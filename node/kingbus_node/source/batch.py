@@ -272,7 +272,7 @@ class Batcher:
         if there is none, `_BEGUN_BEFORE` if it started in an earlier block.
         """
         events, packets = block.events, block.packets
-        self._seal_edited(block)
+        self._fix_edited_checksums(block)
         checked, self._algorithm = events.checksummed(block.buffer, self._algorithm)
         if not checked[events.type == EventType.FORMAT_DESCRIPTION].all():
             # Every supported source has checksums. A corrupt version field must not turn verification off.
@@ -298,7 +298,7 @@ class Batcher:
                 return checked, int(np.searchsorted(events.start, wrong, side="right")) - 1
         return checked, None
 
-    def _seal_edited(self, block: FrameEvents) -> None:
+    def _fix_edited_checksums(self, block: FrameEvents) -> None:
         """Recompute the checksum of an edited FORMAT_DESCRIPTION. When a dump starts in mid-file, the source clears
         that event's position and creation time. If it writes no checksums, it leaves the stale one in place (MySQL
         9.7.4, MariaDB 10.11.18). A source that writes checksums gets no such allowance.

@@ -18,7 +18,7 @@ from typing import Final
 from kingbus_node.binlog.constants import Buffer
 from kingbus_node.store import durable
 from kingbus_node.store.durable import FileHandle, write_at, write_file
-from kingbus_node.store.index import RECORD_SIZE, end_of, read_records, sealed_row
+from kingbus_node.store.index import RECORD_SIZE, end_of, pack_record, read_records
 from kingbus_node.store.recovery import write_again
 from kingbus_node.store.segment import SegmentHeader, index_path, log_path, read_header
 
@@ -65,7 +65,7 @@ class ActiveSegment:
         """Append entries that end at byte `end`, and write their index records."""
         write_at(self.log.fd, buffers, self.end)
         position = rows[0][0] - self.first_index
-        write_at(self.index.fd, [b"".join(map(sealed_row, rows))], position * RECORD_SIZE)
+        write_at(self.index.fd, [b"".join(map(pack_record, rows))], position * RECORD_SIZE)
         self.end = end
 
     def pad(self, limit: int) -> None:

@@ -59,14 +59,14 @@ def checks(records: Records) -> npt.NDArray[np.uint16]:
     return np.asarray((words @ _WEIGHTS) % 65535 + 1, np.uint16)
 
 
-def seal(records: Records) -> Records:
+def set_checks(records: Records) -> Records:
     """Set the check words in place."""
     records["check"] = checks(records)
     return records
 
 
-def sealed_row(row: tuple[int, ...]) -> bytes:
-    """Pack one record from its fields and add the check word. For a few records this is faster than `seal`."""
+def pack_record(row: tuple[int, ...]) -> bytes:
+    """Pack one record from its fields and add the check word. For a few records this is faster than `set_checks`."""
     words = _ROW.pack(*row[:-1], 0)
     check: int = sum(map(mul, _WORDS.unpack(words), _PLAIN_WEIGHTS)) % 65535 + 1
     return words[:-2] + check.to_bytes(2, "little")

@@ -24,7 +24,7 @@ from kingbus_node.store.errors import (
     PurgedError,
     StoreError,
 )
-from kingbus_node.store.index import RECORD, RECORD_SIZE, Records, end_of, intact, read_records, seal
+from kingbus_node.store.index import RECORD, RECORD_SIZE, Records, end_of, intact, read_records, set_checks
 from kingbus_node.store.segment import (
     Located,
     SegmentHeader,
@@ -404,7 +404,7 @@ def mark_cancelled(records: Records, first: int, last: int, position: int) -> No
     part["flags"] |= np.uint8(Flag.CANCELLED)
     part["start_pos"] = position
     part["end_pos"] = position
-    seal(part)
+    set_checks(part)
 
 
 def rebuild_index(segments: Segments, segment: Segment) -> Records:
@@ -447,7 +447,7 @@ def derive_index(segment: Segment, limit: int, cancel_of: Callable[[LogState], i
             chunks.append(np.array(rows, RECORD))
             rows.clear()
     chunks.append(np.array(rows, RECORD))
-    records = seal(np.concatenate(chunks))
+    records = set_checks(np.concatenate(chunks))
     end = cancel_of(state)
     if state.open_index is not None and end is not None:
         cancels.append((state.open_index, end, state.open_pos))

@@ -59,7 +59,7 @@ def appends(draw: st.DrawFn) -> Append:
     for number in range(draw(st.integers(0, 3))):
         index = min(prev_index + 1 + number, 2**63)
         draft = Draft(draw(st.sampled_from([NOOP, Source().flavor(), Source().transaction(), Source().file()])))
-        sealed = draft.seal(index, min(prev_term, 2**63))
+        sealed = draft.to_entry(index, min(prev_term, 2**63))
         body = b"".join(bytes(part) for part in sealed.parts)
         if draw(st.booleans()):
             body = body[: draw(st.integers(0, len(body)))] + draw(st.binary(max_size=3))

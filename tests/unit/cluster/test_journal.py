@@ -21,7 +21,7 @@ from kingbus_node.cluster import syncer as syncers
 from kingbus_node.cluster.journal import (
     Draft,
     Journal,
-    Sealed,
+    LocalEntry,
 )
 from kingbus_node.cluster.syncer import Syncer
 from kingbus_node.raft.configuration import Configuration
@@ -65,7 +65,7 @@ class Disk:
     def propose(self, *entries: store.Entry, term: int | None = None) -> Sequence[Entry]:
         term = max(1, self.log.last_term) if term is None else term
         first = self.journal.last_index + 1
-        sealed = [Draft(entry).seal(index, term) for index, entry in enumerate(entries, first)]
+        sealed = [Draft(entry).to_entry(index, term) for index, entry in enumerate(entries, first)]
         self.journal.append(sealed)
         return sealed
 
@@ -74,7 +74,7 @@ class Disk:
         self.propose(*(self.source.transaction() for _ in range(transactions)), term=term)
 
     def control(self, kind: Kind, body: bytes = b"", term: int = 1) -> Entry:
-        entry = self.journal.seal_control(kind, body, self.journal.last_index + 1, term)
+        entry = self.journal.control_entry(kind, body, self.journal.last_index + 1, term)
         self.journal.append([entry])
         return entry
 
@@ -207,7 +207,7 @@ def test_damaged_and_misplaced_entries_of_a_peer_are_refused_and_nothing_is_writ
         assert other.journal.last_index == 0
     with pytest.raises(ProtocolError, match="expected entry 1, found entry 2"):
         other.journal.append(good[1:])
-    bad_members = disk.journal.seal_control(Kind.CONFIGURATION, b"nonsense", 6, 1)
+    bad_members = disk.journal.control_entry(Kind.CONFIGURATION, b"nonsense", 6, 1)
     with pytest.raises(ProtocolError, match="configuration"):
         other.journal.append([*good, *travel([bad_members])])
     assert other.journal.last_index == 0
@@ -407,7 +407,7 @@ def test_a_kill_at_any_system_call_loses_nothing_that_was_promised(
     def run(journal: Journal) -> None:
         if scenario == "append":
             first = journal.last_index + 1
-            journal.append([Draft(NOOP).seal(index, 3) for index in range(first, first + 15)])
+            journal.append([Draft(NOOP).to_entry(index, 3) for index in range(first, first + 15)])
         elif scenario == "truncate":
             journal.truncate_from(9)
         elif scenario == "reset":
@@ -445,7 +445,7 @@ def test_a_kill_at_any_system_call_loses_nothing_that_was_promised(
             assert state in (HardState(2, "a:1"), HardState(3, "c:1"))
             assert journal.identity() in (identity, Identity(5, True))
             assert not finished or (state.term, journal.identity()) == (3, Identity(5, True))
-        journal.append([journal.seal_control(Kind.NOOP, b"", journal.last_index + 1, 9)])
+        journal.append([journal.control_entry(Kind.NOOP, b"", journal.last_index + 1, 9)])
         log.close()
         shutil.rmtree(directory)
         killed_at += 1
@@ -558,8 +558,8 @@ def test_the_checksum_of_a_body_is_computed_by_the_proposer_only(disk: Disk, mon
         return crc32(data, value)
 
     monkeypatch.setattr(store, "crc32", counting)
-    sealed = draft.seal(3, 1)
-    assert isinstance(sealed, Sealed)
+    sealed = draft.to_entry(3, 1)
+    assert isinstance(sealed, LocalEntry)
     disk.journal.append([sealed])
     assert max(computed) < 4096
 

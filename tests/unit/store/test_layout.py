@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from kingbus_node.store.catalogue import Catalogue, CatalogueReader, FileInfo
 from kingbus_node.store.durable import FileHandle, HardState
 from kingbus_node.store.errors import CorruptLogError, FormatVersionError
-from kingbus_node.store.index import RECORD, checks, intact, seal, sealed_row
+from kingbus_node.store.index import RECORD, checks, intact, pack_record, set_checks
 from kingbus_node.store.marks import Mark, MarkFile, read_hard_state, write_hard_state
 from kingbus_node.store.segment import SegmentHeader, list_segments, read_header
 from kingbus_node.store.watermark import Watermark
@@ -56,7 +56,7 @@ def test_a_damaged_segment_header_is_refused_by_file_and_offset(tmp_path: Path) 
 
 def test_an_index_record_is_64_bytes_with_a_check_word() -> None:
     row = (1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 0)
-    record = seal(np.array([row], RECORD))
+    record = set_checks(np.array([row], RECORD))
     data = record.tobytes()
     assert data[:62] == struct.pack("<QQQIIIIQQIBB", *row[:-1])
     words = struct.unpack("<32H", data)
@@ -65,7 +65,7 @@ def test_an_index_record_is_64_bytes_with_a_check_word() -> None:
 
 
 def test_a_hole_or_a_changed_byte_in_the_index_is_noticed() -> None:
-    records = seal(np.array([(n, 1, n * 100, 4, 1, 50, 1, n, n + 1, 9, 1, 3, 0) for n in range(10, 20)], RECORD))
+    records = set_checks(np.array([(n, 1, n * 100, 4, 1, 50, 1, n, n + 1, 9, 1, 3, 0) for n in range(10, 20)], RECORD))
     assert intact(records, 10)
     assert not intact(records, 11)
     assert not intact(np.zeros(10, RECORD), 0)
@@ -170,4 +170,4 @@ def test_the_watermark_is_four_words_that_a_reader_sees_at_once(tmp_path: Path) 
 def test_a_record_made_alone_is_the_one_that_many_are_made_as(words: list[int]) -> None:
     record = np.frombuffer(bytes(words) + b"\0\0", RECORD).copy()
     row = tuple(int(record[0][name]) for name in record.dtype.names or ())
-    assert sealed_row(row) == seal(record).tobytes()
+    assert pack_record(row) == set_checks(record).tobytes()
