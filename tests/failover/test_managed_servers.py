@@ -19,7 +19,7 @@ from kingbus_node.demo.servers.managed import ADMINISTRATOR, ADMINISTRATORS_PASS
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.failover.server.base import ManagedServer
 from kingbus_node.failover.server.connect import connect_admin
-from kingbus_node.failover.server.status import Door
+from kingbus_node.failover.server.status import AccessMode
 from kingbus_node.util.addresses import Address
 
 
@@ -42,13 +42,13 @@ def test_a_server_is_closed_and_opened_whatever_its_sessions_begin_with(
     server = pool.server(SOURCE[flavor])
     server.sql(*accounts(server.binaries), f"SET GLOBAL {default}")
     with closing(connect(server.port, user=APPLICATION, password="")) as client, managed(server, tmp_path) as ours:
-        assert ours.look().door is Door.OPEN
+        assert ours.look().access_mode is AccessMode.OPEN
         ours.refuse_writes()
         ours.shut()
         with pytest.raises(pymysql.err.OperationalError):
             client.cursor().execute("SELECT 1")
         ours.open()
-        assert ours.look().door is Door.OPEN
+        assert ours.look().access_mode is AccessMode.OPEN
 
 
 def test_a_mariadb_whose_table_of_events_is_damaged_is_closed_and_opened(pool: Pool, tmp_path: Path) -> None:
@@ -59,9 +59,9 @@ def test_a_mariadb_whose_table_of_events_is_damaged_is_closed_and_opened(pool: P
     server.start()
     with managed(server, tmp_path) as ours:
         ours.refuse_writes()
-        assert ours.look().door is Door.READABLE
+        assert ours.look().access_mode is AccessMode.READABLE
         ours.open(events=True)
-        assert ours.look().door is Door.OPEN
+        assert ours.look().access_mode is AccessMode.OPEN
 
 
 @pytest.mark.parametrize(("release", "admitted"), [("mariadb-10.11", True), ("mariadb-11.8", False)])

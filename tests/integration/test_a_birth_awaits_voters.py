@@ -20,7 +20,7 @@ def lab(tmp_path: Path) -> Iterator[Lab]:
 
 def test_an_order_that_is_given_again_with_fewer_voters_is_obeyed(lab: Lab) -> None:
     """Three were wanted, and there is room for one: it must not wait for the others for ever."""
-    cluster = lab.add(lab.network.door()).start().cluster
+    cluster = lab.add(lab.network.add_proxy()).start().cluster
     heard: list[Reign | None] = []
     cluster.add_reign_listener(heard.append)
 

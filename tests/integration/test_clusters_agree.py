@@ -200,7 +200,7 @@ def test_a_suspended_leader_hands_over_and_does_not_lead_until_it_may(lab: Lab) 
 
 
 def test_priority_draws_leadership_and_a_witness_is_never_preferred(lab: Lab) -> None:
-    addresses = [lab.network.door() for _ in range(3)]
+    addresses = [lab.network.add_proxy() for _ in range(3)]
     priorities = {addresses[0]: 5, addresses[1]: 0, addresses[2]: -1}
     for address in addresses:
         lab.add(address, addresses, priority=priorities[address], election_timeout=0.3).start()
@@ -221,7 +221,7 @@ def test_priority_draws_leadership_and_a_witness_is_never_preferred(lab: Lab) ->
 def test_a_cluster_grows_from_one_to_three_and_shrinks_to_two(lab: Lab) -> None:
     (first,) = lab.begin_cluster(1)
     lab.write(*(f"alone {number}" for number in range(50)), size=1000)
-    joining = [lab.add(lab.network.door()).start() for _ in range(2)]
+    joining = [lab.add(lab.network.add_proxy()).start() for _ in range(2)]
     for node in joining:
         first.cluster.add_member(node.name, node.address, deadline=soon())
     until(lambda: [m.role for m in first.cluster.members()] == ["voter"] * 3, "both vote")
@@ -277,7 +277,7 @@ def test_a_node_that_joins_after_a_purge_begins_with_the_oldest_file(lab: Lab) -
     purge = leader.cluster.reign().propose([leader.log.purge_entry(4)])
     assert leader.cluster.reign().wait_committed(purge, soon())
     assert leader.log.first_index > 1
-    address = lab.network.door()
+    address = lab.network.add_proxy()
     node = lab.add(address).start()
     leader.cluster.add_member(node.name, address, deadline=soon())
     until(lambda: [m.match for m in leader.cluster.members()] == [leader.log.last_index] * 2, "it has caught up")
@@ -318,7 +318,7 @@ def test_a_follower_sees_a_commit_at_once(lab: Lab) -> None:
     lab.begin_cluster(1, election_timeout=40.0)  # the next heartbeat is five seconds away
     leader = lab.leader()
     for _ in range(2):
-        address = lab.network.door()
+        address = lab.network.add_proxy()
         node = lab.add(address).start()
         leader.cluster.add_member(node.name, address, role="learner", deadline=soon())
     lab.write("start")

@@ -219,7 +219,7 @@ def test_a_node_that_claims_this_nodes_own_address_is_refused(lab: Lab) -> None:
 
 def test_nodes_speak_tls_and_follow_a_renewed_certificate(lab: Lab, tmp_path: Path) -> None:
     authority = Authority(tmp_path / "ca")
-    addresses = [lab.network.door() for _ in range(3)]
+    addresses = [lab.network.add_proxy() for _ in range(3)]
     for number, address in enumerate(addresses):
         lab.add(address, addresses, tls=authority.issue(f"node-{number}", ["127.0.0.1"])).start()
     lab.write(*(f"entry {number}" for number in range(50)), size=20_000)
@@ -253,7 +253,7 @@ def test_a_cluster_without_tls_gets_it_one_node_after_the_other(lab: Lab, tmp_pa
 def test_what_many_threads_propose_and_send_over_tls_arrives_whole_and_in_order(lab: Lab, tmp_path: Path) -> None:
     """Proposers send small entries themselves, the loop sends the others, and both receive answers meanwhile."""
     authority = Authority(tmp_path / "ca")
-    addresses = [lab.network.door() for _ in range(3)]
+    addresses = [lab.network.add_proxy() for _ in range(3)]
     for number, address in enumerate(addresses):
         lab.add(address, addresses, tls=authority.issue(f"node-{number}", ["127.0.0.1"])).start()
     lab.write("start")
@@ -285,7 +285,7 @@ def test_a_certificate_that_does_not_cover_the_address_is_refused(
     lab: Lab, tmp_path: Path, fault: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     ours = Authority(tmp_path / "ca")
-    addresses = [lab.network.door() for _ in range(3)]
+    addresses = [lab.network.add_proxy() for _ in range(3)]
     wrong = None
     if fault == "another host":
         wrong = ours.issue("wrong", ["10.9.9.9", "node-3.example"])

@@ -113,7 +113,7 @@ def test_a_new_node_joins_after_purges(lab: Lab, caplog: pytest.LogCaptureFixtur
     caplog.set_level("INFO")
     story = Story(lab)
     story.purge(6)
-    address = lab.network.door()
+    address = lab.network.add_proxy()
     node = lab.add(address, copy_behind=10, election_timeout=CALM).start()
     story.leader.cluster.add_member(node.name, address, deadline=soon())
     story.files(1)

@@ -11,7 +11,7 @@ from support.servers.workload import Workload
 from kingbus_node.config.schema import Failover, SourceSettings
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD
 from kingbus_node.failover.server.connect import connect_admin
-from kingbus_node.failover.server.status import Door
+from kingbus_node.failover.server.status import AccessMode
 from kingbus_node.source.connection import SourceConnection
 from kingbus_node.source.errors import Refused
 from kingbus_node.util.addresses import Address
@@ -74,7 +74,7 @@ def test_the_failover_admin_account_logs_in(server, tmp_path, plugin):
     endpoint = Address("127.0.0.1", server.port)
     failover = Failover(admin_user_file=tmp_path / "user", admin_password_file=tmp_path / "password")
     with connect_admin(endpoint, SourceSettings(endpoints=(endpoint,), user="x", failover=failover), "") as admin:
-        assert admin.look().door is Door.OPEN
+        assert admin.look().access_mode is AccessMode.OPEN
 
 
 @pytest.mark.parametrize("plugin", PLUGINS)

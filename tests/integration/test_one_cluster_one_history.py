@@ -31,7 +31,7 @@ def lab(tmp_path: Path) -> Iterator[Lab]:
 
 def grown(lab: Lab, *, election_timeout: float = 3.0) -> list[Node]:
     """A cluster as people make it: it begins on one node, which adds the others."""
-    nodes = [lab.add(lab.network.door(), election_timeout=election_timeout).start() for _ in range(3)]
+    nodes = [lab.add(lab.network.add_proxy(), election_timeout=election_timeout).start() for _ in range(3)]
     first, *others = nodes
     first.cluster.begin_cluster(deadline=soon())
     lab.write("one")
@@ -104,12 +104,12 @@ def test_a_second_and_a_third_voter_come_together(lab: Lab) -> None:
 
 
 def test_a_single_learner_waits_for_another_one(lab: Lab) -> None:
-    first, second = (lab.add(lab.network.door()).start() for _ in range(2))
+    first, second = (lab.add(lab.network.add_proxy()).start() for _ in range(2))
     first.cluster.begin_cluster(deadline=soon())
     lab.write("one")
     first.cluster.add_member(second.name, second.address, deadline=soon())
     lab.settle()
-    first.cluster.add_member("third", (third := lab.add(lab.network.door()).start()).address, deadline=soon())
+    first.cluster.add_member("third", (third := lab.add(lab.network.add_proxy()).start()).address, deadline=soon())
     until(lambda: [m.role for m in first.cluster.members()] == ["voter"] * 3, "both vote")
     lab.check_equal()
     assert third.cluster.cluster_id == first.cluster.cluster_id
@@ -117,7 +117,7 @@ def test_a_single_learner_waits_for_another_one(lab: Lab) -> None:
 
 
 def test_the_work_begins_when_the_awaited_voters_are_there(lab: Lab) -> None:
-    nodes = [lab.add(lab.network.door()).start() for _ in range(3)]
+    nodes = [lab.add(lab.network.add_proxy()).start() for _ in range(3)]
     first = nodes[0]
     begun: list[int] = []
     first.cluster.add_reign_listener(
@@ -168,14 +168,14 @@ def test_a_follower_that_was_restored_from_a_copy_is_taken_for_a_new_one(lab: La
 def test_a_disk_from_the_first_days_gives_up_the_history_that_it_began_when_nobody_could_reach_it(
     lab: Lab, tmp_path: Path
 ) -> None:
-    first = lab.add(lab.network.door()).start()
+    first = lab.add(lab.network.add_proxy()).start()
     first.cluster.begin_cluster(deadline=soon())
     lab.write("one")
     first.stop()
     shutil.copytree(first.directory, tmp_path / "copy")
     first.start()
     first.lead()
-    others = [lab.add(lab.network.door()).start() for _ in range(2)]
+    others = [lab.add(lab.network.add_proxy()).start() for _ in range(2)]
     lab.leader()
     for node in others:
         first.cluster.add_member(node.name, node.address, deadline=soon())
@@ -258,17 +258,17 @@ def test_what_is_left_of_a_majority_goes_on_by_order_only(lab: Lab) -> None:
 
 
 def test_who_cannot_join_is_told_why(lab: Lab) -> None:
-    first, other = (lab.add(lab.network.door()).start() for _ in range(2))
+    first, other = (lab.add(lab.network.add_proxy()).start() for _ in range(2))
     for node in (first, other):
         node.cluster.begin_cluster(deadline=soon())
     lab.leader([first])
-    twin = lab.add(lab.network.door())
+    twin = lab.add(lab.network.add_proxy())
     twin.name = first.name
     twin.start()
     refusals = {
         twin.address: f"has the same name, {first.name}, as the member at .*: change its node.name",
         other.address: f"belongs to cluster {other.cluster.cluster_id}",
-        lab.network.door(): "Check that the node is running",
+        lab.network.add_proxy(): "Check that the node is running",
         first.address: "is this node's own address",
     }
     for address, why in refusals.items():
@@ -292,7 +292,7 @@ def test_of_two_members_with_one_name_neither_is_removed_by_it(lab: Lab) -> None
 
 def test_a_copy_of_a_members_disk_is_not_let_in(lab: Lab) -> None:
     first, second = grown(lab)[:2]
-    clone = lab.add(lab.network.door())
+    clone = lab.add(lab.network.add_proxy())
     second.stop()
     shutil.copytree(second.directory, clone.directory)
     second.start()
@@ -302,7 +302,7 @@ def test_a_copy_of_a_members_disk_is_not_let_in(lab: Lab) -> None:
 
 
 def test_an_order_to_begin_can_be_given_again_and_is_for_one_disk(lab: Lab) -> None:
-    node = lab.add(lab.network.door()).start()
+    node = lab.add(lab.network.add_proxy()).start()
     assert "bootstrap with `kingbus init`" in (node.cluster.waiting_for or "")
     with pytest.raises(ChangeRefusedError, match="data directory was replaced"):
         node.cluster.begin_cluster(disk=node.cluster.disk + 1, deadline=soon())
@@ -318,7 +318,7 @@ def test_an_order_to_begin_can_be_given_again_and_is_for_one_disk(lab: Lab) -> N
 def test_clusters_of_release_0_1_0_go_on(lab: Lab, tmp_path: Path, count: int) -> None:
     with tarfile.open(OLD_DATA) as archive:
         archive.extractall(tmp_path, filter="data")
-    nodes = [lab.add(lab.network.door(f"127.77.{count}.{number}", 7401)) for number in range(1, count + 1)]
+    nodes = [lab.add(lab.network.add_proxy(f"127.77.{count}.{number}", 7401)) for number in range(1, count + 1)]
     for node in nodes:
         shutil.copytree(tmp_path / f"of-{count}" / node.name, node.directory)
         node.start()

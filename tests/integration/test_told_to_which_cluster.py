@@ -22,7 +22,7 @@ def lab(tmp_path: Path) -> Iterator[Lab]:
 
 def test_what_a_person_types_begins_no_second_cluster(lab: Lab) -> None:
     """Its volume was lost, and the others are away: the cluster is not gone for that."""
-    node = lab.add(lab.network.door(), own_cluster="ours").start()
+    node = lab.add(lab.network.add_proxy(), own_cluster="ours").start()
     assert node.cluster.waiting_for == "this data directory is new: waiting for cluster ours to add this node"
 
     with pytest.raises(ChangeRefusedError, match="cannot bootstrap: this node is assigned to cluster ours"):
@@ -34,8 +34,8 @@ def test_what_a_person_types_begins_no_second_cluster(lab: Lab) -> None:
 
 def test_a_disk_that_comes_into_another_cluster_does_not_lead_there(lab: Lab) -> None:
     """Not after its next start, but at once."""
-    first = lab.add(lab.network.door()).start()
-    second = lab.add(lab.network.door(), own_cluster="ours").start()
+    first = lab.add(lab.network.add_proxy()).start()
+    second = lab.add(lab.network.add_proxy(), own_cluster="ours").start()
     first.cluster.begin_cluster(cluster_id="theirs", deadline=soon())
     first.cluster.add_member(second.name, second.address, role="learner", deadline=soon())
 
@@ -59,7 +59,7 @@ def test_a_copy_in_another_namespace_goes_on_by_itself_while_the_original_is_wel
     lab.write("one")
     lab.settle()
     others[1].stop()
-    copy = lab.add(lab.network.door(host), own_cluster=first.cluster.cluster_id)
+    copy = lab.add(lab.network.add_proxy(host), own_cluster=first.cluster.cluster_id)
     shutil.copytree(others[1].directory, copy.directory)
     copy.start()
     members = {first.address, others[0].address}

@@ -22,7 +22,7 @@ def lab(tmp_path: Path) -> Iterator[Lab]:
 
 def three(lab: Lab) -> list[Node]:
     """A cluster of three that began with the first one."""
-    nodes = [lab.add(lab.network.door(), election_timeout=1.0).start() for _ in range(3)]
+    nodes = [lab.add(lab.network.add_proxy(), election_timeout=1.0).start() for _ in range(3)]
     nodes[0].cluster.begin_cluster(deadline=soon())
     for node in nodes[1:]:
         nodes[0].cluster.add_member(node.name, node.address, deadline=soon())
@@ -123,8 +123,8 @@ def test_a_restored_node_that_reaches_nobody_is_told_all_the_same(lab: Lab, tmp_
 
 def test_an_only_voter_that_was_restored_keeps_its_log(lab: Lab, tmp_path: Path) -> None:
     """A second node has the log, and no vote: nobody could lead if the first one gave up what it has."""
-    first = lab.add(lab.network.door(), election_timeout=1.0).start()
-    second = lab.add(lab.network.door(), election_timeout=1.0).start()
+    first = lab.add(lab.network.add_proxy(), election_timeout=1.0).start()
+    second = lab.add(lab.network.add_proxy(), election_timeout=1.0).start()
     first.cluster.begin_cluster(deadline=soon())
     lab.write("old")
     copy = image(first, tmp_path)
@@ -145,14 +145,14 @@ def test_an_only_voter_that_was_restored_keeps_its_log(lab: Lab, tmp_path: Path)
 
 def copied(lab: Lab, first: Node) -> Node:
     """A machine with a copy of the disk of `first`, which goes on, and with another address."""
-    copy = lab.add(lab.network.door(), election_timeout=1.0)
+    copy = lab.add(lab.network.add_proxy(), election_timeout=1.0)
     shutil.copytree(first.directory, copy.directory)
     return copy
 
 
 def test_a_copy_of_the_only_node_does_not_lead_beside_it(lab: Lab) -> None:
     """Somebody makes the second machine of the first one: with another name and another address, and the same data."""
-    first = lab.add(lab.network.door(), election_timeout=1.0).start()
+    first = lab.add(lab.network.add_proxy(), election_timeout=1.0).start()
     first.cluster.begin_cluster(deadline=soon())
     lab.write("old")
     second = copied(lab, first).start()
@@ -163,7 +163,7 @@ def test_a_copy_of_the_only_node_does_not_lead_beside_it(lab: Lab) -> None:
 
 def test_the_only_node_may_move(lab: Lab) -> None:
     """As a pod does with its namespace: the name is the same, and the address is not."""
-    first = lab.add(lab.network.door(), election_timeout=1.0).start()
+    first = lab.add(lab.network.add_proxy(), election_timeout=1.0).start()
     first.cluster.begin_cluster(deadline=soon())
     lab.write("old")
     first.stop()

@@ -47,7 +47,7 @@ class _Visitor:
                 self.connection.shutdown(socket.SHUT_RDWR)
 
 
-class Doors:
+class ConnectionLimiter:
     """An acceptor that enforces the connection limit. It runs in the server's event loop."""
 
     def __init__(self) -> None:

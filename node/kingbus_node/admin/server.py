@@ -21,7 +21,7 @@ from kingbus_node.admin import routes
 from kingbus_node.admin.auth import PROTECTED, refusal
 from kingbus_node.admin.command_handlers import CommandHandlers
 from kingbus_node.admin.commands import Orders
-from kingbus_node.admin.connection_limit import Doors
+from kingbus_node.admin.connection_limit import ConnectionLimiter
 from kingbus_node.admin.history import STEP, History
 from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.openapi import BINLOG, Route
@@ -59,7 +59,7 @@ class AdminServer:
         self._metrics = metrics
         self._token = None if settings.token_file is None else TokenFile(settings.token_file)
         self._advertised = (settings.advertise or "").partition("://")[2]
-        self._doors = Doors()
+        self._limiter = ConnectionLimiter()
         self._peers: Peers
         self._history = History()
         self._queries = QueryHandlers(name, node, metrics, self._history, lambda: self._peers)
@@ -123,7 +123,7 @@ class AdminServer:
             await runner.setup()
             listen = self._settings.listen
             assert runner.server is not None  # after setup
-            self._address = Address(listen.host, self._doors.open(runner.server, tls, listen.host, listen.port))
+            self._address = Address(listen.host, self._limiter.open(runner.server, tls, listen.host, listen.port))
             self._loop = asyncio.get_running_loop()
             self._started.set()
             tasks = [asyncio.create_task(self._record_history())]
@@ -133,7 +133,7 @@ class AdminServer:
             for task in tasks:
                 task.cancel()
         finally:
-            await self._doors.close()
+            await self._limiter.close()
             await runner.cleanup()
             await self._peers.close()
             self._commands.close()
@@ -175,7 +175,7 @@ class AdminServer:
 
     def _application(self) -> web.Application:
         application = web.Application(
-            middlewares=[self._doors.answering, problems, self._authorised], client_max_size=64 * 1024
+            middlewares=[self._limiter.answering, problems, self._authorised], client_max_size=64 * 1024
         )
         application.on_response_prepare.append(self._mark_stale)
         for route in self.routes():

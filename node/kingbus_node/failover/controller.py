@@ -44,7 +44,7 @@ from kingbus_node.failover.protection import (
 )
 from kingbus_node.failover.reconciler import Minding
 from kingbus_node.failover.rejoin import rejoin
-from kingbus_node.failover.server.status import Door
+from kingbus_node.failover.server.status import AccessMode
 from kingbus_node.failover.state import (
     KEY_LAST_PROMOTION,
     KEY_PROMOTION_COUNT,
@@ -123,7 +123,7 @@ class Failover:
         is_away = self._servers.seen.get(source, Seen()).failed
         return Primary(
             server=str(source),
-            open=None if is_away else is_named and (look is None or look.door is Door.OPEN),
+            open=None if is_away else is_named and (look is None or look.access_mode is AccessMode.OPEN),
             protected=self.protection(),
             candidates=self._servers.candidates(),
             promotion=None if wanted is None else f"promoting {wanted.to} to replace {wanted.former}: {doing}",
@@ -219,7 +219,7 @@ class Failover:
             return False
         try:
             with self._servers.connect(source) as server:
-                return server.look().door is Door.OPEN and self._work.status().error is None
+                return server.look().access_mode is AccessMode.OPEN and self._work.status().error is None
         except SourceError:
             return False
 

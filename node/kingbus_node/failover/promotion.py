@@ -14,7 +14,7 @@ from kingbus_node.cluster.leader_term import Reign
 from kingbus_node.failover.protection import listed, why_not_replica
 from kingbus_node.failover.rejoin import rejoin
 from kingbus_node.failover.server.base import COMMITS, LOCKED, ManagedServer
-from kingbus_node.failover.server.status import Door
+from kingbus_node.failover.server.status import AccessMode
 from kingbus_node.failover.state import (
     KEY_DISABLED_EVENTS,
     KEY_EVENT_SCHEDULER,
@@ -159,7 +159,7 @@ class Promoting:
         self, reign: Reign, wanted: Promotion, source: Address, former: ManagedServer, progress: Progress
     ) -> bool:
         """Make the source read-only and wait for its last transactions. Return whether they all reached the log."""
-        if (now := former.look()).door is Door.OPEN:  # otherwise it is already fenced or read-only
+        if (now := former.look()).access_mode is AccessMode.OPEN:  # otherwise it is already fenced or read-only
             if self._servers.reads(source):  # otherwise its commits hang until the promotion
                 _await_long_writes(source, former)
             self._servers.note(reign, {KEY_WRITABLE: {"server": str(source), "closing": True}, **events_of(now)})

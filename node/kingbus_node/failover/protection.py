@@ -13,7 +13,7 @@ from typing import Final, Literal
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.failover.monitor import Seen
-from kingbus_node.failover.server.status import BEGINS_CLOSED, Door, Look, Upstream
+from kingbus_node.failover.server.status import BEGINS_CLOSED, AccessMode, Look, Upstream
 from kingbus_node.source.metadata import never_logged
 from kingbus_node.store.state import KEY_CLUSTER_UUID, LogState
 from kingbus_node.util.addresses import Address
@@ -89,7 +89,7 @@ def troubles_of_candidate(
         return
     if look.upstream is not None or (state.executed is not None and look.lacking(state.executed)):
         yield from _replication(look, state, server_id)
-    if look.door is Door.OPEN:
+    if look.access_mode is AccessMode.OPEN:
         yield WRITABLE
     ours = state.executed
     if ours is None:
@@ -135,7 +135,7 @@ def ignores_persisted_settings(endpoint: Address, look: Look, state: LogState) -
         case [int(boot), bool(ignored)] if look.unproven_boot is not None and look.begins_closed:
             if is_same_boot(boot, look.unproven_boot) or look.touched:
                 return ignored
-            return look.door is not Door.CLOSED
+            return look.access_mode is not AccessMode.CLOSED
         case _:
             return False
 

@@ -19,7 +19,7 @@ from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.leader_term import Reign
 from kingbus_node.failover.promotion import Progress, Promoting
 from kingbus_node.failover.protection import KEY_SKIPPED, listed, why_open
-from kingbus_node.failover.server.status import Door, Look
+from kingbus_node.failover.server.status import AccessMode, Look
 from kingbus_node.failover.state import KEY_NEXT_SOURCES, Promotion, events_of
 from kingbus_node.failover.topology import Servers
 from kingbus_node.ingest.manager import LeaderWork
@@ -74,14 +74,14 @@ class Minding:
             raise Declined(HTTPStatus.CONFLICT, f"{text}. If it is still the source, run `kingbus source start`")
         is_known = opened == {"server": str(source)}  # and not marked as closing by a switchover
         if lost := self._lost_by(source, look):
-            if look.door is not Door.CLOSED:
+            if look.access_mode is not AccessMode.CLOSED:
                 self._servers.note(reign, {KEY_WRITABLE: False})
                 with self._servers.changing(source) as connection:
                     connection.shut(self._servers.until())
                     connection.stop_writes(self._servers.until())
             text = f"{source} has lost transactions that it sent to the cluster (restored from a backup?): {lost}"
             raise Declined(HTTPStatus.CONFLICT, f"{text}. It is fenced: run `kingbus source promote`")
-        if look.door is Door.OPEN:
+        if look.access_mode is AccessMode.OPEN:
             known: dict[str, Json] = {KEY_WRITABLE: {"server": str(source)}, **self._servers.known_by(look)}
             self._servers.note(reign, known | events_of(look))
             if not look.demands and self._work.status().state is SourceState.CONNECTED:
@@ -140,7 +140,7 @@ class Minding:
                 if str(endpoint) in self._servers.protected():
                     server.resume_replication(self._servers.until())
             if self._servers.needs_fencing(endpoint, look):
-                if look.door is not Door.CLOSED or endpoint in self._full:
+                if look.access_mode is not AccessMode.CLOSED or endpoint in self._full:
                     logger.warning("fencing %s: it is neither the source nor a replica of the cluster", endpoint)
                     self._full.add(endpoint)
                     server.shut(self._servers.until())
@@ -157,13 +157,13 @@ class Minding:
         if look.identity == known_identity(self._servers.state):
             return True  # it may be the source under another name
         if self._servers.needs_fencing(endpoint, look):
-            return look.door is Door.CLOSED and not look.events and (look.read_only or look.waits)
+            return look.access_mode is AccessMode.CLOSED and not look.events and (look.read_only or look.waits)
         if look.upstream is None or not self._servers.may_change(endpoint, look):
             return True
         if self._is_left_over(endpoint, look):
             return False
         waits = self._servers.is_detached(look) or bool(look.upstream.trouble)
-        return look.door is Door.READABLE or (look.door is Door.CLOSED and waits)
+        return look.access_mode is AccessMode.READABLE or (look.access_mode is AccessMode.CLOSED and waits)
 
     def _is_left_over(self, endpoint: Address, look: Look) -> bool:
         """Return whether a replica is left over from an unfinished promotion, rather than stopped by hand."""

@@ -236,8 +236,8 @@ class Servers:
                 same = one.look is not None and identities.count(one.look.identity) > 1
                 if same or (one.look is not None and one.look.identity == known_identity(state)):
                     reasons.insert(0, "has the same server_uuid or server_id as another server: was its disk copied?")
-                door = None if one.present is None else one.present.door.value
-                found.append(Candidate(str(endpoint), not reasons, reasons, door))
+                access_mode = None if one.present is None else one.present.access_mode.value
+                found.append(Candidate(str(endpoint), not reasons, reasons, access_mode))
         return found
 
     def await_looks(self) -> None:

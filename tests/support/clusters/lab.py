@@ -140,7 +140,7 @@ class Lab:
 
     def begin_cluster(self, count: int, **changes: object) -> list[Node]:
         """Start a cluster of `count` members."""
-        addresses = [self.network.door() for _ in range(count)]
+        addresses = [self.network.add_proxy() for _ in range(count)]
         nodes = [self.add(address, addresses, **changes).start() for address in addresses]
         if count == 1:
             nodes[0].lead()

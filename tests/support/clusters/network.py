@@ -33,7 +33,7 @@ class Network:
         self._targets: dict[str, tuple[str, int]] = {}
         self._closing = False
 
-    def door(self, host: str = "127.0.0.1", port: int = 0) -> str:
+    def add_proxy(self, host: str = "127.0.0.1", port: int = 0) -> str:
         """Open a proxy, and return its address. `behind` sets its target."""
         listener = socket.create_server((host, port), backlog=64)
         address = f"{host}:{listener.getsockname()[1]}"

@@ -16,7 +16,7 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.failover import blockers
-from kingbus_node.failover.server.status import FILTERED, Door, Look, Upstream
+from kingbus_node.failover.server.status import FILTERED, AccessMode, Look, Upstream
 from kingbus_node.source.checks import version_number
 from kingbus_node.source.connection import QueryError, SourceConnection, read_user
 from kingbus_node.source.errors import Disconnected, LateError, Refused
@@ -207,7 +207,7 @@ class ManagedServer(ABC):
             version=self.version,
             server_id=variables.get("server_id", ""),
             identity=self._identity(variables),
-            door=self._door(variables),
+            access_mode=self._access_mode(variables),
             touched=touched,
             begins_closed=begins_closed,
             events=variables.get("event_scheduler", "ON") == "ON",
@@ -393,15 +393,15 @@ class ManagedServer(ABC):
 
     def open(self, until: float | None = None, *, events: bool = False) -> None:
         """Unfence the server and make it writable. With `events`, also start the event scheduler."""
-        door = {**self._writable, **self._unshut}
+        writable = {**self._writable, **self._unshut}
         running = {"event_scheduler": "1"} if events and self._scheduler() != "DISABLED" else {}
         try:
-            self._set(until, {**running, **door})
+            self._set(until, {**running, **writable})
         except QueryError as error:
             if error.code != _NO_EVENTS:
                 raise
-            self._set(until, door)
-        if until is not None and self._door(self._named("VARIABLES")) is not Door.OPEN:
+            self._set(until, writable)
+        if until is not None and self._access_mode(self._named("VARIABLES")) is not AccessMode.OPEN:
             raise LateError("the server was not made writable in time, and another node may be the leader by now")
 
     def _scheduler(self) -> str | None:
@@ -502,7 +502,7 @@ class ManagedServer(ABC):
     def _identity(self, variables: Mapping[str, str]) -> str: ...
 
     @abstractmethod
-    def _door(self, variables: Mapping[str, str]) -> Door: ...
+    def _access_mode(self, variables: Mapping[str, str]) -> AccessMode: ...
 
     @abstractmethod
     def _executed(self) -> tuple[GtidSet, ExecutedSet, MariadbState]:

@@ -11,7 +11,7 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.failover.server.base import ManagedServer, Session, is_read_only, quote
-from kingbus_node.failover.server.status import CLOSED, Door, Upstream
+from kingbus_node.failover.server.status import CLOSED, AccessMode, Upstream
 from kingbus_node.source.checks import version_number
 from kingbus_node.source.reader import STRIDE
 
@@ -55,10 +55,10 @@ class MariadbServer(ManagedServer):
     def _identity(self, variables: Mapping[str, str]) -> str:
         return f"server_id:{variables.get('server_id')}"
 
-    def _door(self, variables: Mapping[str, str]) -> Door:
+    def _access_mode(self, variables: Mapping[str, str]) -> AccessMode:
         if variables.get("init_connect", "").startswith("SIGNAL"):
-            return Door.CLOSED
-        return Door.READABLE if is_read_only(variables) else Door.OPEN
+            return AccessMode.CLOSED
+        return AccessMode.READABLE if is_read_only(variables) else AccessMode.OPEN
 
     def _executed(self) -> tuple[GtidSet, ExecutedSet, MariadbState]:
         applied = MariadbState.parse(self._ask("SELECT @@GLOBAL.gtid_slave_pos"))
@@ -82,7 +82,7 @@ class MariadbServer(ManagedServer):
         )
         if touched != "0":
             return True, None
-        return False, self._door(variables) is Door.CLOSED and is_read_only(variables)
+        return False, self._access_mode(variables) is AccessMode.CLOSED and is_read_only(variables)
 
     def _kill(self, sessions: Sequence[Session], until: float | None) -> None:
         kills = " ".join(f"KILL {one.number};" for one in sessions)  # one batch: a thousand round trips would be slow

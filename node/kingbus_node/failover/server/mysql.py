@@ -13,7 +13,7 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.failover import blockers
 from kingbus_node.failover.server.base import ANSWER, PROBE_CHANNEL, SEMI_SYNC, ManagedServer, old_variable, quote
-from kingbus_node.failover.server.status import Door, Upstream
+from kingbus_node.failover.server.status import AccessMode, Upstream
 from kingbus_node.source.gtid_owned import parse_gtid_owned
 from kingbus_node.util.addresses import Address
 
@@ -71,10 +71,10 @@ class MysqlServer(ManagedServer):
     def _identity(self, variables: Mapping[str, str]) -> str:
         return f"uuid:{variables.get('server_uuid', '').lower()}"
 
-    def _door(self, variables: Mapping[str, str]) -> Door:
+    def _access_mode(self, variables: Mapping[str, str]) -> AccessMode:
         if variables.get("offline_mode") == "ON":
-            return Door.CLOSED
-        return Door.READABLE if variables.get("read_only") == "ON" else Door.OPEN
+            return AccessMode.CLOSED
+        return AccessMode.READABLE if variables.get("read_only") == "ON" else AccessMode.OPEN
 
     def _executed(self) -> tuple[GtidSet, ExecutedSet, MariadbState]:
         committing = parse_gtid_owned(self._ask("SELECT @@GLOBAL.gtid_owned"))  # must be read first: see `checks`

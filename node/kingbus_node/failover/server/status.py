@@ -21,7 +21,7 @@ FILTERED: Final = "filters writes out of its binlog"
 """Prefix of the only entry in `Look.lapses` that fencing the server does not resolve."""
 
 
-class Door(StrEnum):
+class AccessMode(StrEnum):
     """A server's access mode: fenced (only administrators can log in), read-only, or writable (the source)."""
 
     CLOSED = "closed"
@@ -51,7 +51,7 @@ class Look:
     version: str
     server_id: str
     identity: str
-    door: Door
+    access_mode: AccessMode
     executed: ExecutedSet  # the transactions in its binlog
     touched: bool = False  # the access mode has changed since the server started
     begins_closed: bool | None = True  # fenced after a restart; None if a change of mode has hidden the startup setting
