@@ -430,17 +430,17 @@ class ServeWhenInTouch(Fence):
     """A node serves as soon as it has quorum contact, even if it has not caught up."""
 
     def look(self) -> None:
-        self._level_at = max(self._level_at, self._consensus.contact)
+        self._caught_up_at = max(self._caught_up_at, self._consensus.contact)
 
 
 class CountFromNow(Fence):
     """The read lease starts when a quorum contact is noticed, not when it happened."""
 
     def look(self) -> None:
-        before = self._level_at
+        before = self._caught_up_at
         super().look()
-        if self._level_at > before:
-            self._level_at = self._clock()
+        if self._caught_up_at > before:
+            self._caught_up_at = self._clock()
 
 
 class BelieveNewLeaders(Leadership):

@@ -73,7 +73,7 @@ class Archiving:
         self._known = time.monotonic()  # when the archive's progress was last known, or not needed
         # (index, source time up to which it is complete)
         self._levels: deque[tuple[int, float]] = deque(maxlen=_LEVELS)
-        self._level = 0.0  # the latest of those times
+        self._source_time = 0.0  # the latest of those times
         self.recoverable: float | None = None
         """On the leader: the time (Unix seconds) up to which all of the source's commits are archived."""
         self._patience = CHECK * interval
@@ -143,7 +143,7 @@ class Archiving:
         if not leads or self._archive.state.stored is not None:
             self._known = time.monotonic()
         if leads:
-            self._note_level()
+            self._update_recoverable()
         if leads and self._missing(self._log.state.metadata):
             self._metadata.change(self._cluster.reign(), self._missing, time.monotonic() + _PATIENCE)
         metadata, told, url = self._log.state.metadata, self._archive.state, self._archive.url
@@ -162,22 +162,22 @@ class Archiving:
         if (damaged := self._archive.state.damaged) is not None:
             self._cluster.mender.look(damaged)
 
-    def _note_level(self) -> None:
+    def _update_recoverable(self) -> None:
         """Update `recoverable`. An entry's arrival time is no guide: the cluster may have been hours behind."""
         now, source = time.time(), self._source()
         state, stored = self._log.state, self._archive.state.stored
         if source.state is SourceState.CONNECTED and source.lag_seconds is not None:
-            self._level = now - source.lag_seconds
+            self._source_time = now - source.lag_seconds
         else:
-            self._level = min(max(self._level, state.timestamp), now - (source.lag_seconds or 0.0))
+            self._source_time = min(max(self._source_time, state.timestamp), now - (source.lag_seconds or 0.0))
         if self._levels and self._levels[-1][0] == state.visible_index:
             self._levels.pop()
-        self._levels.append((state.visible_index, self._level))
+        self._levels.append((state.visible_index, self._source_time))
         while self._levels and self._levels[0][0] <= (stored or 0):
             self.recoverable = self._levels.popleft()[1] or None
         if stored is not None and self._log.first_index <= stored < state.visible_index:  # works without samples, too
             written = float(self._log.records_from(stored, stored)[0]["timestamp"])
-            self.recoverable = max(self.recoverable or 0.0, min(written, self._level)) or None
+            self.recoverable = max(self.recoverable or 0.0, min(written, self._source_time)) or None
 
     def _survey(self) -> None:
         """Run the tasks that may block on the object store."""

@@ -250,7 +250,7 @@ class LeaderWork:
             return None
         reign, probe = reading
         if what == "level":
-            return probe.level(seconds)
+            return probe.source_catch_up_index(seconds)
         untold = probe.untold(seconds)
         if untold is None:
             return None

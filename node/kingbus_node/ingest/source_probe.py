@@ -82,7 +82,7 @@ class SourceProbe:
             finally:
                 self._lock.release()
 
-    def level(self, seconds: float) -> int | None:
+    def source_catch_up_index(self, seconds: float) -> int | None:
         """Wait up to `seconds` until the log has all that the source's binlog has now. Return that index, or None."""
         deadline = time.monotonic() + seconds
         reader = self._reader
@@ -142,7 +142,7 @@ class SourceProbe:
         purged = self._ask(now, _purged, deadline - time.monotonic())
         if purged is None:
             return None
-        if self._lacking(purged) and self.level(deadline - time.monotonic()) is None:
+        if self._lacking(purged) and self.source_catch_up_index(deadline - time.monotonic()) is None:
             return None  # some of them may still arrive
         return str(self._lacking(purged))
 

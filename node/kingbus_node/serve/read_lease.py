@@ -81,7 +81,7 @@ class Fence:
         self._clock = clock
         self._step = min(_LONGEST_STEP, isolation / _STEPS)
         self._marks: deque[tuple[float, int]] = deque()  # (contact time, known commit index at that time)
-        self._level_at = -math.inf
+        self._caught_up_at = -math.inf
         self._open = False
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name="fence", daemon=True)
@@ -100,10 +100,10 @@ class Fence:
         barred = self._barred()
         if barred is not None:
             return barred
-        age = self._clock() - self._level_at
+        age = self._clock() - self._caught_up_at
         if age <= self._isolation:
             return None
-        if age == math.inf or not self._level_at:  # 0 is the host's boot time, long before the node started
+        if age == math.inf or not self._caught_up_at:  # 0 is the host's boot time, long before the node started
             return "this node has not caught up with a quorum yet" + self._behind()
         return f"this node was last caught up with a quorum {age:.1f} s ago" + self._behind()
 
@@ -123,14 +123,14 @@ class Fence:
         consensus = self._consensus
         marks = self._marks
         marks.append((consensus.contact, consensus.known_commit_index))  # the index must be read after the contact
-        committed, level_at, oldest = consensus.commit_index, self._level_at, self._clock() - self._isolation
+        committed, caught_up_at, oldest = consensus.commit_index, self._caught_up_at, self._clock() - self._isolation
         while marks and (marks[0][1] <= committed or marks[0][0] < oldest):
             contact, known = marks.popleft()
             if known <= committed:
-                level_at = max(level_at, contact)
-        if level_at > self._level_at and self._barred() is None:
-            self._level_at = level_at
-            self._lease.note_contact(int(level_at * 1e9))
+                caught_up_at = max(caught_up_at, contact)
+        if caught_up_at > self._caught_up_at and self._barred() is None:
+            self._caught_up_at = caught_up_at
+            self._lease.note_contact(int(caught_up_at * 1e9))
         reason = self.reason()
         if (reason is None) != self._open:
             self._open = reason is None

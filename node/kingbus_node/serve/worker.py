@@ -321,7 +321,7 @@ class Worker:
             ended: Message = {"op": "undump", "id": info.connection_id, "code": code, "error": why}
             self._try_tell({**ended, "sent": channel.sent_bytes})
 
-    def level(self, seconds: float) -> int | None:
+    def source_catch_up_index(self, seconds: float) -> int | None:
         return self._ask_source("level", seconds)
 
     def untold(self, seconds: float) -> int | None:

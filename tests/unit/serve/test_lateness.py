@@ -29,7 +29,7 @@ class Source:
         self.index = index
         self.asked = 0
 
-    def level(self, seconds: float) -> int | None:
+    def source_catch_up_index(self, seconds: float) -> int | None:
         assert seconds > 0
         self.asked += 1
         return self.index

@@ -24,7 +24,7 @@ from kingbus_node.serve.dump.start import MaybeLateError
 class AskedSource(Protocol):
     """Queries to the source through the leader. Each returns None if there is no response within `seconds`."""
 
-    def level(self, seconds: float) -> int | None:
+    def source_catch_up_index(self, seconds: float) -> int | None:
         """Return the log index at which the log has everything that the source has now."""
 
     def untold(self, seconds: float) -> int | None:
@@ -62,7 +62,7 @@ class Lateness:
         if self._source is None or self._all_by is not None:
             return left
         if now >= self._ask_at:
-            self._all_by = self._source.level(left)
+            self._all_by = self._source.source_catch_up_index(left)
             self._ask_at = time.monotonic() + _NEXT_QUESTION
             return 0
         return min(left, self._ask_at - now)
