@@ -74,8 +74,8 @@ def _settings(store: ObjectStore, port: int = 0) -> Settings:
     return {"archive": store.settings(port, url=f"s3://binlogs/{os.urandom(4).hex()}", interval="10s")}
 
 
-def _tell(found: dict[str, list[float]], say: Say) -> None:
-    for name, values in sorted(found.items()):
+def _tell(samples: dict[str, list[float]], say: Say) -> None:
+    for name, values in sorted(samples.items()):
         say(f"{name}: median {statistics.median(values):.2f} ({min(values):.2f} to {max(values):.2f})")
 
 
@@ -110,7 +110,7 @@ def ingest(pool: Pool, store: ObjectStore, say: Say) -> None:
     """Time the catch-up of one node, with and without an archive."""
     source = _filled(pool, 4_000, 400)
     size = sum(int(text(row[1])) for row in source.sql("SHOW BINARY LOGS"))
-    found: dict[str, list[float]] = defaultdict(list)
+    samples: dict[str, list[float]] = defaultdict(list)
     with closing(Gate(store.port)) as gate:
         for name in ("without", "with") * _TURNS:
             settle()
@@ -123,16 +123,16 @@ def ingest(pool: Pool, store: ObjectStore, say: Say) -> None:
             source.sql("SET GLOBAL offline_mode = OFF")
             begun = time.monotonic()
             Chain(pool, Workload(source), node).wait_node()
-            found[f"ingest {name}, MB/s"].append(size / 1e6 / (time.monotonic() - begun))
+            samples[f"ingest {name}, MB/s"].append(size / 1e6 / (time.monotonic() - begun))
             if name == "with":
                 wait_stored(node)
                 (pid,) = (one for one in children(node.pid) if b"archive.process" in command_line(one))
-                found["processor seconds a GB"].append(processor_seconds(pid) / size * 1e9)
-                found["stored, of the binlog's bytes"].append(int(str(archived(node)["bytes"])) / size)
+                samples["processor seconds a GB"].append(processor_seconds(pid) / size * 1e9)
+                samples["stored, of the binlog's bytes"].append(int(str(archived(node)["bytes"])) / size)
                 say(f"{size / 1e6:.0f} MB in {archived(node)['parcels']} objects by {_kinds(gate)}")
             node.kill()
             shutil.rmtree(node.data)
-    _tell(found, say)
+    _tell(samples, say)
 
 
 def requests(pool: Pool, store: ObjectStore, say: Say) -> None:
@@ -162,24 +162,24 @@ def _kinds(gate: Gate) -> dict[str, int]:
 
 def cluster(pool: Pool, store: ObjectStore, say: Say) -> None:
     """Measure semi-sync commits and the loss of the leader on three nodes, with and without an archive."""
-    found: dict[str, list[float]] = defaultdict(list)
+    samples: dict[str, list[float]] = defaultdict(list)
     for name in ("without", "with", "with", "without"):
         source, replica = pool.server(_MYSQL, semi_sync.OPTIONS[Flavor.MYSQL]), pool.server(_MYSQL)
         source.sql(*accounts(source.binaries))
         Ledger.create(source)
         nodes = pool.cluster(source, 3, _settings(store) if name == "with" else None)
         failover = Failover(source, replica, nodes)
-        found[f"leader killed, seconds to the next row, {name}"] += [
+        samples[f"leader killed, seconds to the next row, {name}"] += [
             failover.measure(NodeProcess.kill) for _ in range(_TURNS)
         ]
         replica.kill()
         semi_sync.wait_for_node(source)
         for _ in range(_TURNS):
             source.sql("TRUNCATE TABLE ledger.entries")
-            found[f"commits/s of {_CLIENTS} clients, {name}"].append(commits(source.port, _CLIENTS))
+            samples[f"commits/s of {_CLIENTS} clients, {name}"].append(commits(source.port, _CLIENTS))
         nodes.kill()
         source.kill()
-    _tell(found, say)
+    _tell(samples, say)
 
 
 def crowd(pool: Pool, store: ObjectStore, say: Say) -> None:
@@ -202,7 +202,7 @@ def crowd(pool: Pool, store: ObjectStore, say: Say) -> None:
             assert got
             left -= got
 
-    found: dict[str, list[float]] = defaultdict(list)
+    samples: dict[str, list[float]] = defaultdict(list)
     for name in ("disk", "archive") * 2:
         node = pool.node(source, {**_settings(store), "storage": LITTLE} if name == "archive" else None)
         replicate(replica, Upstream(node.port))
@@ -210,17 +210,17 @@ def crowd(pool: Pool, store: ObjectStore, say: Say) -> None:
         if name == "archive":
             wait_stored(node)
             wait_gone(node)
-        found["lag in ms, no readers"] += [lag() for _ in range(20)]
+        samples["lag in ms, no readers"] += [lag() for _ in range(20)]
         with ExitStack() as stack, ThreadPoolExecutor(200) as readers:
             checksums = ["SET @source_binlog_checksum = 'CRC32'"]
             lines = [stack.enter_context(dumping(node.port, command, checksums)) for _ in range(200)]
             reading = [readers.submit(read, line) for line in lines]  # only now, so that all read at once
             while not all(one.done() for one in reading):
-                found[f"lag in ms, 200 read from the {name}"].append(lag())
+                samples[f"lag in ms, 200 read from the {name}"].append(lag())
             for one in reading:
                 one.result()
         node.kill()
-    _tell(found, say)
+    _tell(samples, say)
 
 
 def files(pool: Pool, _store: ObjectStore, say: Say) -> None:

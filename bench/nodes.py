@@ -75,7 +75,7 @@ class Work:
         return make
 
 
-def _found(cluster: Cluster, others: Sequence[str]) -> None:
+def _bootstrap(cluster: Cluster, others: Sequence[str]) -> None:
     """Bootstrap the cluster and add the other nodes, which may not be listening yet."""
     deadline = time.monotonic() + PATIENCE
     cluster.begin_cluster(voters=1 + len(others), deadline=deadline)
@@ -106,7 +106,7 @@ def run_node(directory: Path, number: int, ports: Sequence[int]) -> None:
 
     cluster.add_reign_listener(tell)
     if number == 0:
-        _found(cluster, addresses[1:])
+        _bootstrap(cluster, addresses[1:])
     cluster.add_commit_listener(lambda index: seen.__setitem__(index, time.monotonic()))
     sys.setswitchinterval(0.0005)  # as a node does
     work = Work()

@@ -236,7 +236,7 @@ class Node:
         failover = Failover(config, self._log, cluster, self._leader, switching)
         orders = Orders(config, self._log, cluster, self._leader, retention, switching, failover, self._init_warnings)
         self._serve_backend = ServeBackend(config, self._log, cluster, self._leader, orders)
-        scrub = Scrub(directory, config.storage.scrub, lambda damages: self.backend.found(damages))
+        scrub = Scrub(directory, config.storage.scrub, lambda damages: self.backend.report_corruption(damages))
         self.backend = NodeBackend(
             config=config,
             log=self._log,

@@ -30,14 +30,14 @@ class Played:
 def play(seed: int, mutation: str | None = None) -> Played:
     """Run one seed."""
     story = Story(seed, MUTATIONS[mutation].rules if mutation else Rules())
-    found = None
+    message = None
     try:
         story.run()
     except ViolationError as violation:
-        found = str(violation)
+        message = str(violation)
     ledger = story.world.ledger
-    schedule = story.world.schedule if found is not None else []
-    return Played(seed, found, schedule, ledger.length, ledger.transactions.done, ledger.transactions.cancelled)
+    schedule = story.world.schedule if message is not None else []
+    return Played(seed, message, schedule, ledger.length, ledger.transactions.done, ledger.transactions.cancelled)
 
 
 def play_stories(core: str) -> int:

@@ -208,7 +208,7 @@ class _NodeSummary:
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class SearchResult:
     """The result of a search.
 
     :param violation: the violated invariant, or None
@@ -580,7 +580,7 @@ class Scenario:
         assert isinstance(after, State), after
         return after
 
-    def search(self, seconds: float = float("inf")) -> Found:
+    def search(self, seconds: float = float("inf")) -> SearchResult:
         """Visit every reachable state. Stop early at the first violation, or after `seconds`."""
         begun = time.monotonic()
         first = self.prepared()
@@ -592,15 +592,15 @@ class Scenario:
                 for label, after in self._events(state):
                     if isinstance(after, str):
                         path = (*self._path(first, came_from, hash(state)), label)
-                        return Found(len(came_from), time.monotonic() - begun, False, after, path)
+                        return SearchResult(len(came_from), time.monotonic() - begun, False, after, path)
                     key = hash(after)
                     if key not in came_from:
                         came_from[key] = hash(state)
                         following.append(after)
                 if time.monotonic() - begun > seconds:
-                    return Found(len(came_from), time.monotonic() - begun, False)
+                    return SearchResult(len(came_from), time.monotonic() - begun, False)
             level = following
-        return Found(len(came_from), time.monotonic() - begun, True)
+        return SearchResult(len(came_from), time.monotonic() - begun, True)
 
     def _path(self, first: State, came_from: dict[int, int], last: int) -> Iterator[str]:
         """Yield the events that lead from the first state to the state with hash `last`."""
@@ -639,10 +639,10 @@ def main() -> int:
     logging.disable(logging.CRITICAL)
     failed = 0
     for name, scenario in SCENARIOS.items():
-        found = replace(scenario).search()
-        print(f"{name}: {found.states} states, {found.seconds:.0f} s, {found.violation or 'complete'}", flush=True)
-        print("".join(f"  {event}\n" for event in found.path), end="", flush=True)
-        failed += found.violation is not None
+        result = replace(scenario).search()
+        print(f"{name}: {result.states} states, {result.seconds:.0f} s, {result.violation or 'complete'}", flush=True)
+        print("".join(f"  {event}\n" for event in result.path), end="", flush=True)
+        failed += result.violation is not None
     return 1 if failed else 0
 
 

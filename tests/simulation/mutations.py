@@ -339,7 +339,7 @@ class GreetOnce(OwnDisk):
         return 0, ""
 
 
-class FoundWhenEmpty(Raft):
+class AutoBootstrap(Raft):
     """Release 0.1.0, simplified: a node with an empty disk bootstraps a cluster if no peer has one."""
 
     def _lost_leader(self) -> None:
@@ -348,7 +348,7 @@ class FoundWhenEmpty(Raft):
         super()._lost_leader()
 
 
-class FoundAlthoughClaimed(Raft):
+class BootstrapWhenClaimed(Raft):
     """Allows a bootstrap on an empty node that another cluster lists as a member."""
 
     def _check_unclaimed(self) -> None:
@@ -465,7 +465,7 @@ class ServeWhatIsKnown(Raft):
 
     def __init__(self, address: str, storage: Storage, settings: Settings, dice: random.Random, now: float) -> None:
         super().__init__(address, storage, settings, dice, now)
-        self._found_here = 0
+        self._last_index_at_start = 0
 
 
 def _raft(raft_class: type[Raft]) -> Rules:
@@ -535,8 +535,8 @@ MUTATIONS: dict[str, Mutation] = {
     "report-last-disk-only": Mutation(_raft(TellOfTheLastDisk), "backup-of-previous-disk", SAFETY),
     "count-disconnected": Mutation(_raft(CountWhoeverLeft), "replaced-disk-vote", SAFETY),
     "greet-once": Mutation(_disk(GreetOnce), "second-init", SAFETY),
-    "auto-bootstrap": Mutation(_raft(FoundWhenEmpty), 3, SAFETY),
-    "bootstrap-when-claimed": Mutation(_raft(FoundAlthoughClaimed), 6, SAFETY),
+    "auto-bootstrap": Mutation(_raft(AutoBootstrap), 3, SAFETY),
+    "bootstrap-when-claimed": Mutation(_raft(BootstrapWhenClaimed), 6, SAFETY),
     "keep-the-old-id": Mutation(_disk(KeepTheOldId), "majority-lost", SAFETY),
     "lead-at-once": Mutation(_raft(LeadAtOnce), "solo-disk", SAFETY),
     "send-unsynced-promotion": Mutation(_raft(TellOfTheThirdAtOnce), "one-to-three", SAFETY),

@@ -158,7 +158,7 @@ class Story:
             self._copy_disk,
             self._restore_disk,
             self._exchange_disks,
-            self._found,
+            self._bootstrap_again,
         ]
         chosen = [f for f in faults if self.dice.random() < 0.6]
         return chosen or [self._kill]
@@ -427,7 +427,7 @@ class Story:
     def _restart_soon(self, address: str) -> None:
         self.world.after(self.dice.choice([0.01, 0.1, 2]), lambda: self._restart(address))
 
-    def _found(self) -> None:
+    def _bootstrap_again(self) -> None:
         """Request a second bootstrap, on a node that is in a cluster or that a member is connected to."""
         if (address := self._some()) and (node := self.world.nodes.get(address)) is not None:
             members = [peer for peer in node.peers if self.world.disks[peer].identity().cluster]

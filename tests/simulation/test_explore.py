@@ -19,17 +19,17 @@ from .mutations import MUTATIONS
     ],
 )
 def test_no_order_of_events_violates_an_invariant(name: str, bounds: Bounds) -> None:
-    found = replace(SCENARIOS[name], bounds=bounds).search()
-    assert found.violation is None, "\n".join(found.path)
-    assert found.complete
-    assert found.states > 1000
+    result = replace(SCENARIOS[name], bounds=bounds).search()
+    assert result.violation is None, "\n".join(result.path)
+    assert result.complete
+    assert result.states > 1000
 
 
 def test_partial_search_after_disk_loss_finds_no_violation() -> None:
     """The complete search takes minutes: see `make explore`."""
-    found = SCENARIOS["three, and one loses its disk"].search(seconds=20)
-    assert found.violation is None, "\n".join(found.path)
-    assert found.states > 1000
+    result = SCENARIOS["three, and one loses its disk"].search(seconds=20)
+    assert result.violation is None, "\n".join(result.path)
+    assert result.states > 1000
 
 
 @pytest.mark.parametrize(
@@ -43,5 +43,5 @@ def test_search_detects_mutation(rule: str, scenario: str, elections: int) -> No
     """The violation appears long before the search would complete with that many elections."""
     story = SCENARIOS[scenario]
     bounds = story.bounds._replace(elections=elections)
-    found = replace(story, bounds=bounds, raft_class=MUTATIONS[rule].rules.raft_class).search(seconds=200)
-    assert found.violation is not None, f"{found.states} states were visited, and none was wrong"
+    result = replace(story, bounds=bounds, raft_class=MUTATIONS[rule].rules.raft_class).search(seconds=200)
+    assert result.violation is not None, f"{result.states} states were visited, and none was wrong"

@@ -25,7 +25,7 @@ class FileStarts:
         """`read` returns the start of the file that begins with an entry, or raises StoreError."""
         self._read = read
         self._changed = threading.Condition()
-        self._found: dict[int, FileStart] = {}
+        self._starts: dict[int, FileStart] = {}
         self._pending: list[int] = []
         self._until = 0.0
         self._reading = False
@@ -33,14 +33,14 @@ class FileStarts:
     def get(self, indexes: Sequence[int], timeout: float) -> dict[int, FileStart]:
         """Read the starts at `indexes` in order, return those known within `timeout` seconds, and forget all others."""
         with self._changed:
-            self._found = {index: self._found[index] for index in indexes if index in self._found}
-            self._pending = [index for index in reversed(indexes) if index not in self._found]
+            self._starts = {index: self._starts[index] for index in indexes if index in self._starts}
+            self._pending = [index for index in reversed(indexes) if index not in self._starts]
             self._until = time.monotonic() + _KEEP_READING
             if self._pending and not self._reading:
                 threading.Thread(target=self._run, name="archived-files", daemon=True).start()
                 self._reading = True
             self._changed.wait_for(lambda: not self._reading, timeout)
-            return dict(self._found)
+            return dict(self._starts)
 
     def _run(self) -> None:
         while (index := self._next()) is not None:
@@ -53,12 +53,12 @@ class FileStarts:
             else:
                 if start is not None:
                     with self._changed:
-                        self._found[index] = start
+                        self._starts[index] = start
 
     def _next(self) -> int | None:
         with self._changed:
             while self._pending and time.monotonic() < self._until:
-                if (index := self._pending.pop()) not in self._found:
+                if (index := self._pending.pop()) not in self._starts:
                     return index
             self._reading = False
             self._changed.notify_all()

@@ -20,9 +20,9 @@ from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.views import (
     Archived,
     Binlog,
+    BinlogPosition,
+    BootstrapResult,
     Counters,
-    Found,
-    Founded,
     Gtid,
     Mended,
     QueryConnections,
@@ -84,7 +84,7 @@ class NodeBackend:
     archive: Archive | None
     archive_controller: Archiving | None
     archived_index: Callable[[], int | None]  # as for `RetentionKeeper`
-    bootstrapper: Callable[[Birth, float | None], Founded] | None  # None without an archive
+    bootstrapper: Callable[[Birth, float | None], BootstrapResult] | None  # None without an archive
     is_stopping: Callable[[], bool]
 
     def __post_init__(self) -> None:
@@ -214,7 +214,7 @@ class NodeBackend:
     def binlogs(self) -> Sequence[Binlog]:
         return self.binlog_index.listed()
 
-    def find(self, moment: int | None, gtid: str | None) -> Found:
+    def find(self, moment: int | None, gtid: str | None) -> BinlogPosition:
         serve = self.config.serve
         return replace(
             binlog_search.find(self.reader, moment, gtid),
@@ -232,20 +232,20 @@ class NodeBackend:
         return self.config.node.data_dir / "log"
 
     def kill_replica(self, replica_id: str) -> bool:
-        found = [replica.connection for replica in self.replicas() if replica.id == replica_id]
-        return sum(self.supervisor.kill(connection) for connection in found) > 0
+        connections = [replica.connection for replica in self.replicas() if replica.id == replica_id]
+        return sum(self.supervisor.kill(connection) for connection in connections) > 0
 
     def forget_replica(self, replica_id: str) -> bool:
         return self.supervisor.forget(replica_id)
 
-    def found(self, damages: Damages) -> None:
+    def report_corruption(self, damages: Damages) -> None:
         """Count and log corruption that a scrub or verification found, and repair it if another node has a copy."""
         self.metrics.note_corruption(len(damages))
         for damage in damages:
             logger.error("%s is corrupt at byte %s: %s", damage["file"], damage["offset"], damage["problem"])
             self.cluster.mender.look(int(Path(str(damage["file"])).stem), known=True)
 
-    def begin_from_archive(self, order: Birth, wait: float | None = None) -> Founded:
+    def begin_from_archive(self, order: Birth, wait: float | None = None) -> BootstrapResult:
         if self.bootstrapper is None:
             raise Declined(HTTPStatus.CONFLICT, "archive.url is not set in this configuration")
         return self.bootstrapper(order, wait)

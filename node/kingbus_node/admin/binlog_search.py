@@ -23,7 +23,7 @@ import numpy as np
 
 from kingbus_node.admin import status as admin_status
 from kingbus_node.admin.archived_files import FileStarts
-from kingbus_node.admin.views import Binlog, Found
+from kingbus_node.admin.views import Binlog, BinlogPosition
 from kingbus_node.binlog.checksum import is_correct
 from kingbus_node.binlog.constants import GTID_EVENTS, HEADER_LENGTH, ChecksumAlgorithm, EventType
 from kingbus_node.binlog.errors import BinlogError
@@ -225,7 +225,7 @@ def _between(before: ExecutedSet | None, after: ExecutedSet | None) -> str | Non
     return ",".join(out)
 
 
-def find(reader: LogReader, moment: int | None, gtid: str | None) -> Found:
+def find(reader: LogReader, moment: int | None, gtid: str | None) -> BinlogPosition:
     try:
         return _of_gtid(reader, gtid or "") if moment is None else _at_time(reader, min(moment, _END_OF_TIME))
     except PurgedError as error:
@@ -234,7 +234,7 @@ def find(reader: LogReader, moment: int | None, gtid: str | None) -> Found:
         raise Declined(HTTPStatus.SERVICE_UNAVAILABLE, f"cannot read the log: {error}") from error
 
 
-def _at_time(reader: LogReader, moment: int) -> Found:
+def _at_time(reader: LogReader, moment: int) -> BinlogPosition:
     files = list(reader.files())
     if not files:
         raise _not_here("there is no binlog file yet")
@@ -268,7 +268,7 @@ def _last_begun(reader: LogReader, files: Sequence[FileInfo], moment: int) -> in
     return max(0, low - 1)
 
 
-def _of_gtid(reader: LogReader, text: str) -> Found:
+def _of_gtid(reader: LogReader, text: str) -> BinlogPosition:
     state = reader.state()
     if state.flavor is None or state.executed is None or state.purged is None:
         raise _not_here("there is no binlog file yet")
@@ -287,7 +287,7 @@ def _of_gtid(reader: LogReader, text: str) -> Found:
     return found
 
 
-def _transaction(reader: LogReader, index: int, wanted: Callable[[Found], bool]) -> Found | None:
+def _transaction(reader: LogReader, index: int, wanted: Callable[[BinlogPosition], bool]) -> BinlogPosition | None:
     """Return the first `wanted` transaction in an entry. For a fragment, check the transaction that it belongs to."""
     while True:
         (record,) = next(reader.records(index, index))
@@ -297,7 +297,7 @@ def _transaction(reader: LogReader, index: int, wanted: Callable[[Found], bool])
     return next(filter(wanted, _transactions(reader, reader.file(int(record["file_id"])), index)), None)
 
 
-def _transactions(reader: LogReader, file: FileInfo, index: int) -> Iterator[Found]:
+def _transactions(reader: LogReader, file: FileInfo, index: int) -> Iterator[BinlogPosition]:
     """Yield the transactions that start in an entry, and possibly some later ones."""
     checksum = file_checksum(reader, file)
     with closing(reader.cursor(index)) as cursor:
@@ -306,7 +306,7 @@ def _transactions(reader: LogReader, file: FileInfo, index: int) -> Iterator[Fou
             for row in np.flatnonzero(np.isin(view.types, GTID_EVENTS)).tolist():
                 event = view.event(row)
                 at = view.end_position(row) - len(event)
-                yield Found(file.name, at, gtid_in(event, checksum), EventHeader.parse(event).timestamp)
+                yield BinlogPosition(file.name, at, gtid_in(event, checksum), EventHeader.parse(event).timestamp)
 
 
 def _not_here(why: str) -> Declined:

@@ -18,7 +18,7 @@ from kingbus_node.admin.commands import Orders
 from kingbus_node.admin.peers import cut_off
 from kingbus_node.admin.problems import problem
 from kingbus_node.admin.query_handlers import QueryHandlers, json_response
-from kingbus_node.admin.views import Found, Founded, Mended, Node, Purged
+from kingbus_node.admin.views import BinlogPosition, BootstrapResult, Mended, Node, Purged
 from kingbus_node.cluster.forwarding import LeaderlessError
 from kingbus_node.failover.state import Primary, Promoted
 from kingbus_node.ingest.status import SourceDetails
@@ -54,7 +54,7 @@ class CommandHandlers:
         if moment is not None and not (moment.isdecimal() and len(moment) <= 18):
             return problem(HTTPStatus.BAD_REQUEST, f"time={moment}: expected seconds since 1970, a whole number")
         place = await self._carry_out(request, lambda: self._node.find(None if moment is None else int(moment), gtid))
-        return json_response(Found, place)
+        return json_response(BinlogPosition, place)
 
     async def init(self, request: web.Request) -> web.Response:
         order = await bodies.read_body(request, bodies.Birth)
@@ -63,7 +63,7 @@ class CommandHandlers:
         if order.archive is not None and not order.from_archive:
             return problem(HTTPStatus.UNPROCESSABLE_ENTITY, "archive requires from_archive")
 
-        def found() -> Founded:
+        def bootstrap() -> BootstrapResult:
             if order.from_archive and request.query.get("progress") == "true":
                 return self._node.begin_from_archive(order, _PROGRESS_SECONDS)
             if order.from_archive:
@@ -72,9 +72,9 @@ class CommandHandlers:
                 born = self._orders.begin_from_log()
             else:
                 born = self._orders.begin_cluster(order.cluster_id, order.disk, order.voters)
-            return Founded(born.cluster_id, str(born.disk), warnings=born.warnings)
+            return BootstrapResult(born.cluster_id, str(born.disk), warnings=born.warnings)
 
-        return json_response(Founded, await self._carry_out(request, found))
+        return json_response(BootstrapResult, await self._carry_out(request, bootstrap))
 
     async def repair(self, request: web.Request) -> web.Response:
         order = await bodies.read_body(request, bodies.MendOrder)

@@ -9,7 +9,18 @@ from kingbus_node.admin.command_handlers import CommandHandlers
 from kingbus_node.admin.openapi import BINLOG, LINES, Route, document, flat_object
 from kingbus_node.admin.query_handlers import QueryHandlers
 from kingbus_node.admin.verify import VerifyHandler
-from kingbus_node.admin.views import Archived, Binlog, Found, Founded, Member, Mended, Moment, Purged, Replica, Status
+from kingbus_node.admin.views import (
+    Archived,
+    Binlog,
+    BinlogPosition,
+    BootstrapResult,
+    Member,
+    Mended,
+    Moment,
+    Purged,
+    Replica,
+    Status,
+)
 from kingbus_node.failover.state import Primary, Promoted
 from kingbus_node.ingest.status import SourceDetails
 
@@ -43,7 +54,7 @@ def table(queries: QueryHandlers, commands: CommandHandlers, verifier: VerifyHan
               query=_LOCAL, who="all"),
         Route("GET", "/v1/archive", "Get the archive's recoverable time range and errors", queries.archive, Archived,
               query=_LOCAL, who="leader"),
-        Route("POST", "/v1/init", "Bootstrap a new cluster on this node", commands.init, Founded, bodies.Birth,
+        Route("POST", "/v1/init", "Bootstrap a new cluster on this node", commands.init, BootstrapResult, bodies.Birth,
               query=progress),
         Route("GET", "/v1/members", "List the members", queries.members, list[Member], query=_LOCAL, who="all"),
         Route("POST", "/v1/members", "Add a member", commands.add_member, list[Member], bodies.NewMember, who="leader"),
@@ -69,7 +80,7 @@ def table(queries: QueryHandlers, commands: CommandHandlers, verifier: VerifyHan
         Route("GET", "/v1/replicas", "List the replicas", queries.replicas, list[Replica], query=_ALL, who="all"),
         Route("DELETE", "/v1/replicas/{id}", "Disconnect a replica", queries.kill_replica, query=_FORGET, who="all"),
         Route("GET", "/v1/binlogs", "List the binlog files", queries.binlogs, list[Binlog]),
-        Route("GET", "/v1/binlogs/find", "Find a transaction's position by time or GTID", commands.find, Found,
+        Route("GET", "/v1/binlogs/find", "Find a transaction's position by time or GTID", commands.find, BinlogPosition,
               query=search),
         Route("POST", "/v1/binlogs/purge", "Purge old binlog files", commands.purge, Purged, bodies.PurgeOrder,
               who="leader"),

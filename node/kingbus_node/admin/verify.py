@@ -49,6 +49,6 @@ class VerifyHandler:
         if await process.wait():
             await answer.write(b'{"error": "verification failed before the end of the log; see the node\'s output"}\n')
         else:
-            self._node.found(json.loads(line)["damages"])
+            self._node.report_corruption(json.loads(line)["damages"])
         await answer.write_eof()
         return answer

@@ -181,7 +181,7 @@ class Status:
 
 
 @dataclass(frozen=True, slots=True)
-class Founded:
+class BootstrapResult:
     """The result of bootstrapping a cluster."""
 
     cluster_id: str
@@ -207,7 +207,7 @@ class Binlog:
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class BinlogPosition:
     """The position of a transaction, and the connection settings for reading from there."""
 
     file: str
@@ -300,7 +300,7 @@ class Node(Protocol):
         the first chunk: 404 for an unknown file, 400 if no event starts at `position`.
         """
 
-    def find(self, moment: int | None, gtid: str | None) -> Found:
+    def find(self, moment: int | None, gtid: str | None) -> BinlogPosition:
         """Return the first transaction at or after Unix time `moment`, or else with this GTID. Raises ``Declined``."""
 
     @property
@@ -325,10 +325,10 @@ class Node(Protocol):
     def forget_replica(self, replica_id: str) -> bool:
         """Forget a disconnected replica. Return False if none has this ID."""
 
-    def found(self, damages: Sequence[Mapping[str, Json]]) -> None:
+    def report_corruption(self, damages: Sequence[Mapping[str, Json]]) -> None:
         """Report the corruption that a verification found, as `store.verify.Damage` in JSON form."""
 
-    def begin_from_archive(self, order: Birth, wait: float | None = None) -> Founded:
+    def begin_from_archive(self, order: Birth, wait: float | None = None) -> BootstrapResult:
         """Bootstrap an empty node from the archive, or return the progress after `wait` s. Raises ``Declined``."""
 
     def mend(self, segment: str) -> Mended:

@@ -129,7 +129,7 @@ class Writer:
             self._state, self._changes = None, self._watermark.changes
         if self._state is not None and self._state.index + 1 < self._watermark.first_index:  # purged unarchived
             self._state = None
-        state = self._state or self._found_end()
+        state = self._state or self._find_end()
         if state is None:
             return False
         self._state = state
@@ -151,7 +151,7 @@ class Writer:
                 self.skipped = self.newest.last + 1
         data = pack(about, entries, self._parcels.keys, name)
         if not self._parcels.bucket.create(name, data):
-            self._state = self._found_end()
+            self._state = self._find_end()
             return (self.stored or 0) >= about.first  # otherwise two uploads conflicted, and neither succeeded
         self._state, self.newest = state, replace(about, length=len(data))
         return True
@@ -183,7 +183,7 @@ class Writer:
         _, last = self._segments.record(visible)
         return self._segments.newest != segment.first_index or int(last[0]["offset"]) - int(first[0]["offset"]) >= MOST
 
-    def _found_end(self) -> LogState | None:
+    def _find_end(self) -> LogState | None:
         """Return the state after the last archived entry."""
         try:
             newest = self._parcels.newest()

@@ -72,10 +72,10 @@ def init(
         if step != shown:
             click.echo(f"{time.strftime('%H:%M:%S')} {step}", err=True)
         shown = step
-    show(answer, form, _founded)
+    show(answer, form, _bootstrap_report)
 
 
-def _founded(answer: object) -> Report:
+def _bootstrap_report(answer: object) -> Report:
     made = Report()
     made.pairs({"Cluster": text(field(answer, "cluster_id")), "Incarnation": text(field(answer, "disk"))})
     for warning in items(field(answer, "warnings")):

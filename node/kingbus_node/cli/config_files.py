@@ -48,30 +48,30 @@ class Findings:
 
 def check_files(config: Config) -> Findings:
     """Load all files, and return every problem rather than the first."""
-    found = Findings()
-    _check_users(config.serve.users_file, reserved_users(config.source), found)
-    _check_source(config.source, found)
-    _check_tls(config, found)
-    _check_archive(config.archive, found)
+    findings = Findings()
+    _check_users(config.serve.users_file, reserved_users(config.source), findings)
+    _check_source(config.source, findings)
+    _check_tls(config, findings)
+    _check_archive(config.archive, findings)
     if config.admin.token_file is not None:
-        with found.checking("admin.token_file", TokenError):
+        with findings.checking("admin.token_file", TokenError):
             TokenFile(config.admin.token_file).read()
-    return found
+    return findings
 
 
-def _check_users(path: Path, reserved: tuple[str, ...], found: Findings) -> None:
+def _check_users(path: Path, reserved: tuple[str, ...], findings: Findings) -> None:
     logged = BufferingHandler(capacity=2**31)  # the loader logs listed users whose password file is missing
     logged.setLevel(logging.WARNING)
     users.logger.addHandler(logged)
-    with found.checking("serve.users_file", users.UsersError), contextlib.ExitStack() as stack:
+    with findings.checking("serve.users_file", users.UsersError), contextlib.ExitStack() as stack:
         stack.callback(users.logger.removeHandler, logged)
         accounts, _ = users.load_users(path)
-        found.warnings += [f"serve.users_file: {record.getMessage()}" for record in logged.buffer]
+        findings.warnings += [f"serve.users_file: {record.getMessage()}" for record in logged.buffer]
         if not accounts:
-            found.warnings.append(f"serve.users_file: {path} has no users, so no replica can log in")
+            findings.warnings.append(f"serve.users_file: {path} has no users, so no replica can log in")
         for name, user in accounts.items():
             privileges = ["ALL"] if user.privileges == ALL else sorted(map(str, user.privileges))
-            found.users.append(
+            findings.users.append(
                 {
                     "user": name,
                     "has_password": not user.empty,
@@ -81,31 +81,33 @@ def _check_users(path: Path, reserved: tuple[str, ...], found: Findings) -> None
                 }
             )
             if user.query_as is not None and user.query_as.user in reserved:
-                found.problems.append(f"serve.users_file: user {name!r}: {reserved_user_problem(user.query_as.user)}")
+                findings.problems.append(
+                    f"serve.users_file: user {name!r}: {reserved_user_problem(user.query_as.user)}"
+                )
             if user.hint:
-                found.warnings.append(f"user {name!r}: {user.hint}")
+                findings.warnings.append(f"user {name!r}: {user.hint}")
 
 
-def _check_source(source: SourceSettings, found: Findings) -> None:
+def _check_source(source: SourceSettings, findings: Findings) -> None:
     failover = source.failover
     for prefix, user_file, password_file in (
         ("source.", source.user_file, source.password_file),
         ("source.failover.admin_", failover.admin_user_file, failover.admin_password_file),
     ):
-        with found.checking(f"{prefix}user_file", Refused):
+        with findings.checking(f"{prefix}user_file", Refused):
             read_user(source.model_copy(update={"user_file": user_file}))
-        with found.checking(f"{prefix}password_file", Refused):
+        with findings.checking(f"{prefix}password_file", Refused):
             if password_file is not None and (hint := password_hint(read_password(password_file))):
-                found.warnings.append(f"{prefix}password_file: the password in {password_file} {hint}")
+                findings.warnings.append(f"{prefix}password_file: the password in {password_file} {hint}")
     if source.public_key_file is not None:
-        with found.checking("source.public_key_file", Refused):
+        with findings.checking("source.public_key_file", Refused):
             pinned_keys(source.public_key_file)
 
 
-def _check_tls(config: Config, found: Findings) -> None:
+def _check_tls(config: Config, findings: Findings) -> None:
     raft = config.raft.tls
     if raft.ca is not None and raft.cert is not None and raft.key is not None:
-        with found.checking("raft.tls", PeerTlsError):
+        with findings.checking("raft.tls", PeerTlsError):
             PeerTls(TlsFiles(raft.ca, raft.cert, raft.key))
     others: dict[str, ServeTls | SourceTls | AdminTls] = {
         "serve": config.serve.tls,
@@ -115,27 +117,27 @@ def _check_tls(config: Config, found: Findings) -> None:
     for name, tls in others.items():
         if tls.cert is not None:
             setting = f"{name}.tls: expected a certificate in {tls.cert} and its private key in {tls.key}, in PEM"
-            with found.checking(setting, OSError):
+            with findings.checking(setting, OSError):
                 pem.load_certificate(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), tls.cert, tls.key)
     authorities = {name: tls.ca for name, tls in others.items()} | {"archive": config.archive.tls.ca}
     for name, ca in authorities.items():
         if ca is not None:
-            with found.checking(f"{name}.tls.ca: expected CA certificates in {ca}, in PEM", OSError):
+            with findings.checking(f"{name}.tls.ca: expected CA certificates in {ca}, in PEM", OSError):
                 pem.client_context(ca)
     for name, cert in ({"raft": raft.cert} | {name: tls.cert for name, tls in others.items()}).items():
         if cert is not None and (end := first_end([cert])) is not None and end < time.time():
             when = datetime.fromtimestamp(end, UTC)
-            found.warnings.append(f"{name}.tls.cert: {cert} expired on {when:%Y-%m-%d}. Replace it")
+            findings.warnings.append(f"{name}.tls.cert: {cert} expired on {when:%Y-%m-%d}. Replace it")
 
 
-def _check_archive(archive: ArchiveSettings, found: Findings) -> None:
+def _check_archive(archive: ArchiveSettings, findings: Findings) -> None:
     if archive.credentials_file is not None:
         from kingbus_node.archive.bucket import BucketError, read_credentials
 
-        with found.checking("archive.credentials_file", BucketError):
+        with findings.checking("archive.credentials_file", BucketError):
             read_credentials(archive.credentials_file)
     if archive.encryption.key_file is not None:
         from kingbus_node.archive.format import Keys, ParcelError
 
-        with found.checking("archive.encryption.key_file", ParcelError, OSError):
+        with findings.checking("archive.encryption.key_file", ParcelError, OSError):
             Keys.read(archive.encryption.key_file)

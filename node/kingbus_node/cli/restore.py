@@ -100,30 +100,30 @@ def restore(
             raise click.ClickException(f"{path} does not set archive.url")
         with told_to_end() as ending, tempfile.TemporaryDirectory(prefix="kingbus-restore-", dir=cache_dir) as place:
             click.echo(f"Searching for the stop position in {config.archive.url} …", err=True)
-            found = Restore(parcels_of(config.archive, archive), Path(place) / "binlogs", config.archive.cache, end)
+            recovery = Restore(parcels_of(config.archive, archive), Path(place) / "binlogs", config.archive.cache, end)
             with ExitStack() as stack:
-                stack.callback(found.close)
-                statements = start_serving(found, config.serve, address, Path(place), once=sql is not None)
-                if found.end is None:
-                    reaches = f"The archive ends at {found.reaches()}, and all of it is served."
+                stack.callback(recovery.close)
+                statements = start_serving(recovery, config.serve, address, Path(place), once=sql is not None)
+                if recovery.end is None:
+                    reaches = f"The archive ends at {recovery.reaches()}, and all of it is served."
                     if wanted is not None:
                         reaches += " Later commits, if any, are not archived yet: see kingbus archive status."
                         statements += f"  SELECT '{reaches}' AS 'Note';\n"  # for a user who sees only the SQL client
                     click.echo(reaches, err=True)
-                if found.cold is not None:
+                if recovery.cold is not None:
                     click.echo(
-                        f"The backup must contain {found.state.purged}. For an older one, start again after this: "
-                        f"{found.cold}, and so any older cold objects back to the time of the backup.",
+                        f"The backup must contain {recovery.state.purged}. For an older one, start again after this: "
+                        f"{recovery.cold}, and so any older cold objects back to the time of the backup.",
                         err=True,
                     )
                 if sql is not None:
                     _publish(sql, statements)
                     stack.callback(sql.unlink, missing_ok=True)
                     # the client's `source` command would continue after an error
-                    statements = f"  {found.state.flavor} < {sql}\n"
-                click.echo(f"The restore ends at {found.state.executed}. Load the backup, then run on the server:\n")
+                    statements = f"  {recovery.state.flavor} < {sql}\n"
+                click.echo(f"The restore ends at {recovery.state.executed}. Load the backup, then run on the server:\n")
                 click.echo(f"{statements}\nPress Ctrl-C when all servers have finished.")
-                followed = _Followed(found)
+                followed = _Followed(recovery)
                 while not ending.wait(_LOOK):
                     followed.look()
     except (ConfigError, StoreError, UsersError, TlsError, OSError, ValueError) as error:
@@ -143,14 +143,14 @@ def _publish(path: Path, text: str) -> None:
 class _Followed:
     """A reporter that prints each restoring server's progress, and any errors."""
 
-    def __init__(self, found: Restore) -> None:
-        self._found = found
+    def __init__(self, recovery: Restore) -> None:
+        self._restore = recovery
         self._told: dict[str, str] = {}
         self._begun: dict[str, int] = {}  # the log index at which each server was first seen
 
     def look(self) -> None:
-        self._tell("the archive", self._found.trouble)
-        for one in self._found.readers():
+        self._tell("the archive", self._restore.trouble)
+        for one in self._restore.readers():
             self._tell(f"{one.host} (server_id {one.server_id})", self._of(one), one.identity)
 
     def _tell(self, name: str, now: str, identity: str = "") -> None:
@@ -161,9 +161,9 @@ class _Followed:
     def _of(self, one: ReplicaReport) -> str:
         if one.last_seen:
             return f"disconnected{f': {one.error}' if one.error else ''}"
-        if one.index >= self._found.last:
+        if one.index >= self._restore.last:
             return "has received everything; the restore is complete when the wait statement returns"
         if not one.file:
             return ""
         begun = self._begun[one.identity] = min(one.index, self._begun.get(one.identity, one.index))
-        return f"{100 * (one.index - begun) // (self._found.last - begun)} %"
+        return f"{100 * (one.index - begun) // (self._restore.last - begun)} %"

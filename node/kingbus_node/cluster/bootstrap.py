@@ -73,7 +73,7 @@ class Bootstrapper:
         self._await_peers(deadline)
         with self._loop.lock:
             self._raft.begin_cluster(cluster_id or str(uuid.uuid4()), self._name, voters, time.monotonic())
-        return self._founded(deadline)
+        return self._await_leadership(deadline)
 
     def _check_disk(self, disk: int | None) -> None:
         actual = self._raft.disk.identity.incarnation
@@ -97,7 +97,7 @@ class Bootstrapper:
         adopt = partial(self._journal.adopt_as, staged)
         with self._loop.lock:
             self._raft.begin_with(cluster_id, staged.state.term, adopt, time.monotonic())
-        return self._founded(deadline)
+        return self._await_leadership(deadline)
 
     def _await_peers(self, deadline: float) -> None:
         """Give the nodes that count this one as a member time to connect: the network may have been down until now."""
@@ -115,9 +115,9 @@ class Bootstrapper:
                 for peer in sorted(raft.peers):  # the loop closes these links, because the cluster id changes
                     raft.disconnected(peer, now)
             raft.begin_from_log(successor(raft.disk.identity.cluster), self._name, now)
-        return self._founded(deadline)
+        return self._await_leadership(deadline)
 
-    def _founded(self, deadline: float) -> Born:
+    def _await_leadership(self, deadline: float) -> Born:
         """Wait until this node is the leader, which the next command may require, and return the result."""
         self._loop.wake()
         reigns = self._reigns

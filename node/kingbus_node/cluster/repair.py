@@ -241,7 +241,7 @@ class Mender:
         damage = damage_in(self._log, first)
         if damage is None:
             return self._attend_tail(case)
-        self._found(case, str(damage))
+        self._confirm(case, str(damage))
         logger.warning("%s is intact again: repaired from %s", damage.path, self.repair_segment(first))
         return ""
 
@@ -251,7 +251,7 @@ class Mender:
         if index is None:
             self._doubt_tail(None)
             return ""
-        self._found(case, f"uncommitted entry {index} does not match its checksum")
+        self._confirm(case, f"uncommitted entry {index} does not match its checksum")
         if self._doubt_tail(index):
             logger.warning("removed corrupt entry %d: its events will be read from the source again", index)
             return ""
@@ -261,7 +261,7 @@ class Mender:
             "see docs/operations.md (Lost quorum)"
         )
 
-    def _found(self, case: _Case, damage: str) -> None:
+    def _confirm(self, case: _Case, damage: str) -> None:
         if not case.damaged:
             case.damaged = True
             logger.error("%s", damage)

@@ -25,13 +25,13 @@ def long_writes(query: Query, seconds: int) -> str:
 
     Only the statement's first word is shown, because the rest may hold passwords or customer data.
     """
-    found = [
+    writes = [
         (int(row["Time"] or 0), row, write[1].upper())
         for row in query("SHOW PROCESSLIST")
         if row["User"] != "system user" and (write := _WRITE.match(row["Info"] or ""))
     ]
-    found.sort(key=lambda one: -one[0])
-    return _joined([f"{_session(row)}, {verb} running for {age} s" for age, row, verb in found if age >= seconds])
+    writes.sort(key=lambda one: -one[0])
+    return _joined([f"{_session(row)}, {verb} running for {age} s" for age, row, verb in writes if age >= seconds])
 
 
 def read_only_blockers(query: Query) -> str:

@@ -200,10 +200,10 @@ class Promoting:
         if reasons:
             raise Declined(HTTPStatus.CONFLICT, f"{target} {'; '.join(reasons)}")
         upstream = look.upstream or self._servers.upstream()
-        found: Json = None if upstream is None else [upstream.host, upstream.port, upstream.user, upstream.tls]
+        stored: Json = None if upstream is None else [upstream.host, upstream.port, upstream.user, upstream.tls]
         protected = self._servers.protected_with(target)  # safe, because it has taken no writes yet
         named: list[Json] = [*dict.fromkeys([*listed(self._servers.state, KEY_NEXT_SOURCES), str(target)])]
-        self._servers.note(reign, {KEY_PROTECTED: protected, KEY_UPSTREAM: found, KEY_NEXT_SOURCES: named})
+        self._servers.note(reign, {KEY_PROTECTED: protected, KEY_UPSTREAM: stored, KEY_NEXT_SOURCES: named})
         with progress.step(f"stop replication and enable semi-sync on {target}", str(target)):
             server.pause_replication(self._servers.until())
             server.demand_acknowledgements(self._servers.until())

@@ -146,8 +146,8 @@ def is_same_boot(one: int, other: int) -> bool:
 
 
 def listed(state: LogState, name: str) -> list[str]:
-    found = state.metadata.get(name)
-    return [str(one) for one in found] if isinstance(found, list) else []
+    value = state.metadata.get(name)
+    return [str(one) for one in value] if isinstance(value, list) else []
 
 
 def _replication(look: Look, state: LogState, server_id: int) -> Iterator[str]:

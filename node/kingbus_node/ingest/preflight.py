@@ -102,15 +102,15 @@ def _without_gtid(connection: SourceConnection, place: LogEnd) -> str:
     return ""
 
 
-def reused(log: ReadableLog, settings: SourceSettings, replica: Replica, found: Survey) -> str:
-    if found.info.flavor is not Flavor.MYSQL:
+def reused(log: ReadableLog, settings: SourceSettings, replica: Replica, result: Survey) -> str:
+    if result.info.flavor is not Flavor.MYSQL:
         return ""
-    wakeups, flavor = (Wakeup(), Wakeup()), found.info.flavor
-    open_dump = partial(dump_beside, found.endpoint, settings, replica, _HEARTBEAT, flavor, wakeups)
+    wakeups, flavor = (Wakeup(), Wakeup()), result.info.flavor
+    open_dump = partial(dump_beside, result.endpoint, settings, replica, _HEARTBEAT, flavor, wakeups)
     try:
-        return find_reused_gtid(log, found.info, replica.server_id, open_dump)
+        return find_reused_gtid(log, result.info, replica.server_id, open_dump)
     except (SourceError, BinlogError, StoreError) as error:
-        logger.info("cannot check whether %s has reused GTIDs: %s", found.endpoint, error)
+        logger.info("cannot check whether %s has reused GTIDs: %s", result.endpoint, error)
         return ""
 
 

@@ -159,14 +159,14 @@ class Switching:
         begin_anew: bool = False,
     ) -> None:
         """Check the new source and start reading from it. Call this inside `left`."""
-        found = self._checked(changes, force=force, accept_purged=accept_purged, begin_anew=begin_anew)
+        result = self._checked(changes, force=force, accept_purged=accept_purged, begin_anew=begin_anew)
         state = self._log.state
-        wanted = settings.switched(self._config, state.metadata, changes, found.lacking)
+        wanted = settings.switched(self._config, state.metadata, changes, result.lacking)
         if begin_anew:
             wanted.pop(settings.GIVEN_UP, None)
-        elif found.lacking and isinstance(state.executed, MariadbState):
-            wanted[settings.GIVEN_UP] = [*settings.given_up(state.metadata), [found.lacking, state.executed.to_json()]]
-        switch = settings.Switch(wanted, found.endpoint, accept_purged, begin_anew, force)
+        elif result.lacking and isinstance(state.executed, MariadbState):
+            wanted[settings.GIVEN_UP] = [*settings.given_up(state.metadata), [result.lacking, state.executed.to_json()]]
+        switch = settings.Switch(wanted, result.endpoint, accept_purged, begin_anew, force)
         why = self._work.take(switch, reign, PATIENCE)
         if why is not None:
             raise Declined(HTTPStatus.CONFLICT, f"cannot replicate from the new source: {why}. Nothing was changed")
@@ -183,62 +183,62 @@ class Switching:
         before = ""
         while True:
             held = None if begin_anew else state.executed
-            found = survey(wanted, replica, state.flavor, held, deleted, untold, _place(state))
-            wanted = wanted.model_copy(update={"endpoints": (found.endpoint,)})  # do not retry unreachable endpoints
+            result = survey(wanted, replica, state.flavor, held, deleted, untold, _place(state))
+            wanted = wanted.model_copy(update={"endpoints": (result.endpoint,)})  # do not retry unreachable endpoints
             if not force:
-                self._refuse_own_replica(found)
-            if found.lacking != before:
-                before, moved = found.lacking, time.monotonic()
-            if found.without_gtid and not force:
+                self._refuse_own_replica(result)
+            if result.lacking != before:
+                before, moved = result.lacking, time.monotonic()
+            if result.without_gtid and not force:
                 raise Declined(
                     HTTPStatus.CONFLICT,
-                    f"{found.endpoint} has transactions without a GTID, starting at {found.without_gtid}, which "
+                    f"{result.endpoint} has transactions without a GTID, starting at {result.without_gtid}, which "
                     "replicas would never get. See docs/operations.md, KingbusSourceRefused",
                 )
-            if found.purged and not accept_purged:
+            if result.purged and not accept_purged:
                 raise Declined(
                     HTTPStatus.CONFLICT,
-                    f"{found.endpoint} has purged binary logs that Kingbus needs (missing: {found.purged}). "
+                    f"{result.endpoint} has purged binary logs that Kingbus needs (missing: {result.purged}). "
                     "Switch to a server that still has them, or skip them with --accept-purged; replicas that lack "
                     "them are then refused",
-                    missing=found.purged,
+                    missing=result.purged,
                 )
-            if not found.lacking or force:
-                if found.lacking:
-                    logger.warning("forcing the switch to %s, although it lacks %s", found.endpoint, found.lacking)
-                return found
+            if not result.lacking or force:
+                if result.lacking:
+                    logger.warning("forcing the switch to %s, although it lacks %s", result.endpoint, result.lacking)
+                return result
             now = time.monotonic()
             if now - moved >= STUCK or now - begun >= CATCH_UP:
-                if again := reused(self._log, wanted, replica, found):
+                if again := reused(self._log, wanted, replica, result):
                     raise Declined(
                         HTTPStatus.CONFLICT,
-                        f"{found.endpoint} lacks {found.lacking}, and has reused {again} for a different transaction: "
+                        f"{result.endpoint} lacks {result.lacking}, and has reused {again} for a different transaction: "
                         "it was written to after a restore, so the missing transactions cannot be replayed to it. "
                         "Switch to a server that matches the log, or use --reset-log and rebuild the replicas",
-                        missing=found.lacking,
+                        missing=result.lacking,
                     )
-                at = f"It is at {found.position}. " if found.position else ""
+                at = f"It is at {result.position}. " if result.position else ""
                 raise Declined(
                     HTTPStatus.CONFLICT,
-                    f"{found.endpoint} lacks {found.lacking}, which the log holds. {at}"
+                    f"{result.endpoint} lacks {result.lacking}, which the log holds. {at}"
                     "Let it catch up. If it was restored and has had no writes since, replay the transactions from "
                     "Kingbus (docs/operations.md, Source moved). With --force, the new source goes without them, "
                     "while replicas keep them",
-                    missing=found.lacking,
+                    missing=result.lacking,
                 )
             time.sleep(_LOOK)  # another server's progress can only be polled
 
-    def _refuse_own_replica(self, found: Survey) -> None:
+    def _refuse_own_replica(self, result: Survey) -> None:
         """Refuse a MariaDB server that seems to replicate from this node. MariaDB does not reveal its source to this
         account, and a matching server_id is no proof, because any client can choose one.
         """
-        if found.info.flavor is Flavor.MYSQL or not found.info.replicates:  # source/checks.py checks MySQL
+        if result.info.flavor is Flavor.MYSQL or not result.info.replicates:  # source/checks.py checks MySQL
             return
         for reader in self._replicas():
-            if reader.server_id == found.info.server_id:
+            if reader.server_id == result.info.server_id:
                 raise Declined(
                     HTTPStatus.CONFLICT,
-                    f"{found.endpoint} {OWN_REPLICA}. If {reader.user} from {reader.host} is a different replica "
+                    f"{result.endpoint} {OWN_REPLICA}. If {reader.user} from {reader.host} is a different replica "
                     f"with the same server_id {reader.server_id}, run `kingbus replicas kill {reader.identity}`, "
                     "or switch with --force",
                 )

@@ -109,7 +109,7 @@ class Raft:
         state = storage.hard_state()
         self.term, self.vote = state.term, state.vote
         self.commit_index = storage.commit_floor
-        self.durable_index = self._found_here = storage.last_index
+        self.durable_index = self._last_index_at_start = storage.last_index
         self.peers: set[str] = set()
         self.disk = self.disk_class(address, storage)
         self.suspended: str | None = None
@@ -177,7 +177,7 @@ class Raft:
         if self.leadership is not None:
             return max(self.commit_index, self.leadership.noop_index)
         if self._is_alone:
-            return max(self.commit_index, self._found_here)
+            return max(self.commit_index, self._last_index_at_start)
         return max(self.commit_index, self._leader_commit)
 
     @property

@@ -26,7 +26,7 @@ from http import HTTPStatus
 from typing import Final
 
 from kingbus_node.admin.bodies import Birth
-from kingbus_node.admin.views import Founded
+from kingbus_node.admin.views import BootstrapResult
 from kingbus_node.archive.cache import unpack
 from kingbus_node.archive.catalog import Parcels
 from kingbus_node.archive.format import About, ParcelError, headers_in
@@ -73,12 +73,12 @@ class Bootstrap:
         self._cluster = cluster
         self._folder = log.directory / FOLDER
         self._lock = threading.Lock()
-        self._work: tuple[Birth, Future[Founded]] | None = None
+        self._work: tuple[Birth, Future[BootstrapResult]] | None = None
         self._alive: set[str] = set()
         self.progress = ""  # the current step; empty while no cluster is being started from the archive
         shutil.rmtree(self._folder, ignore_errors=True)
 
-    def begin(self, order: Birth, wait: float | None = None) -> Founded:
+    def begin(self, order: Birth, wait: float | None = None) -> BootstrapResult:
         """Return the result, or after `wait` seconds the progress (``fetching``): then call again. Raises Declined."""
         if self._config.raft.listen is None:
             raise Declined(HTTPStatus.CONFLICT, _ALONE)
@@ -90,31 +90,31 @@ class Bootstrap:
         if begun != order:
             raise Declined(HTTPStatus.CONFLICT, "a different bootstrap is running: restart the node to cancel it")
         if not futures.wait([outcome], _ANSWER if wait is None else wait).done:
-            return Founded("", str(self._cluster.disk), fetching=True, progress=self.progress)
+            return BootstrapResult("", str(self._cluster.disk), fetching=True, progress=self.progress)
         with self._lock:
             if outcome.exception() is not None and self._work is work:
                 self._work = None
         return outcome.result()
 
-    def _run(self, order: Birth, outcome: Future[Founded]) -> None:
+    def _run(self, order: Birth, outcome: Future[BootstrapResult]) -> None:
         try:
             try:
                 self.progress = f"looking for the end of {self._config.archive.url}"
                 with explained():
-                    founded = self._found(order)
+                    result = self._bootstrap(order)
             finally:
                 self.progress = ""
-            outcome.set_result(founded)
+            outcome.set_result(result)
         except Exception as error:  # noqa: BLE001 - raised again in the caller of `begin`
             logger.warning("cannot bootstrap from the archive: %s", error)
             shutil.rmtree(self._folder, ignore_errors=True)
             known = isinstance(error, StoreError | OSError)
             outcome.set_exception(Declined(HTTPStatus.CONFLICT, str(error)) if known else error)
 
-    def _found(self, order: Birth) -> Founded:
+    def _bootstrap(self, order: Birth) -> BootstrapResult:
         config, cluster = self._config, self._cluster
         if order.cluster_id == cluster.cluster_id:
-            return Founded(cluster.cluster_id, str(cluster.disk))
+            return BootstrapResult(cluster.cluster_id, str(cluster.disk))
         cluster.check_new(order.cluster_id, None if order.disk is None else int(order.disk))
         cluster_id = order.cluster_id or str(uuid.uuid4())
         parcels = parcels_of(config.archive, order.archive, latest=True)
@@ -149,7 +149,7 @@ class Bootstrap:
         born = cluster.begin_with(staged, cluster_id, time.monotonic() + PATIENCE)
         for warning in warnings:
             logger.warning("%s", warning)
-        return Founded(born.cluster_id, str(born.disk), warnings=warnings)
+        return BootstrapResult(born.cluster_id, str(born.disk), warnings=warnings)
 
     def _at_rest(self, parcels: Parcels, before: About | None) -> About:
         """Return the newest object. Raises Declined if the archive has grown since `before`, or earlier (rule 3)."""

@@ -115,9 +115,9 @@ _GIVEN_UP: Final = """
     END IF;"""
 
 
-def statements(found: Restore, host: str, port: int, user: str, password: str) -> str:
-    """Return the script for the command-line client. Call this before `found` starts serving. Raises StoreError."""
-    state = found.state
+def statements(restore: Restore, host: str, port: int, user: str, password: str) -> str:
+    """Return the script for the command-line client. Call this before `restore` starts serving. Raises StoreError."""
+    state = restore.state
     end, source = state.executed, state.metadata.get(KEY_SOURCE)
     ids = {str(source.get("server_id"))} if isinstance(source, dict) else set()
     both = {"host": host, "port": port, "user": user, "password": password, "same_id": _SAME_ID, "newer": _NEWER}
@@ -126,16 +126,16 @@ def statements(found: Restore, host: str, port: int, user: str, password: str) -
         uuids, untold = ",".join(sorted(writers(state))), never_logged(state)
         lacking = GtidSet.parse(accepted_missing(state.metadata))  # the log has them, and the source never had
         sets = {"end": end, "untold": untold, "purged": state.purged or "", "given_up": lacking}
-        both["too_old"] = _PURGED if found.cold is None else _COLD.format(name=found.cold.name.replace("'", "''"))
+        both["too_old"] = _PURGED if restore.cold is None else _COLD.format(name=restore.cold.name.replace("'", "''"))
         return _MYSQL.format(**both, **sets, ids=",".join(ids), uuids=uuids)
     ids |= {str(gtid.server) for gtid in end}
-    gone = list(found.deleted_domains())
+    gone = list(restore.deleted_domains())
     unnamed = {last.domain for last, _ in gone}
     deleted = ""
     for last, before in gone:
         named = (one for one in before.position().values() if one.domain not in unnamed)
         deleted += _DELETED.format(last=last, beyond=_beyond(before), at=_at(named))
-    deleted += "".join(_UNNAMED.format(domain=domain, beyond=_beyond(then)) for domain, then in found.domains())
+    deleted += "".join(_UNNAMED.format(domain=domain, beyond=_beyond(then)) for domain, then in restore.domains())
     deleted += "".join(_not_given_up(state.metadata))
     at = _at(end.position().values())
     return _MARIADB.format(**both, ids=",".join(sorted(ids)), beyond=_beyond(end), at=at, deleted=deleted)

@@ -16,14 +16,14 @@ from kingbus_node.restore.target import RestoreError
 from kingbus_node.store.state import KEY_ARCHIVE, LogState
 
 
-class _Found(NamedTuple):
+class _Archive(NamedTuple):
     """An archive, and the log's state at its end."""
 
     parts: list[Part]
     newest: About
     end: LogState
 
-    def takes_over(self, other: _Found) -> bool:
+    def takes_over(self, other: _Archive) -> bool:
         """Return whether this archive continues `other` and has all its transactions; `other` may have grown since."""
         if other.parts[-1] not in self.parts[:-1]:
             return False
@@ -42,7 +42,7 @@ def parcels_of(settings: ArchiveSettings, name: str | None = None, *, latest: bo
     if settings.url is None:
         raise RestoreError("archive.url is not set in this configuration")
     bucket, keys = Bucket(settings), Keys.read(settings.encryption.key_file)
-    found: dict[str, _Found] = {}
+    found: dict[str, _Archive] = {}
     cold: dict[str, ColdObjectError] = {}
     for folder in bucket.folders() if name is None or latest else [name]:
         try:
@@ -68,7 +68,7 @@ def parcels_of(settings: ArchiveSettings, name: str | None = None, *, latest: bo
     return Parcels(bucket, keys, found[name].parts)
 
 
-def _look(parcels: Parcels) -> _Found | None:
+def _look(parcels: Parcels) -> _Archive | None:
     name, newest = parcels.parts[0].name, parcels.newest()
     if newest is None:
         return None
@@ -81,4 +81,4 @@ def _look(parcels: Parcels) -> _Found | None:
     parts = Part.all_of(value.get("parts")) if isinstance(value, dict) else []
     if not parts or parts[-1].name != name:
         parts = [Part(name, parcels.first_behind(1) or 1)]
-    return _Found(parts, newest, end)
+    return _Archive(parts, newest, end)

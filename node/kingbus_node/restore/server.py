@@ -236,7 +236,7 @@ class Restore:
         raise RestoreError("the start of the binlog file that contains the target is missing from the archive")
 
 
-def start_serving(found: Restore, serve: ServeSettings, address: Address, place: Path, *, once: bool) -> str:
+def start_serving(restore: Restore, serve: ServeSettings, address: Address, place: Path, *, once: bool) -> str:
     """Start serving, with the node's users and certificate if they are readable here. Return the SQL for the server."""
     users, password = serve.users_file, "…"
     user = None if once else replication_user(users)
@@ -246,8 +246,8 @@ def start_serving(found: Restore, serve: ServeSettings, address: Address, place:
         (users / user).write_text(password)
     tls = all(file is not None and os.access(file, os.R_OK) for file in (serve.tls.cert, serve.tls.key))
     host = socket.gethostname() if address.host in ("0.0.0.0", "::") else address.host
-    text = statements(found, host, address.port, user, password)
-    found.serve(
+    text = statements(restore, host, address.port, user, password)
+    restore.serve(
         ServeOptions(
             log_dir=place,
             keys_dir=place / "keys",

@@ -256,7 +256,7 @@ class ConnectionTable:
 
     def same_replica(self, uuid: str, server_id: int, besides: int) -> set[int]:
         """Return the workers that have another dump for this replica, as in `registry.Dump.is_same_replica`."""
-        found: set[int] = set()
+        workers: set[int] = set()
         for connection in self._connections.values():
             dump = connection.dump
             if dump is None or connection.id == besides:
@@ -265,8 +265,8 @@ class ConnectionTable:
             if (uuid and other == uuid) or (
                 not uuid and server_id and not other and number_of(dump, "server_id") == server_id
             ):
-                found.add(connection.worker)
-        return found
+                workers.add(connection.worker)
+        return workers
 
     def reports(self, progress: Sequence[ProgressTable] = ()) -> list[ReplicaReport]:
         """Return all dumps, the oldest connection first. `progress`: the workers' tables, for `current_index`."""

@@ -135,7 +135,7 @@ class Batcher:
         self._settled: tuple[str, int] | None = None
         self._awaits_base = plan.base_in_file
         self._base: ExecutedSet | None = None
-        self._found = False
+        self._positioned = False
         self._begun = False  # whether this dump has delivered a transaction
 
     # Public interface
@@ -153,7 +153,7 @@ class Batcher:
     @property
     def steady(self) -> bool:
         """Whether the source has found the start position: it has sent new events or a heartbeat."""
-        return self._found
+        return self._positioned
 
     @property
     def ready(self) -> bool:
@@ -185,7 +185,7 @@ class Batcher:
     def at_rest(self) -> bool:
         """Whether the stream is between two transactions at the end of the log, with everything collected."""
         return (
-            self._found
+            self._positioned
             and self._pos >= self._held_end
             and bool(self._file)
             and not (self._closed or self._awaits_base or self._tracker.open or self._piles.waiting)
@@ -413,7 +413,7 @@ class Batcher:
         if self._plan.taken:
             self._refuse_taken(found.groups)
         self._skip_to = None
-        self._found = True
+        self._positioned = True
         self._begun = self._begun or self._tracker.open or len(found) > 0
         if self._awaits_base and (self._tracker.open or len(found)):
             self._learn_base(executed_set(self._flavor))  # the file has no PREVIOUS_GTIDS or GTID_LIST
@@ -621,7 +621,7 @@ class Batcher:
 
     def _heartbeat(self, heartbeat: Heartbeat) -> None:
         """Process a heartbeat: the source is idle, or has skipped transactions up to a position."""
-        self._found = True
+        self._positioned = True
         if heartbeat.name == self._file and heartbeat.position > self._pos:
             self._skip_to = heartbeat.position
 

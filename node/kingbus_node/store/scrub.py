@@ -29,12 +29,12 @@ Damages = Sequence[Mapping[str, Json]]
 
 
 class Scrub:
-    """A one-use thread that verifies the log every `interval` seconds (None: never) and passes findings to `found`."""
+    """A one-use thread that verifies the log every `interval` seconds (None: never) and passes findings to `on_result`."""
 
-    def __init__(self, directory: Path, interval: float | None, found: Callable[[Damages], None]) -> None:
+    def __init__(self, directory: Path, interval: float | None, on_result: Callable[[Damages], None]) -> None:
         self._directory = directory
         self._interval = interval
-        self._found = found
+        self._on_result = on_result
         self._stopping = threading.Event()
         self._process: subprocess.Popen[bytes] | None = None
         self._thread = threading.Thread(target=self._run, name="scrub", daemon=True)
@@ -104,5 +104,5 @@ class Scrub:
         damages = report["damages"]
         logger.info("log scrub finished: verified %d bytes, found %d problem(s)", report["bytes"], len(damages))
         self._note()
-        self._found(damages)
+        self._on_result(damages)
         return True

@@ -33,7 +33,7 @@ def _life(file: Path, _: Stamp) -> tuple[int, int] | None:
     try:
         from cryptography import x509  # slow to import, and a node may have no certificate to watch
 
-        found = x509.load_pem_x509_certificate(text_files.read_bytes(file))
+        certificate = x509.load_pem_x509_certificate(text_files.read_bytes(file))
     except (OSError, ValueError):
         return None
-    return int(found.not_valid_before_utc.timestamp()), int(found.not_valid_after_utc.timestamp())
+    return int(certificate.not_valid_before_utc.timestamp()), int(certificate.not_valid_after_utc.timestamp())

@@ -44,11 +44,11 @@ def source_service(inputs: Inputs) -> list[Json]:
     port: Json = {"name": "mysql", "port": MYSQL_PORT, "protocol": "TCP"}
     service = manifest(inputs, "v1", "Service", name, spec={"type": "ClusterIP", "ports": [port]})
     family = "IPv6" if inputs.everywhere.startswith("[") else "IPv4"
-    found = manifest(inputs, "discovery.k8s.io/v1", "EndpointSlice", name, addressType=family)
-    metadata = found["metadata"]
+    endpoint_slice = manifest(inputs, "discovery.k8s.io/v1", "EndpointSlice", name, addressType=family)
+    metadata = endpoint_slice["metadata"]
     assert isinstance(metadata, dict)
     metadata["labels"] |= {"kubernetes.io/service-name": name, "endpointslice.kubernetes.io/managed-by": MANAGER}
-    return [service, found]
+    return [service, endpoint_slice]
 
 
 def nodes_service(inputs: Inputs) -> Json:

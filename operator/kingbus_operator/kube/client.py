@@ -66,19 +66,19 @@ async def login(kubeconfig: str | None = None) -> Configuration:
     kubeconfig, by default from ``KUBECONFIG`` or ``~/.kube/config``. Raises LoginError.
     """
     # With trust_env (for proxies and ~/.netrc), each request would use two threads.
-    found = Configuration(connection_pool_maxsize=64, client_session_kwargs={"trust_env": False})
+    config = Configuration(connection_pool_maxsize=64, client_session_kwargs={"trust_env": False})
     # Python 3.13's VERIFY_X509_STRICT refuses a CA without a key identifier, as old EKS clusters have, which
     # Kubernetes' own clients accept. The chain and the host name are still verified.
-    found.disable_strict_ssl_verification = True
+    config.disable_strict_ssl_verification = True
     try:
-        load_incluster_config(found)
+        load_incluster_config(config)
     except ConfigException:
         try:
-            await load_kube_config(kubeconfig, client_configuration=found, persist_config=False)
+            await load_kube_config(kubeconfig, client_configuration=config, persist_config=False)
         except Exception as error:  # noqa: BLE001 - an invalid file fails in many ways
             why = type(error).__name__  # the message could quote a token from the file
             raise LoginError(f"found no ServiceAccount and no valid kubeconfig ({why}): set KUBECONFIG") from None
-    return found
+    return config
 
 
 class Api:

@@ -46,7 +46,7 @@ class Note:
 
 
 @dataclass(frozen=True, slots=True)
-class _Found:
+class _Condition:
     kind: str
     holds: bool | None
     reason: str
@@ -88,20 +88,22 @@ def status(desired: Desired, observed: Observed, plan: Plan, present: Json, now:
         # Keep the last value while no leader reports one: archived data stays recoverable.
         until = present.get("lastRecoverableTime") if known is None else f"{known:%Y-%m-%dT%H:%M:%SZ}"
         result["lastRecoverableTime"] = until
-    found = _conditions(desired, observed, plan, view, _long_without_leader(observed, present, now))
-    found += _routable(desired, observed)
-    found += _archived(desired, view, now)
-    result["phase"] = _phase(desired, found)
-    result["verdict"] = _verdict(found, view)
-    result["conditions"] = [_dated(condition, cluster.generation, present, now) for condition in found]
+    conditions = _conditions(desired, observed, plan, view, _long_without_leader(observed, present, now))
+    conditions += _routable(desired, observed)
+    conditions += _archived(desired, view, now)
+    result["phase"] = _phase(desired, conditions)
+    result["verdict"] = _verdict(conditions, view)
+    result["conditions"] = [_dated(condition, cluster.generation, present, now) for condition in conditions]
     return _drop_nones(result)
 
 
 def failing(present: Json, generation: int, why: str, now: str) -> Json:
     """Return the last status, which may still be true, with conditions that report the operator's failure."""
     found = {
-        "Progressing": _Found("Progressing", None, "OperatorFailed", "the operator could not reconcile this cluster"),
-        "Degraded": _Found("Degraded", True, "OperatorFailed", why),
+        "Progressing": _Condition(
+            "Progressing", None, "OperatorFailed", "the operator could not reconcile this cluster"
+        ),
+        "Degraded": _Condition("Degraded", True, "OperatorFailed", why),
     }
     dated = {kind: _dated(condition, generation, present, now) for kind, condition in found.items()}
     return {
@@ -137,48 +139,50 @@ _GOOD = ("Ready", "QuorumHealthy", "SourceConnected", "Protected", "SourceRoutab
 
 def _conditions(
     desired: Desired, observed: Observed, plan: Plan, view: Quorum | None, further: Sequence[Problem]
-) -> list[_Found]:
+) -> list[_Condition]:
     wanted = desired.cluster.spec.replicas
     ready = _ready(observed)
     problems = [*_problems(observed, plan, view), *further]
     waiting = [pod.name for pod in observed.pods if not pod.ready]
     if ready >= wanted and view is not None and (plan.progress is not None and not desired.cluster.spec.paused):
         # Tools take Ready to mean that this generation of the spec is fully applied.
-        serving = _Found("Ready", False, "Updating", f"{ready} of {wanted} pods are ready; {plan.progress}")
+        serving = _Condition("Ready", False, "Updating", f"{ready} of {wanted} pods are ready; {plan.progress}")
     elif ready >= wanted and view is not None:
         known = desired.cluster.spec.access.users_secret_ref is not None
         unused = "" if known else "; no client can log in until access.usersSecretRef is set"
-        serving = _Found("Ready", True, "AllPodsReady", f"{ready} of {wanted} pods are ready{unused}")
+        serving = _Condition("Ready", True, "AllPodsReady", f"{ready} of {wanted} pods are ready{unused}")
     elif not observed.pods:
-        serving = _Found("Ready", False, "Pending", "there are no pods yet")
+        serving = _Condition("Ready", False, "Pending", "there are no pods yet")
     else:
         which = f"; not ready: {', '.join(waiting)}" if waiting else "; there is no leader" if view is None else ""
-        serving = _Found("Ready", False, "PodsNotReady", f"{ready} of {wanted} pods are ready{which}")
+        serving = _Condition("Ready", False, "PodsNotReady", f"{ready} of {wanted} pods are ready{which}")
     if view is not None:
         alive = f"{len(view.alive)} of {len(view.voters)} voters are connected; leader {view.leader}, term {view.term}"
-        healthy = _Found("QuorumHealthy", True, "LeaderElected", alive)
+        healthy = _Condition("QuorumHealthy", True, "LeaderElected", alive)
     else:
-        healthy = _Found("QuorumHealthy", False, "NoLeader", "no pod reports being a leader with a quorum")
+        healthy = _Condition("QuorumHealthy", False, "NoLeader", "no pod reports being a leader with a quorum")
     if desired.cluster.spec.paused:
-        progressing = _Found("Progressing", False, "Paused", "spec.paused is true: the operator only reports status")
+        progressing = _Condition(
+            "Progressing", False, "Paused", "spec.paused is true: the operator only reports status"
+        )
     elif plan.progress is not None:
         waits = f"; {plan.waiting_update}" if plan.waiting_update is not None else ""
-        progressing = _Found("Progressing", True, "Reconciling", f"{plan.progress}{waits}")
+        progressing = _Condition("Progressing", True, "Reconciling", f"{plan.progress}{waits}")
     elif plan.waiting_update is not None and not plan.actions:
-        progressing = _Found("Progressing", False, "UpdateWaits", plan.waiting_update)
+        progressing = _Condition("Progressing", False, "UpdateWaits", plan.waiting_update)
     elif plan.actions:
-        progressing = _Found("Progressing", True, "Reconciling", f"changes being applied: {len(plan.actions)}")
+        progressing = _Condition("Progressing", True, "Reconciling", f"changes being applied: {len(plan.actions)}")
     else:
-        progressing = _Found("Progressing", False, "Converged", "the cluster matches the spec")
+        progressing = _Condition("Progressing", False, "Converged", "the cluster matches the spec")
     if problems:
         message = "; ".join(problem.message for problem in problems)
-        degraded = _Found("Degraded", True, problems[0].reason, message)
+        degraded = _Condition("Degraded", True, problems[0].reason, message)
     else:
-        degraded = _Found("Degraded", False, "AsExpected", "nothing needs attention")
+        degraded = _Condition("Degraded", False, "AsExpected", "nothing needs attention")
     return [serving, healthy, _source(observed, view), progressing, degraded, *_protected(desired, view)]
 
 
-def _protected(desired: Desired, view: Quorum | None) -> Iterator[_Found]:
+def _protected(desired: Desired, view: Quorum | None) -> Iterator[_Condition]:
     if not desired.cluster.spec.source.fails_over:
         return
     state, why = (None if view is None else view.node.protected) or (
@@ -186,14 +190,14 @@ def _protected(desired: Desired, view: Quorum | None) -> Iterator[_Found]:
         "no leader reports the protection state",
     )
     if state == "protected":
-        yield _Found("Protected", True, "Protected", "the source can fail without losing an acknowledged commit")
+        yield _Condition("Protected", True, "Protected", "the source can fail without losing an acknowledged commit")
     else:
-        yield _Found(
+        yield _Condition(
             "Protected", False if state == "unprotected" else None, state.capitalize(), why or "no reason given"
         )
 
 
-def _routable(desired: Desired, observed: Observed) -> Iterator[_Found]:
+def _routable(desired: Desired, observed: Observed) -> Iterator[_Condition]:
     """Report Services of the source and its candidates that do not work with failover.
 
     This is not `Degraded`: applications may reach the source another way, and a probe may pass on a fenced server.
@@ -221,32 +225,34 @@ def _routable(desired: Desired, observed: Observed) -> Iterator[_Found]:
         for namespace, name in sorted({(one.namespace, one.name) for one in observed.source_services if one.ready_only})
     ]
     if problems:
-        yield _Found("SourceRoutable", False, problems[0].reason, "; ".join(problem.message for problem in problems))
+        yield _Condition(
+            "SourceRoutable", False, problems[0].reason, "; ".join(problem.message for problem in problems)
+        )
     else:
         checked = ", ".join(sorted({f"{one.namespace}/{one.name}" for one in observed.source_services}))
         text = f"the servers' Services work with failover: {checked}"
         unchecked = "no server is named through a Service that the operator can read"
-        yield _Found("SourceRoutable", True, "Routable", text if checked else unchecked)
+        yield _Condition("SourceRoutable", True, "Routable", text if checked else unchecked)
 
 
-def _archived(desired: Desired, view: Quorum | None, now: str) -> Iterator[_Found]:
+def _archived(desired: Desired, view: Quorum | None, now: str) -> Iterator[_Condition]:
     wanted = desired.cluster.spec.archive
     if wanted is None:
         return
     told = None if view is None else view.node.archive
     if told is None:
-        yield _Found("Archived", None, "NoLeader", "no leader reports the state of the archive")
+        yield _Condition("Archived", None, "NoLeader", "no leader reports the state of the archive")
     elif told.trouble is not None:
-        yield _Found("Archived", False, "NotStored", told.trouble)
+        yield _Condition("Archived", False, "NotStored", told.trouble)
     elif told.url is None or told.recoverable is None:
-        yield _Found(
+        yield _Condition(
             "Archived", None, "Pending", "the leader has not started archiving, or has not listed the archive yet"
         )
     elif datetime.fromisoformat(now) - told.recoverable > _BEHIND + _duration(wanted.interval):
         text = "binlogs after lastRecoverableTime are not archived yet: the store is slow, or the source is unreachable"
-        yield _Found("Archived", False, "Behind", text)
+        yield _Condition("Archived", False, "Behind", text)
     else:
-        yield _Found("Archived", True, "Stored", f"binlogs are archived to {told.url}")
+        yield _Condition("Archived", True, "Stored", f"binlogs are archived to {told.url}")
 
 
 def _duration(text: str) -> timedelta:
@@ -257,28 +263,28 @@ def _ready(observed: Observed) -> int:
     return len({pod.name for pod in observed.pods if pod.ready} - strangers(observed).keys())
 
 
-def _source(observed: Observed, view: Quorum | None) -> _Found:
+def _source(observed: Observed, view: Quorum | None) -> _Condition:
     secret = next((p for p in observed.problems if p.reason.startswith("SourceCredentials")), None)
     if view is None:
         if secret is not None:
-            return _Found("SourceConnected", False, secret.reason, secret.message)
-        return _Found("SourceConnected", None, "NoLeader", "only a leader connects to the source")
+            return _Condition("SourceConnected", False, secret.reason, secret.message)
+        return _Condition("SourceConnected", None, "NoLeader", "only a leader connects to the source")
     if view.node.awaited_voters:
         text = (
             f"replication starts once there are {view.node.awaited_voters} voters, so that no data is on only one disk"
         )
-        return _Found("SourceConnected", None, "AwaitingVoters", text)
+        return _Condition("SourceConnected", None, "AwaitingVoters", text)
     source = view.node.source
     at = source.endpoint or "the source"
     if source.missing:
         text = f"not replicating from {at}, because it lacks transactions that the cluster has: {source.missing}"
-        return _Found("SourceConnected", False, "SourceMissesTransactions", _short(text))
+        return _Condition("SourceConnected", False, "SourceMissesTransactions", _short(text))
     if source.state == "connected":
-        return _Found("SourceConnected", True, "Connected", ". ".join([f"replicating from {at}", *source.warnings]))
+        return _Condition("SourceConnected", True, "Connected", ". ".join([f"replicating from {at}", *source.warnings]))
     if secret is not None:
-        return _Found("SourceConnected", False, secret.reason, secret.message)
+        return _Condition("SourceConnected", False, secret.reason, secret.message)
     says = f"the leader is not replicating from {at} yet" if source.state == "stopped" else f"{at}: {source.state}"
-    return _Found("SourceConnected", False, source.state.capitalize(), source.error or says)
+    return _Condition("SourceConnected", False, source.state.capitalize(), source.error or says)
 
 
 def _problems(observed: Observed, plan: Plan, view: Quorum | None) -> Sequence[Problem]:
@@ -421,8 +427,8 @@ def _why_not_ready(pod: PodView) -> str | None:
     return (pod.stuck or says or None) and str(pod.stuck or says)[:1000]
 
 
-def _phase(desired: Desired, found: Sequence[_Found]) -> str:
-    held = {condition.kind: condition.holds for condition in found}
+def _phase(desired: Desired, conditions: Sequence[_Condition]) -> str:
+    held = {condition.kind: condition.holds for condition in conditions}
     if desired.cluster.spec.paused:
         return "Paused"
     if held["Degraded"]:
@@ -432,9 +438,9 @@ def _phase(desired: Desired, found: Sequence[_Found]) -> str:
     return "Running" if held["Ready"] else "Pending"
 
 
-def _verdict(found: Sequence[_Found], view: Quorum | None) -> str:
+def _verdict(conditions: Sequence[_Condition], view: Quorum | None) -> str:
     """Return the health summary of `kingbus status`, or a problem that only the operator knows about."""
-    said = {condition.kind: condition for condition in found}
+    said = {condition.kind: condition for condition in conditions}
     if view is None:
         return _short(f"Down: {said['Degraded' if said['Degraded'].holds else 'QuorumHealthy'].message}")
     state, text = view.node.verdict or ("healthy", "all is well")
@@ -443,17 +449,17 @@ def _verdict(found: Sequence[_Found], view: Quorum | None) -> str:
     return _short(f"{state.capitalize()}: {text}")
 
 
-def _dated(found: _Found, generation: int, present: Json, now: str) -> Json:
-    said = "Unknown" if found.holds is None else str(found.holds)
-    before = _by_type(present).get(found.kind, {})
+def _dated(condition: _Condition, generation: int, present: Json, now: str) -> Json:
+    said = "Unknown" if condition.holds is None else str(condition.holds)
+    before = _by_type(present).get(condition.kind, {})
     changed = before.get("lastTransitionTime") if before.get("status") == said else None
     return {
-        "type": found.kind,
+        "type": condition.kind,
         "status": said,
         "observedGeneration": generation,
         "lastTransitionTime": changed or now,
-        "reason": found.reason,
-        "message": found.message[:32768],
+        "reason": condition.reason,
+        "message": condition.message[:32768],
     }
 
 

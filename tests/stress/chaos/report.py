@@ -107,11 +107,11 @@ _COLUMNS = {
 
 def table(runs: Sequence[Run], order: Sequence[str]) -> str:
     """Render the summary in Markdown, with the faults in the given order and the pairs last."""
-    found = by_fault(runs)
+    summaries = by_fault(runs)
     lines = [f"| fault | {' | '.join(_COLUMNS.values())} |", "|---|" + "---:|" * len(_COLUMNS)]
     everything: Mapping[str, float | str] = {"paired": "", **_summary([one for run in runs for one in run.rounds])}
-    rows: list[tuple[str, Mapping[str, float | str]]] = [(name, found[name]) for name in order if name in found]
-    rows += [(name, {**found[name], "paired": ""}) for name in (_PAIRS,) if name in found]
+    rows: list[tuple[str, Mapping[str, float | str]]] = [(name, summaries[name]) for name in order if name in summaries]
+    rows += [(name, {**summaries[name], "paired": ""}) for name in (_PAIRS,) if name in summaries]
     for name, figures in [*rows, ("**all**", everything)]:
         shown = _COLUMNS if figures["rounds"] else ("rounds", "paired")  # no rounds, no figures
         lines.append(f"| {name} | " + " | ".join(str(figures[one]) if one in shown else "" for one in _COLUMNS) + " |")
@@ -134,11 +134,11 @@ def overview(runs: Sequence[Run], order: Sequence[str]) -> str:
         "{rounds} rounds with {written:,} transactions, {acknowledged:,} of them acknowledged: "
         "**{lost} lost, {repeated} repeated, {differing} altered**. Rounds that did not recover: {failed}."
     )
-    found = by_fault(runs)
+    summaries = by_fault(runs)
     rows = [
-        "| {} | {rounds} | {wait_median} | {wait_worst} |".format(name, **found[name])
+        "| {} | {rounds} | {wait_median} | {wait_worst} |".format(name, **summaries[name])
         for name in (*order, _PAIRS)
-        if name in found and found[name]["rounds"]
+        if name in summaries and summaries[name]["rounds"]
     ]
     header = ["| fault | rounds | longest wait: median, s | worst, s |", "|---|---:|---:|---:|"]
     commands = "\n".join(f"    {run.command}" for run in runs)

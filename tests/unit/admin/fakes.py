@@ -9,9 +9,9 @@ from pathlib import Path
 from kingbus_node.admin.bodies import Birth
 from kingbus_node.admin.views import (
     Binlog,
+    BinlogPosition,
+    BootstrapResult,
     Counters,
-    Found,
-    Founded,
     Gtid,
     Member,
     Mended,
@@ -105,22 +105,22 @@ class FakeNode:
             Binlog("binlog.000002", 1017, False),
         ]
 
-    def find(self, moment: int | None, gtid: str | None) -> Found:
-        return Found("binlog.000002", 157, gtid or "u:5", moment or 1700003700, port=3306, user="repl")
+    def find(self, moment: int | None, gtid: str | None) -> BinlogPosition:
+        return BinlogPosition("binlog.000002", 157, gtid or "u:5", moment or 1700003700, port=3306, user="repl")
 
     def binlog(self, name: str, position: int) -> Iterator[bytes]:
         if name != "binlog.000001":
             raise Declined(404, f"there is no binlog file {name!r}")
         return iter([b"\xfebin", str(position).encode()])
 
-    def found(self, damages: Sequence[Mapping[str, Json]]) -> None:
+    def report_corruption(self, damages: Sequence[Mapping[str, Json]]) -> None:
         self.damages += [str(damage["file"]) for damage in damages]
 
-    def begin_from_archive(self, order: Birth) -> Founded:
+    def begin_from_archive(self, order: Birth) -> BootstrapResult:
         self.births.append(order)
         if len(self.births) == 1:
-            return Founded("", "7", fetching=True)
-        return Founded(order.cluster_id or "a-new-one", "7", warnings=["the archive reaches up to noon"])
+            return BootstrapResult("", "7", fetching=True)
+        return BootstrapResult(order.cluster_id or "a-new-one", "7", warnings=["the archive reaches up to noon"])
 
     def mend(self, segment: str) -> Mended:
         if segment not in self.mendable:

@@ -200,11 +200,11 @@ def archived(flavor: Flavor, plan: list[str]) -> Iterator[tuple[ArchiveSettings,
 
 def served(settings: ArchiveSettings, folder: Path, until: Until) -> str:
     """Return the transactions that a restored server ends up with."""
-    found = Restore(parcels_of(settings), folder / "restore", 1 << 30, until)
+    restore = Restore(parcels_of(settings), folder / "restore", 1 << 30, until)
     try:
-        return str(found.state.executed)
+        return str(restore.state.executed)
     finally:
-        found.close()
+        restore.close()
 
 
 def expected(source: Source, count: int) -> str:

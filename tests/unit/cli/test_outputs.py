@@ -16,7 +16,7 @@ from unit.admin.fakes import AWAY, REPLICA, STATUS, FakeNode, FakeOrders
 from unit.admin.servers import serving
 from unit.cli.runner import run
 
-from kingbus_node.admin.views import Copying, Found, Member, Replica
+from kingbus_node.admin.views import BinlogPosition, Copying, Member, Replica
 from kingbus_node.cli import main
 from kingbus_node.cli.binlogs import commands as binlogs_commands
 from kingbus_node.util.errors import Declined
@@ -141,7 +141,7 @@ def test_a_retried_promotion_exits_0_and_says_that_nothing_changed(url, orders, 
 def test_a_span_in_which_nothing_was_written_is_told_with_what_came_next(
     url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(FakeNode, "find", lambda *_: Found("binlog.000002", 157, "u:5", 1_797_948_180))
+    monkeypatch.setattr(FakeNode, "find", lambda *_: BinlogPosition("binlog.000002", 157, "u:5", 1_797_948_180))
     code, out, err = run(url, "binlogs", "find", "--time", "2026-12-22T14:00Z", "--until", "2026-12-22T14:03Z")
     assert (code, out) == (1, "")
     assert "the next one is u:5, at 2026-12-22T14:03:00Z" in err

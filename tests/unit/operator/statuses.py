@@ -17,8 +17,8 @@ def told(world: World, observed: Observed | None = None, present: Json | None = 
     return status(world.wanted, seen, plan(world.wanted, seen), present or {}, now)
 
 
-def condition(found: Json, kind: str) -> Json:
-    conditions = found["conditions"]
+def condition(body: Json, kind: str) -> Json:
+    conditions = body["conditions"]
     assert isinstance(conditions, list)
     result: Json = next(one for one in conditions if one["type"] == kind)
     return result

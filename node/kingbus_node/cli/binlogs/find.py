@@ -12,7 +12,7 @@ from kingbus_node.cli.client import ORDER_SECONDS, AdminClient, asks_a_node
 from kingbus_node.cli.output import Format, Report, field, output_option, show, text, utc, visible
 from kingbus_node.cli.times import moment
 
-_FOUND = ("file", "position", "gtid", "time")
+_FIELDS = ("file", "position", "gtid", "time")
 
 
 @click.command()
@@ -62,7 +62,7 @@ def find(client: AdminClient, form: Format, when: str | None, until: str | None,
             }
         )
 
-    show({name: field(answer, name) for name in _FOUND}, form, report)
+    show({name: field(answer, name) for name in _FIELDS}, form, report)
     if form == "table":
         click.echo(f"\n{visible(_reading(answer, urlsplit(client.url).hostname or '', end))}")
 

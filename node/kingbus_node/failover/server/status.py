@@ -114,10 +114,10 @@ class Look:
             return str((self.executed | self.committing) - ours - untold)
         assert isinstance(ours, MariadbState)
         assert isinstance(self.executed, MariadbState)
-        found = []
+        errant = []
         for gtid in self.executed:
             last = ours.last_sequence(gtid.domain, gtid.server)
             if last is None or last < gtid.sequence:
                 first = gtid if last is None else gtid._replace(sequence=last + 1)
-                found.append(str(gtid) if first == gtid else f"{first} to {gtid}")
-        return ",".join(found)
+                errant.append(str(gtid) if first == gtid else f"{first} to {gtid}")
+        return ",".join(errant)
