@@ -24,7 +24,7 @@ from bench.ingest import fetch, source_settings
 from bench.store import make_entry
 
 from kingbus_node.cluster.cluster import Cluster
-from kingbus_node.cluster.leader_term import Reign
+from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.cluster.options import ClusterOptions
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.store.entry import WHOLE, Entry, Flag, Kind, Meta, SourceFile
@@ -100,11 +100,11 @@ def run_node(directory: Path, number: int, ports: Sequence[int]) -> None:
     options = ClusterOptions(address=addresses[number], priority=0, min_free_bytes=1 << 20)
     cluster = Cluster(log, f"node-{number}", options, listener=listener, on_commit=commits.append)
 
-    def tell(reign: Reign | None) -> None:
-        if reign is not None:
+    def tell(leader_term: LeaderTerm | None) -> None:
+        if leader_term is not None:
             print(json.dumps({"leads": number}), flush=True)
 
-    cluster.add_reign_listener(tell)
+    cluster.add_term_listener(tell)
     if number == 0:
         _bootstrap(cluster, addresses[1:])
     cluster.add_commit_listener(lambda index: seen.__setitem__(index, time.monotonic()))
@@ -123,17 +123,17 @@ def run_node(directory: Path, number: int, ports: Sequence[int]) -> None:
             took, events = fetch(log, cluster, settings, order["last"], order["end"])
             print(json.dumps({"took": took, "events": events}), flush=True)
             continue
-        reign = cluster.reign()
+        leader_term = cluster.leader_term()
         if work.number == 0 and work.position == 4:
-            reign.wait_committed(reign.propose(work.begin()), time.monotonic() + PATIENCE)
+            leader_term.wait_committed(leader_term.propose(work.begin()), time.monotonic() + PATIENCE)
         make = work.entries(order["size"])
         begun = time.perf_counter()
         index = 0
         for _ in range(order["count"]):
-            index = reign.propose([make()])
+            index = leader_term.propose([make()])
             if order["do"] == "one by one":
-                reign.wait_committed(index, time.monotonic() + PATIENCE)
-        reign.wait_committed(index, time.monotonic() + PATIENCE)
+                leader_term.wait_committed(index, time.monotonic() + PATIENCE)
+        leader_term.wait_committed(index, time.monotonic() + PATIENCE)
         took = time.perf_counter() - begun
         print(json.dumps({"took": took, "commits": commits}), flush=True)
     cluster.close()

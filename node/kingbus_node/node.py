@@ -275,9 +275,9 @@ class Node:
         admin.start()
         self._fence.start()
         self._leader.start()
-        cluster.add_reign_listener(self._leader.lead)
+        cluster.add_term_listener(self._leader.lead)
         failover.start()
-        cluster.add_reign_listener(failover.lead)
+        cluster.add_term_listener(failover.lead)
         retention.start()
         scrub.start()
 
@@ -328,11 +328,11 @@ class Node:
         service = LeaderService.in_pod()
         if service is not None:
             self._undo.callback(service.close)
-            self._cluster.add_reign_listener(service.lead)
+            self._cluster.add_term_listener(service.lead)
         source = SourceService.in_pod(self._primary)
         if source is not None:
             self._undo.callback(source.close)
-            self._cluster.add_reign_listener(source.lead)
+            self._cluster.add_term_listener(source.lead)
 
     def _primary(self) -> Address | None:
         """Return the server that applications may write to, if there is one."""

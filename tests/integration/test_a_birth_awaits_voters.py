@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from support.clusters.lab import Lab, soon, until
 
-from kingbus_node.cluster.leader_term import Reign
+from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.raft.errors import ChangeRefusedError
 
 
@@ -21,8 +21,8 @@ def lab(tmp_path: Path) -> Iterator[Lab]:
 def test_an_order_that_is_given_again_with_fewer_voters_is_obeyed(lab: Lab) -> None:
     """Three were wanted, and there is room for one: it must not wait for the others for ever."""
     cluster = lab.add(lab.network.add_proxy()).start().cluster
-    heard: list[Reign | None] = []
-    cluster.add_reign_listener(heard.append)
+    heard: list[LeaderTerm | None] = []
+    cluster.add_term_listener(heard.append)
 
     born = cluster.begin_cluster(cluster_id="a-cluster", voters=3, deadline=soon())
     assert cluster.is_leader
@@ -30,9 +30,9 @@ def test_an_order_that_is_given_again_with_fewer_voters_is_obeyed(lab: Lab) -> N
     assert cluster.begin_cluster(cluster_id="a-cluster", disk=born.disk, voters=3, deadline=soon()) == born
     with pytest.raises(ChangeRefusedError, match="was replaced"):
         cluster.begin_cluster(cluster_id="a-cluster", disk=born.disk + 1, voters=1, deadline=soon())
-    cluster.reign().catch_up(soon())
+    cluster.leader_term().catch_up(soon())
     assert heard == [None], "the work cannot begin yet"
 
     assert cluster.begin_cluster(cluster_id="a-cluster", disk=born.disk, voters=1, deadline=soon()) == born
     assert cluster.awaited_voters == 0
-    until(lambda: heard == [None, cluster.reign()], "who leads knows that the work can begin")
+    until(lambda: heard == [None, cluster.leader_term()], "who leads knows that the work can begin")

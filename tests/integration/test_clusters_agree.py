@@ -12,7 +12,7 @@ from support.clusters.lab import Lab, Node, contents, note, notes, soon, until
 from unit.store.samples import Source, executed
 
 from kingbus_node.cluster.journal import Draft
-from kingbus_node.cluster.leader_term import Reign
+from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.raft.errors import (
     ChangeRefusedError,
     ConsensusClosedError,
@@ -32,8 +32,8 @@ def test_three_nodes_hold_the_same_log(lab: Lab) -> None:
     texts = [f"entry {number}" for number in range(300)]
     last = 0
     for text in texts:
-        last = leader.cluster.reign().propose([note(text)])
-    assert leader.cluster.reign().wait_committed(last, soon())
+        last = leader.cluster.leader_term().propose([note(text)])
+    assert leader.cluster.leader_term().wait_committed(last, soon())
     lab.check_equal()
     for node in lab.up():
         assert notes(node.log) == texts
@@ -43,23 +43,23 @@ def test_three_nodes_hold_the_same_log(lab: Lab) -> None:
         until(lambda log=node.log: log.visible_index == log.last_index, "all that is there can be read")  # type: ignore[misc]
     follower = next(node for node in lab.up() if node is not leader)
     with pytest.raises(NotLeaderError) as refused:
-        follower.cluster.reign().propose([note("not here")])
+        follower.cluster.leader_term().propose([note("not here")])
     assert refused.value.leader == leader.name
 
 
 def test_one_node_commits_alone(lab: Lab) -> None:
     (node,) = lab.begin_cluster(1)
-    seen: list[Reign | None] = []
+    seen: list[LeaderTerm | None] = []
     commits: list[int] = []
-    node.cluster.add_reign_listener(seen.append)
+    node.cluster.add_term_listener(seen.append)
     node.cluster.add_commit_listener(commits.append)
     lab.write("alone")
-    until(lambda: seen in ([node.cluster.reign()], [None, node.cluster.reign()]), "its reign is told, once")
+    until(lambda: seen in ([node.cluster.leader_term()], [None, node.cluster.leader_term()]), "its reign is told, once")
     until(lambda: commits[-1:] == [node.log.commit_index], "the commit is told")
     node.stop()
     assert seen[-1] is None
     with pytest.raises(ConsensusClosedError):
-        node.cluster.reign().propose([note("closed")])
+        node.cluster.leader_term().propose([note("closed")])
     node.start()
     lab.write("again")
     assert notes(node.log) == ["alone", "again"]
@@ -83,24 +83,24 @@ def test_nothing_is_committed_without_a_majority_and_the_leader_steps_down(lab: 
     nodes = lab.begin_cluster(3)
     leader = lab.write("together")
     others = [node for node in nodes if node is not leader]
-    reign = leader.cluster.reign()
+    leader_term = leader.cluster.leader_term()
     lab.network.part([leader.address], [node.address for node in others])
-    lost = reign.propose([note("alone")])
+    lost = leader_term.propose([note("alone")])
     with pytest.raises(NotLeaderError):
-        reign.wait_committed(lost, soon())
+        leader_term.wait_committed(lost, soon())
     assert not leader.cluster.is_leader
     until(lambda: not leader.cluster.in_touch, "the loss of contact")
     new = lab.leader(others)
-    index = new.cluster.reign().propose([note("the others")])
-    assert new.cluster.reign().wait_committed(index, soon())
+    index = new.cluster.leader_term().propose([note("the others")])
+    assert new.cluster.leader_term().wait_committed(index, soon())
     with pytest.raises(NotLeaderError):
-        reign.wait_committed(lost, soon())  # however late it is asked
+        leader_term.wait_committed(lost, soon())  # however late it is asked
     lab.network.heal()
     lab.write("together again")
     lab.check_equal()
     assert notes(leader.log) == ["together", "the others", "together again"]
     with pytest.raises(NotLeaderError):
-        reign.wait_committed(lost, soon())  # another entry is committed there
+        leader_term.wait_committed(lost, soon())  # another entry is committed there
     until(lambda: leader.cluster.in_touch, "contact")
 
 
@@ -169,7 +169,7 @@ def test_what_comes_late_from_a_reign_is_refused_also_when_its_node_leads_again(
     nodes = lab.begin_cluster(3)
     lab.write("first")
     leader = lab.leader()
-    reign = leader.cluster.reign()
+    leader_term = leader.cluster.leader_term()
     other = next(node for node in nodes if node is not leader)
     lab.settle()
     leader.cluster.transfer(other.name, soon())
@@ -177,7 +177,7 @@ def test_what_comes_late_from_a_reign_is_refused_also_when_its_node_leads_again(
     other.cluster.transfer(leader.name, soon())
     until(lambda: leader.cluster.is_leader, "the first to lead again")
     with pytest.raises(NotLeaderError):
-        reign.offer([Draft(note("late"))])
+        leader_term.offer([Draft(note("late"))])
     lab.write("last")
     assert notes(leader.log) == ["first", "last"]
 
@@ -237,8 +237,8 @@ def test_a_cluster_grows_from_one_to_three_and_shrinks_to_two(lab: Lab) -> None:
     remaining = lab.leader(joining)
     assert {m.name for m in remaining.cluster.members()} == {node.name for node in joining}
     term = remaining.cluster.term
-    index = remaining.cluster.reign().propose([note("without the first")])
-    assert remaining.cluster.reign().wait_committed(index, soon())
+    index = remaining.cluster.leader_term().propose([note("without the first")])
+    assert remaining.cluster.leader_term().wait_committed(index, soon())
     until(lambda: not first.cluster.in_touch, "the removed node notices")
     assert remaining.cluster.term == term, "the removed node disturbs nobody"
     first.stop()
@@ -269,19 +269,19 @@ def test_a_node_that_joins_after_a_purge_begins_with_the_oldest_file(lab: Lab) -
     (leader,) = lab.begin_cluster(1)
     lab.leader()
     source = Source()
-    leader.cluster.reign().propose([source.flavor()])
+    leader.cluster.leader_term().propose([source.flavor()])
     for _ in range(5):
-        leader.cluster.reign().propose([source.file(), *(source.transaction((79, 2000, 31)) for _ in range(20))])
-        last = leader.cluster.reign().propose([source.end_of_file()])
-        assert leader.cluster.reign().wait_committed(last, soon())
-    purge = leader.cluster.reign().propose([leader.log.purge_entry(4)])
-    assert leader.cluster.reign().wait_committed(purge, soon())
+        leader.cluster.leader_term().propose([source.file(), *(source.transaction((79, 2000, 31)) for _ in range(20))])
+        last = leader.cluster.leader_term().propose([source.end_of_file()])
+        assert leader.cluster.leader_term().wait_committed(last, soon())
+    purge = leader.cluster.leader_term().propose([leader.log.purge_entry(4)])
+    assert leader.cluster.leader_term().wait_committed(purge, soon())
     assert leader.log.first_index > 1
     address = lab.network.add_proxy()
     node = lab.add(address).start()
     leader.cluster.add_member(node.name, address, deadline=soon())
     until(lambda: [m.match for m in leader.cluster.members()] == [leader.log.last_index] * 2, "it has caught up")
-    leader.cluster.reign().propose([source.file(), source.transaction()])
+    leader.cluster.leader_term().propose([source.file(), source.transaction()])
     lab.settle()
     assert str(node.log.state.executed) == executed(101) == str(leader.log.state.executed)
     assert str(node.log.state.purged) == executed(60) == str(leader.log.state.purged)
@@ -302,8 +302,8 @@ def test_a_slow_follower_holds_nobody_up(lab: Lab) -> None:
     lab.network.slow(leader.address, slow.address, 100_000)
     last = 0
     for number in range(100):
-        last = leader.cluster.reign().propose([note(f"entry {number}", 50_000)])
-    assert leader.cluster.reign().wait_committed(last, soon())
+        last = leader.cluster.leader_term().propose([note(f"entry {number}", 50_000)])
+    assert leader.cluster.leader_term().wait_committed(last, soon())
     status = {m.name: m for m in leader.cluster.members()}[slow.name]
     assert status.match is not None
     assert status.match < last, "the slow one is still on its way"
@@ -325,8 +325,8 @@ def test_a_follower_sees_a_commit_at_once(lab: Lab) -> None:
     lab.settle()
     delays = []
     for number in range(50):
-        index = leader.cluster.reign().propose([note(f"entry {number}")])
-        assert leader.cluster.reign().wait_committed(index, soon())
+        index = leader.cluster.leader_term().propose([note(f"entry {number}")])
+        assert leader.cluster.leader_term().wait_committed(index, soon())
         begun = time.monotonic()
         for node in lab.up():
             assert node.cluster.wait_readable(index, soon())

@@ -31,7 +31,7 @@ def test_a_leader_whose_disk_hangs_hands_over(lab: Lab, disks: Disks) -> None:
     leader = lab.write("before")
     released = disks.hang(leader)
     try:
-        leader.cluster.reign().propose([note("while it hangs")])
+        leader.cluster.leader_term().propose([note("while it hangs")])
         until(lambda: not leader.cluster.is_leader, "it hands over")
         new = lab.write("after")
         assert new is not leader
@@ -68,17 +68,17 @@ def test_a_node_whose_disk_fails_stops_and_the_others_go_on(lab: Lab, disks: Dis
     lab.begin_cluster(3, election_timeout=CALM)
     leader = lab.write("before")
     told: list[object] = []
-    leader.cluster.add_reign_listener(told.append)
+    leader.cluster.add_term_listener(told.append)
     disks.fail(leader)
-    leader.cluster.reign().propose([note("on its way")])
+    leader.cluster.leader_term().propose([note("on its way")])
     until(lambda: leader.cluster.failure is not None, "the failure is told")
     until(lambda: told[-1:] == [None], "and that it does not lead")
     assert not leader.cluster.in_touch
     with pytest.raises(ConsensusFailedError, match="the disk is broken"):
-        leader.cluster.reign().propose([note("too late")])
+        leader.cluster.leader_term().propose([note("too late")])
     others = [node for node in lab.up() if node is not leader]
     new = lab.leader(others)
-    assert new.cluster.reign().wait_committed(new.cluster.reign().propose([note("after")]), soon())
+    assert new.cluster.leader_term().wait_committed(new.cluster.leader_term().propose([note("after")]), soon())
     lab.check_equal(*others)
 
 
@@ -125,7 +125,7 @@ def test_a_damaged_entry_that_nobody_else_has_yet_stops_no_cluster(lab: Lab, mon
     leadership = leader.cluster._raft.leadership
     assert leadership is not None
     until(lambda: leadership.progress[follower.address].full, "the other one to take nothing")
-    index = leader.cluster.reign().propose([note("nobody else has it", 4000)])
+    index = leader.cluster.leader_term().propose([note("nobody else has it", 4000)])
     until(lambda: leader.log.durable_index >= index, "it is on the leader's disk")
     file, (place, *_) = leader.log.places(index, index, 1)
     with file.path.open("r+b") as damaged:
@@ -147,9 +147,9 @@ def test_an_order_that_found_no_room_is_given_again(lab: Lab, monkeypatch: pytes
     monkeypatch.setattr(type(journal), "low_on_space", property(lambda _: True))
     with monkeypatch.context() as worse:
         worse.setattr(type(journal), "writable", property(lambda self: self is journal))
-        index = leader.cluster.reign().propose([note("an order")])
-        assert not leader.cluster.reign().wait_committed(index, time.monotonic() + 1)
-    assert leader.cluster.reign().wait_committed(index, soon())
+        index = leader.cluster.leader_term().propose([note("an order")])
+        assert not leader.cluster.leader_term().wait_committed(index, time.monotonic() + 1)
+    assert leader.cluster.leader_term().wait_committed(index, soon())
     assert notes(leader.log) == ["before", "an order"]
 
 

@@ -50,7 +50,7 @@ class Story:
     def put(self, entries: list[Entry]) -> None:
         """The leader does not change in these stories."""
         leader = self.leader
-        assert leader.cluster.reign().wait_committed(leader.cluster.reign().propose(entries), soon())
+        assert leader.cluster.leader_term().wait_committed(leader.cluster.leader_term().propose(entries), soon())
 
     def files(self, count: int) -> None:
         for _ in range(count):

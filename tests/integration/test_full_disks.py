@@ -111,7 +111,7 @@ def test_when_all_are_full_nobody_leads_until_there_is_room(lab: Lab, room: Room
         room.take(node)
     try:
         with pytest.raises(ConsensusError):  # once it has stepped down
-            leader.cluster.reign().propose([note("refused")])
+            leader.cluster.leader_term().propose([note("refused")])
         until(lambda: not any(node.cluster.is_leader for node in nodes), "nobody leads")
     finally:
         for node in nodes:
@@ -130,7 +130,7 @@ def test_a_sync_that_finds_no_room_is_made_up_for(lab: Lab, room: Room, count: i
     leader = lab.write("before")
     room.take(leader, syncs=True)
     try:
-        index = leader.cluster.reign().propose([note("on its way")])
+        index = leader.cluster.leader_term().propose([note("on its way")])
         until(lambda: room.refused > 2, "the sync is tried again and again")
         assert leader.log.durable_index < index
         assert leader.cluster.failure is None
@@ -145,7 +145,7 @@ def test_a_sync_that_finds_no_room_is_made_up_for(lab: Lab, room: Room, count: i
 def fill(node: Node) -> None:
     """Proposes more than there is room for."""
     for _ in range(200):
-        node.cluster.reign().wait_committed(node.cluster.reign().propose([note("more", 8000)]), 0)
+        node.cluster.leader_term().wait_committed(node.cluster.leader_term().propose([note("more", 8000)]), 0)
 
 
 def small_disk(directory: Path, size: int) -> bool:

@@ -120,8 +120,10 @@ def test_the_work_begins_when_the_awaited_voters_are_there(lab: Lab) -> None:
     nodes = [lab.add(lab.network.add_proxy()).start() for _ in range(3)]
     first = nodes[0]
     begun: list[int] = []
-    first.cluster.add_reign_listener(
-        lambda reign: begun.append(len(first.cluster._raft.configuration.voters)) if reign is not None else None
+    first.cluster.add_term_listener(
+        lambda leader_term: (
+            begun.append(len(first.cluster._raft.configuration.voters)) if leader_term is not None else None
+        )
     )
     first.cluster.begin_cluster(voters=3, deadline=soon())
     for node in nodes[1:]:
@@ -190,7 +192,7 @@ def test_a_disk_from_the_first_days_gives_up_the_history_that_it_began_when_nobo
     first.lead()
     until(lambda: first.ready, "it leads, of nobody")
     for number in range(10):
-        first.cluster.reign().propose([note(f"not the cluster's {number}")])
+        first.cluster.leader_term().propose([note(f"not the cluster's {number}")])
     lab.network.heal()
     begin_anew(first)
     until(lambda: all(m.belongs and m.role == "voter" for m in lab.leader(others).cluster.members()), "it votes again")

@@ -46,7 +46,7 @@ class Kitchen:
         self.order = ByLeader(self.node.cluster, STREAM, 60.0, {"bake": self.bake, "stir": self.stir})
 
     def bake(self, what: list[str], hot: bool = True) -> Baked:
-        self.node.cluster.reign()
+        self.node.cluster.leader_term()
         self.told += what
         if self.refusal is not None:
             raise self.refusal
@@ -106,13 +106,13 @@ def test_nobody_is_told_to_do_it_again_when_it_may_have_been_done(kitchens: list
 
 def test_what_was_proposed_and_then_lost_with_the_leadership_is_undecided(lab: Lab, kitchens: list[Kitchen]) -> None:
     leader, *others = (kitchen.node for kitchen in kitchens)
-    reign = leader.cluster.reign()
+    leader_term = leader.cluster.leader_term()
     lab.network.part([leader.address], [other.address for other in others])
-    index = reign.propose([Entry(Kind.STATE, meta=Meta(json={"note": "alone"}))])
+    index = leader_term.propose([Entry(Kind.STATE, meta=Meta(json={"note": "alone"}))])
     with pytest.raises(UndecidedError):
-        reign.wait_committed(index, soon())
+        leader_term.wait_committed(index, soon())
     with pytest.raises(NotLeaderError) as lost:
-        reign.catch_up(soon())
+        leader_term.catch_up(soon())
     assert not isinstance(lost.value, UndecidedError)
     until(lambda: any(other.cluster.is_leader for other in others), "another leader")
 

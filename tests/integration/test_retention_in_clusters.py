@@ -44,7 +44,7 @@ class Keepers:
         for _ in range(8):
             entries += [source.transaction((79, 500, 31)) for _ in range(60)]
             entries += [source.end_of_file(), source.file()]
-        assert leader.cluster.reign().wait_committed(leader.cluster.reign().propose(entries), soon())
+        assert leader.cluster.leader_term().wait_committed(leader.cluster.leader_term().propose(entries), soon())
         self.keepers = {node.name: self._keeper(node) for node in self.nodes}
         # A majority is enough for all that: here the third one is in touch as well, and all know whom to ask.
         lab.settle()
@@ -114,7 +114,7 @@ def test_a_purge_is_seen_where_it_was_asked_for_although_other_entries_were_lost
     others = [node for node in story.nodes if node is not deposed]
     orders = {node.name: story.orders(node) for node in story.nodes}
     lab.network.part([deposed.address], [node.address for node in others])
-    deposed.cluster.reign().propose([note(f"nobody gets this {number}") for number in range(50)])
+    deposed.cluster.leader_term().propose([note(f"nobody gets this {number}") for number in range(50)])
     leader = lab.leader(others)
     until(lambda: not deposed.cluster.is_leader, "the one who is cut off sees it")
     lab.network.heal()

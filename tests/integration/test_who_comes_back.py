@@ -100,8 +100,8 @@ def test_a_restored_node_that_reaches_nobody_is_told_all_the_same(lab: Lab, tmp_
     (third,) = [node for node in nodes if node not in (restored, leader)]
     lab.settle()
     lab.network.part([leader.address], [third.address])
-    index = leader.cluster.reign().propose([note("ACKNOWLEDGED")])
-    assert leader.cluster.reign().wait_committed(index, soon())
+    index = leader.cluster.leader_term().propose([note("ACKNOWLEDGED")])
+    assert leader.cluster.leader_term().wait_committed(index, soon())
     until(lambda: remembers(leader, restored, index), "the leader remembers that it is there")
     restore(restored, copy)
     with socket.create_server(("127.0.0.1", 0)) as silent:

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from support.kube.api import changed, plain, until_allowed
 from support.kube.harness import scene
-from unit.leader.played import PlayedReign
+from unit.leader.played import FakeLeaderTerm
 from unit.source.harness import MemoryLog
 
 from kingbus_node.demo.waiting import wait_until
@@ -72,7 +72,7 @@ class Leader:
         """Return the service of a new leader, which remembers nothing."""
         self._term += 1
         service = SourceService(self.slices, "orders-source", self._where)
-        service.lead(PlayedReign(MemoryLog(), self._term))
+        service.lead(FakeLeaderTerm(MemoryLog(), self._term))
         return closing(service)
 
     def routes(self, source, dns):

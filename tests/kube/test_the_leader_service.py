@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from support.kube.api import Namespace, until_allowed
 from support.kube.harness import scene
-from unit.leader.played import PlayedReign
+from unit.leader.played import FakeLeaderTerm
 from unit.source.harness import MemoryLog
 
 from kingbus_node.demo.waiting import wait_until
@@ -26,8 +26,8 @@ from kingbus_operator.planning.observed import dig
 _DEADLINE = 60.0
 
 
-def reign(term: int) -> PlayedReign:
-    return PlayedReign(MemoryLog(), term)
+def reign(term: int) -> FakeLeaderTerm:
+    return FakeLeaderTerm(MemoryLog(), term)
 
 
 @pytest.fixture

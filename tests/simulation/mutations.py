@@ -10,7 +10,7 @@ import random
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from kingbus_node.cluster.leader_term import Reign, Reigns
+from kingbus_node.cluster.leader_term import LeaderTerm, LeaderTermTracker
 from kingbus_node.raft.configuration import Configuration
 from kingbus_node.raft.core import Raft
 from kingbus_node.raft.incarnation import Greeting, OwnDisk, Remembered
@@ -398,18 +398,18 @@ class ReadOn(Reader):
     """A reader continues when its node loses leadership and regains it."""
 
     def look(self) -> None:
-        if self.node.alive and self.source.running and self.node.reigns.current is None:
+        if self.node.alive and self.source.running and self.node.terms.current is None:
             self.source.world.after(0.01, self.look)
         else:
-            self.reign = self.node.reigns.current or self.reign
+            self.leader_term = self.node.terms.current or self.leader_term
             super().look()
 
 
-class BelieveTheIndex(Reign):
+class BelieveTheIndex(LeaderTerm):
     """Reports a proposal as committed once its index is, even after the leader term has ended."""
 
     def is_committed(self, index: int) -> bool:
-        return self._reigns.commit_index >= index
+        return self._terms.commit_index >= index
 
 
 class AskToTakeOver(Raft):
@@ -544,7 +544,9 @@ MUTATIONS: dict[str, Mutation] = {
     "read-at-once": Mutation(Rules(reader_class=ReadAtOnce), 10, SAFETY),
     "read-on": Mutation(Rules(reader_class=ReadOn), 24, SAFETY),
     "commit-by-index": Mutation(
-        Rules(reigns_class=type("Believing", (Reigns,), {"leader_term_class": BelieveTheIndex})), 7, ("honest answers",)
+        Rules(tracker_class=type("Believing", (LeaderTermTracker,), {"leader_term_class": BelieveTheIndex})),
+        7,
+        ("honest answers",),
     ),
     "serve-while-behind": Mutation(Rules(fence_class=ServeWhenInTouch), 3, ("late, never wrong",)),
     "count-from-now": Mutation(Rules(fence_class=CountFromNow), 40, ("late, never wrong",)),

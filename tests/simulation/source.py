@@ -1,7 +1,7 @@
 """A simulated source whose connections break inside transactions, and the reader that each leader runs for it.
 
 The source has an endless sequence of transactions. Each has one or more parts, and each part is one entry. The reader
-is a reduced `kingbus_node.ingest.manager` on the real `Reign`. It starts when the leader term is ready, cancels what an
+is a reduced `kingbus_node.ingest.manager` on the real `LeaderTerm`. It starts when the leader term is ready, cancels what an
 earlier leader left open, resumes after the last complete committed transaction, and ends with the term. The ledger
 checks the result: complete transactions, each once, in the source's order.
 """
@@ -12,7 +12,7 @@ import random
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from kingbus_node.cluster.leader_term import Reign
+    from kingbus_node.cluster.leader_term import LeaderTerm
 
     from .world import Node, World
 
@@ -78,7 +78,7 @@ class Source:
 
     def read(self, leader: Node) -> None:
         """Start a reader for a new leader."""
-        self.world.rules.reader_class(self, leader, leader.reigns.reign()).look()
+        self.world.rules.reader_class(self, leader, leader.terms.leader_term()).look()
 
     def written(self) -> int:
         """Return a number that no other entry has."""
@@ -89,10 +89,10 @@ class Source:
 class Reader:
     """The reader of one leader term. Each rule of `kingbus_node.ingest.manager` is a method, for mutations."""
 
-    def __init__(self, source: Source, node: Node, reign: Reign) -> None:
+    def __init__(self, source: Source, node: Node, leader_term: LeaderTerm) -> None:
         self.source = source
         self.node = node
-        self.reign = reign
+        self.leader_term = leader_term
         self._next: tuple[int, int] | None = None  # a transaction, and the part that comes next
 
     def look(self) -> None:
@@ -107,11 +107,11 @@ class Reader:
 
     def _over(self) -> bool:
         """Rule 2: stop when the leader term ends, even if this node leads again."""
-        return self.reign.over
+        return self.leader_term.over
 
     def _may_begin(self) -> bool:
         """Rule 1: start only when this node knows everything that was ever committed."""
-        return self.node.work is self.reign
+        return self.node.work is self.leader_term
 
     def _step(self) -> None:
         source = self.source
@@ -135,4 +135,4 @@ class Reader:
 
     def _write(self, data: bytes) -> bool:
         world = self.source.world
-        return world.act(self.node, lambda: world.offer(self.node, self.reign, data)) is not None
+        return world.act(self.node, lambda: world.offer(self.node, self.leader_term, data)) is not None

@@ -151,7 +151,7 @@ class Theatre:
 
     def _write(self, node: Node, texts: Sequence[str]) -> None:
         def write() -> int:
-            return [self.stage.offer(node, node.reigns.reign(), f"={text}".encode()) for text in texts][-1]
+            return [self.stage.offer(node, node.terms.leader_term(), f"={text}".encode()) for text in texts][-1]
 
         self.stage.act(node, write)
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 
-from kingbus_node.cluster.leader_term import Reign, Reigns
+from kingbus_node.cluster.leader_term import LeaderTerm, LeaderTermTracker
 from kingbus_node.raft.configuration import Configuration, Member, MemberRole
 from kingbus_node.raft.core import Raft
 from kingbus_node.raft.errors import ConsensusError, NotLeaderError, ProtocolError, RestoredError
@@ -49,7 +49,7 @@ class Rules:
     disk_class: type[Disk] = Disk
     reader_class: type[Reader] = Reader
     fence_class: type[Fence] = Fence
-    reigns_class: type[Reigns] = Reigns
+    tracker_class: type[LeaderTermTracker] = LeaderTermTracker
 
 
 @dataclass(slots=True)
@@ -78,11 +78,11 @@ class Node:
     greeted_as: tuple[int, str] = (0, "")
     heard: dict[tuple[str, int], Standing] = field(default_factory=dict)
     """The durable progress that peers have reported since this node started, by address and incarnation."""
-    work: Reign | None = None
+    work: LeaderTerm | None = None
     """The leader term that is ready for leader work."""
-    proposed: list[tuple[Reign, int, bytes]] = field(default_factory=list)
+    proposed: list[tuple[LeaderTerm, int, bytes]] = field(default_factory=list)
     """Proposals whose outcome is still unknown: the leader term, the index and the data."""
-    reigns: Reigns = field(init=False)
+    terms: LeaderTermTracker = field(init=False)
 
     # `cluster.leader_term.Driver`
 
@@ -248,8 +248,8 @@ class World:
             raft._listens_until = float("-inf")
         node = Node(address, disk, raft, dice, ahead, checked_commit=disk.first_index - 1, greeted_as=raft.disk.label)
         node.now = lambda: self.clock(node)
-        node.reigns = self.rules.reigns_class(node, raft.readable_index, 1 << 30, lambda: NotLeaderError(None))
-        node.reigns.add_reign_listener(lambda reign: setattr(node, "work", reign))
+        node.terms = self.rules.tracker_class(node, raft.readable_index, 1 << 30, lambda: NotLeaderError(None))
+        node.terms.add_term_listener(lambda leader_term: setattr(node, "work", leader_term))
         self.nodes[address] = node
         self._after_step(node)
         self._tell(node)
@@ -447,8 +447,8 @@ class World:
 
     def _after_step(self, node: Node) -> None:
         raft = node.raft
-        node.reigns.refresh()
-        node.reigns.tell()
+        node.terms.refresh()
+        node.terms.tell()
         self.losses.look(node.address)
         self._greet_anew(node)
         for peer, message in raft.messages(self.clock(node)):
@@ -461,23 +461,23 @@ class World:
         if new:
             self.on_leader(node)
         node.disk.note_commit(raft.readable_index)
-        node.reigns.committed(raft.readable_index)
-        node.reigns.refresh()
-        node.reigns.tell()
+        node.terms.committed(raft.readable_index)
+        node.terms.refresh()
+        node.terms.tell()
         self._hear_out(node)
         self._arm(node)
 
     def _hear_out(self, node: Node) -> None:
         """Check that every proposal that a leader term reports as committed really is."""
         waiting = []
-        for reign, index, data in node.proposed:
+        for leader_term, index, data in node.proposed:
             try:
-                if not reign.is_committed(index):
-                    waiting.append((reign, index, data))
-                elif not node.disk.beside and self.ledger.committed[index - 1] != (reign.term, data):
+                if not leader_term.is_committed(index):
+                    waiting.append((leader_term, index, data))
+                elif not node.disk.beside and self.ledger.committed[index - 1] != (leader_term.term, data):
                     there = self.ledger.committed[index - 1]
                     raise ViolationError(
-                        f"honest answers: {node.address} says that entry {index} of term {reign.term} is committed, "
+                        f"honest answers: {node.address} says that entry {index} of term {leader_term.term} is committed, "
                         f"where there is {there}"
                     )
             except NotLeaderError:
@@ -570,13 +570,13 @@ class World:
         """Write through `node`. Return the index, or None if the node refused."""
         self.proposed += 1
         data = b"p%d " % self.proposed + b"x" * size
-        return self.act(node, lambda: self.offer(node, node.reigns.reign(), data))
+        return self.act(node, lambda: self.offer(node, node.terms.leader_term(), data))
 
     @staticmethod
-    def offer(node: Node, reign: Reign, data: bytes) -> int:
+    def offer(node: Node, leader_term: LeaderTerm, data: bytes) -> int:
         """Propose an entry that holds `data`. May raise `ConsensusError`."""
-        index, _ = reign.offer([Text(data)])
-        node.proposed.append((reign, index, data))
+        index, _ = leader_term.offer([Text(data)])
+        node.proposed.append((leader_term, index, data))
         return index
 
     def act(self, node: Node, call: Callable[[], int | str]) -> int | None:

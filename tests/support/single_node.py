@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 
 from kingbus_node.cluster.cluster import Cluster
-from kingbus_node.cluster.leader_term import Reign
+from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.cluster.options import ClusterOptions
 from kingbus_node.demo.waiting import Timeout
 from kingbus_node.store.log import Log
@@ -19,12 +19,12 @@ def lead_alone(log: Log) -> Cluster:
     """Return a one-member cluster once it is leader and accepts proposals. The caller closes it, then the log."""
     ready = threading.Event()
 
-    def lead(reign: Reign | None) -> None:
-        if reign is not None:
+    def lead(leader_term: LeaderTerm | None) -> None:
+        if leader_term is not None:
             ready.set()
 
     cluster = Cluster(log, "alone", ClusterOptions(min_free_bytes=0))
-    cluster.add_reign_listener(lead)
+    cluster.add_term_listener(lead)
     if not ready.wait(_PATIENCE):
         cluster.close()
         raise Timeout(f"the cluster's only member did not become leader within {_PATIENCE:g} s")

@@ -13,7 +13,7 @@ from typing import Final
 from kingbus_node.cluster.bootstrap import Born
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.forwarding import ByLeader, LeaderlessError, leading
-from kingbus_node.cluster.leader_term import Reign
+from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.cluster.members import MemberKind
 from kingbus_node.config.schema import Config
 from kingbus_node.failover.controller import Failover
@@ -170,7 +170,7 @@ class Orders:
     # -- the source
 
     def _source(self) -> SourceDetails:
-        self._cluster.reign()
+        self._cluster.leader_term()
         return self._details()
 
     def _details(self) -> SourceDetails:
@@ -196,15 +196,15 @@ class Orders:
                 "semi-sync on the new source before clients write to it",
             )
         action = "the source settings are being changed"
-        reign = self._order(action, lambda metadata: settings.changed(self._config, metadata, changes))
-        self._await_source(reign)
+        leader_term = self._order(action, lambda metadata: settings.changed(self._config, metadata, changes))
+        self._await_source(leader_term)
         return self._details()
 
     def _stop_source(self) -> None:
         action = "replication from the source is being stopped"
-        reign = self._order(action, lambda metadata: settings.stopped(self._config, metadata, value=True))
+        leader_term = self._order(action, lambda metadata: settings.stopped(self._config, metadata, value=True))
         with explained():
-            if not self._work.await_obeyed(reign, PATIENCE):
+            if not self._work.await_obeyed(leader_term, PATIENCE):
                 raise DeadlineError(
                     "replication is stopping, but its last events are not committed yet: check that the cluster has "
                     "a quorum"
@@ -212,20 +212,20 @@ class Orders:
 
     def _start_source(self) -> None:
         action = "replication from the source is being started"
-        reign = self._order(action, lambda metadata: settings.stopped(self._config, metadata, value=False))
-        self._await_source(reign)
+        leader_term = self._order(action, lambda metadata: settings.stopped(self._config, metadata, value=False))
+        self._await_source(leader_term)
 
-    def _await_source(self, reign: Reign) -> None:
+    def _await_source(self, leader_term: LeaderTerm) -> None:
         """Wait a few seconds for the reader to connect or fail, so that its status reflects the new settings."""
         deadline = time.monotonic() + _FIRST_WORD
-        obeyed = self._work.await_obeyed(reign, _FIRST_WORD)
+        obeyed = self._work.await_obeyed(leader_term, _FIRST_WORD)
         while obeyed and time.monotonic() < deadline:
             now = self._work.status()
             if now.error is not None or now.state is not SourceState.CONNECTING:
                 return
             time.sleep(_GLANCE)
 
-    def _order(self, what: str, make: Callable[[Mapping[str, Json]], dict[str, Json]]) -> Reign:
+    def _order(self, what: str, make: Callable[[Mapping[str, Json]], dict[str, Json]]) -> LeaderTerm:
         """Commit and apply the settings that `make` derives from the metadata, if changed. Return the leader term."""
 
         def changes(metadata: Mapping[str, Json]) -> dict[str, Json]:
@@ -233,28 +233,30 @@ class Orders:
             return {} if metadata.get(KEY_SETTINGS) == wanted else {KEY_SETTINGS: wanted}
 
         with explained(), self._switching.turn.take(what):
-            reign = self._cluster.reign()
-            index = self._work.metadata.change(reign, changes, _deadline())
+            leader_term = self._cluster.leader_term()
+            index = self._work.metadata.change(leader_term, changes, _deadline())
             if index is not None:
-                self._work.reconsider(reign, index)  # applies even if the commit comes after the timeout
-                if not reign.wait_committed(index, _deadline()):
+                self._work.reconsider(leader_term, index)  # applies even if the commit comes after the timeout
+                if not leader_term.wait_committed(index, _deadline()):
                     raise DeadlineError(
                         "the change was not committed in time, but may still be: check that the cluster has a quorum"
                     )
-            return reign
+            return leader_term
 
     def _switch_source(
         self, changes: Mapping[str, Json], force: bool, accept_purged: bool, begin_anew: bool
     ) -> SourceDetails:
-        reign = self._cluster.reign()
+        leader_term = self._cluster.leader_term()
         if begin_anew:
             changes = {"start": "earliest", **changes}
         with explained():
-            self._switching.switch(reign, changes, force=force, accept_purged=accept_purged, begin_anew=begin_anew)
+            self._switching.switch(
+                leader_term, changes, force=force, accept_purged=accept_purged, begin_anew=begin_anew
+            )
         return self._details()
 
     def _primary(self) -> Primary:
-        self._cluster.reign()
+        self._cluster.leader_term()
         return self._failover.view()
 
     def _promote(self, to: str | None, lossy: bool, rehearse: bool) -> Promoted:

@@ -125,7 +125,7 @@ class Archiving:
         """Log a gap and record it in the cluster metadata, so that later leaders report it. Raises ConsensusError."""
         logger.error("%s", text)
         value: dict[str, Json] = {KEY_ARCHIVE_GAP: [int(time.time()), text]}
-        self._metadata.change(self._cluster.reign(), lambda _: value, time.monotonic() + _PATIENCE)
+        self._metadata.change(self._cluster.leader_term(), lambda _: value, time.monotonic() + _PATIENCE)
 
     def _run(self, work: Callable[[], None]) -> None:
         trouble = ""
@@ -145,7 +145,7 @@ class Archiving:
         if leads:
             self._update_recoverable()
         if leads and self._missing(self._log.state.metadata):
-            self._metadata.change(self._cluster.reign(), self._missing, time.monotonic() + _PATIENCE)
+            self._metadata.change(self._cluster.leader_term(), self._missing, time.monotonic() + _PATIENCE)
         metadata, told, url = self._log.state.metadata, self._archive.state, self._archive.url
         value = metadata.get(KEY_ARCHIVE)
         if isinstance(value, dict):
@@ -153,7 +153,7 @@ class Archiving:
             writes = leads and value.get("cluster") == self._cluster.cluster_id and "foreign" not in value
             if writes and told.foreign == parts[-1].name:
                 found: dict[str, Json] = {KEY_ARCHIVE: {**value, "foreign": url}}
-                self._metadata.change(self._cluster.reign(), lambda _: found, time.monotonic() + _PATIENCE)
+                self._metadata.change(self._cluster.leader_term(), lambda _: found, time.monotonic() + _PATIENCE)
                 logger.error("%s", _foreign(url))
             self._archive.follow(parts, writes=writes)
         if leads and told.skipped not in (None, self._skipped):

@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from kingbus_node.cluster.journal import Journal
-from kingbus_node.cluster.leader_term import Reigns
+from kingbus_node.cluster.leader_term import LeaderTermTracker
 from kingbus_node.cluster.loop import Loop
 from kingbus_node.cluster.membership import Membership
 from kingbus_node.cluster.transport.handshake import CONNECT_SECONDS
@@ -46,11 +46,11 @@ class Bootstrapper:
     """The bootstrap commands. They raise ChangeRefusedError, DeadlineError, or OSError if the disk fails."""
 
     def __init__(
-        self, loop: Loop, journal: Journal, reigns: Reigns, membership: Membership, listens_at: Address
+        self, loop: Loop, journal: Journal, terms: LeaderTermTracker, membership: Membership, listens_at: Address
     ) -> None:
         self._loop, self._raft, self._journal = loop, loop.raft, journal
         self._name, self._own_cluster = loop.name, loop.options.own_cluster
-        self._reigns, self._membership = reigns, membership
+        self._terms, self._membership = terms, membership
         # On loopback no attempt is left pending: a connection is accepted or refused at once.
         direct = listens_at.is_loopback and loop.raft.address == str(listens_at)
         self._claim_seconds = RECONNECT_SECONDS if direct else CLAIM_SECONDS
@@ -120,8 +120,8 @@ class Bootstrapper:
     def _await_leadership(self, deadline: float) -> Born:
         """Wait until this node is the leader, which the next command may require, and return the result."""
         self._loop.wake()
-        reigns = self._reigns
-        if not reigns.wait(lambda: reigns.current is not None or reigns.failure is not None, deadline):
+        terms = self._terms
+        if not terms.wait(lambda: terms.current is not None or terms.failure is not None, deadline):
             why = self._raft.suspended or self._journal.low_reason or "check whether its disk is full"
             raise DeadlineError(f"the cluster was bootstrapped, but this node is not its leader yet: {why}")
         identity = self._raft.disk.identity

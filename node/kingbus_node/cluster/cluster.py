@@ -26,7 +26,7 @@ from kingbus_node.cluster.bootstrap import (
 )
 from kingbus_node.cluster.feed import Feed
 from kingbus_node.cluster.journal import Journal
-from kingbus_node.cluster.leader_term import CommitListener, Reign, ReignListener, Reigns
+from kingbus_node.cluster.leader_term import CommitListener, LeaderTerm, LeaderTermTracker, TermListener
 from kingbus_node.cluster.log_transfer import STREAM, CopyProgress, SegmentServer
 from kingbus_node.cluster.loop import Loop
 from kingbus_node.cluster.members import MemberKind, MemberStatus, Roster
@@ -100,8 +100,8 @@ class Cluster:
 
         self._contact = -math.inf
         self._loop = Loop(log, journal, raft, name, options, self, on_sync)
-        self._reigns = Reigns(self._loop, log.commit_index, options.max_in_flight, self._not_leader)
-        self._roster = Roster(self._loop, self._reigns)
+        self._terms = LeaderTermTracker(self._loop, log.commit_index, options.max_in_flight, self._not_leader)
+        self._roster = Roster(self._loop, self._terms)
         self._transport = Transport(
             listening,
             self._address,
@@ -112,9 +112,9 @@ class Cluster:
             serves=self._is_peer,
         )
         listens = listening is not None
-        self._membership = Membership(self._loop, self._reigns, self._roster, self._transport, listens=listens)
-        self._bootstrap = Bootstrapper(self._loop, journal, self._reigns, self._membership, self.listens_at)
-        self.mender = Mender(log, journal, self._loop, self._reigns, self._roster, self.open_stream, on_damage)
+        self._membership = Membership(self._loop, self._terms, self._roster, self._transport, listens=listens)
+        self._bootstrap = Bootstrapper(self._loop, journal, self._terms, self._membership, self.listens_at)
+        self.mender = Mender(log, journal, self._loop, self._terms, self._roster, self.open_stream, on_damage)
         journal.on_damage = self.mender.look
         log.heal = self.mender.on_read_error
         self._segments = SegmentServer(log, options.copy_rate, self.mender.look)
@@ -191,27 +191,27 @@ class Cluster:
 
     # Leader terms
 
-    def reign(self) -> Reign:
+    def leader_term(self) -> LeaderTerm:
         """Return the current leader term. Raises NotLeaderError, ConsensusClosedError or ConsensusFailedError."""
-        return self._reigns.refreshed()
+        return self._terms.refreshed()
 
-    def add_reign_listener(self, listener: ReignListener) -> None:
+    def add_term_listener(self, listener: TermListener) -> None:
         """Call `listener` now and on every change: with a leader term when it is ready, and with None when it ends.
 
         A term is ready once all earlier commits are applied here and the awaited voters have joined. Nothing more is
         committed until the listener has heard of its end. All listeners run in Raft's thread, and must not block or
         raise.
         """
-        self._reigns.add_reign_listener(listener)
+        self._terms.add_term_listener(listener)
 
     def add_commit_listener(self, listener: CommitListener) -> None:
         """Call ``listener(commit_index)`` after each advance, once readers can see the entries."""
-        self._reigns.add_commit_listener(listener)
+        self._terms.add_commit_listener(listener)
 
     @contextmanager
-    def lend(self, reign: Reign, feed: Feed) -> Iterator[None]:
+    def lend(self, leader_term: LeaderTerm, feed: Feed) -> Iterator[None]:
         """Have the Raft loop drive `feed` for the length of the block, or until it calls `Feed.dropped`."""
-        self._loop.feed.attach(feed, reign)
+        self._loop.feed.attach(feed, leader_term)
         try:
             self._loop.wake()
             yield
@@ -224,12 +224,12 @@ class Cluster:
 
     def wait_readable(self, index: int, deadline: float) -> bool:
         """Wait until the committed entry `index` is readable here; False at `deadline`. Raises if Raft has stopped."""
-        return self._reigns.wait(lambda: self._reigns.is_readable(index), deadline)
+        return self._terms.wait(lambda: self._terms.is_readable(index), deadline)
 
     @property
     def commit_index(self) -> int:
         """The last committed entry that readers can see."""
-        return self._reigns.commit_index
+        return self._terms.commit_index
 
     @property
     def known_commit_index(self) -> int:
@@ -254,11 +254,11 @@ class Cluster:
     @property
     def failure(self) -> Exception | None:
         """The error that stopped Raft on this node, or None."""
-        return self._reigns.failure
+        return self._terms.failure
 
     @property
     def is_leader(self) -> bool:
-        return self._reigns.current is not None
+        return self._terms.current is not None
 
     @property
     def term(self) -> int:
@@ -272,7 +272,7 @@ class Cluster:
     @property
     def leader_changes(self) -> int:
         """The number of leader terms that this node has seen since it started, including its own."""
-        return self._reigns.leader_changes
+        return self._terms.leader_changes
 
     @property
     def in_touch(self) -> bool:
@@ -379,10 +379,10 @@ class Cluster:
 
     def changed(self, raft: Raft) -> None:
         self._contact = raft.contact
-        self._reigns.refresh()
+        self._terms.refresh()
 
     def committed(self, index: int) -> None:
-        done = self._reigns.committed(index)
+        done = self._terms.committed(index)
         if self._on_commit is not None:
             now = time.monotonic()
             for proposal in done:
@@ -393,24 +393,24 @@ class Cluster:
         self.mender.notify_peer(address, entry)
 
     def tell(self) -> None:
-        self._reigns.tell()
+        self._terms.tell()
 
     def failed(self, error: Exception) -> None:
         self._contact = -math.inf
-        self._reigns.abdicate(error)
+        self._terms.abdicate(error)
 
     # Shutdown
 
     def close(self) -> None:
         """Wait briefly for outstanding proposals to commit, and stop. The caller still owns the open log."""
-        if not self._reigns.close(CLOSE_SECONDS):
+        if not self._terms.close(CLOSE_SECONDS):
             return
         self._segments.close()
         self._transport.close()
         self.mender.close()
         self._loop.close()
         self._contact = -math.inf
-        self._reigns.abdicate()
+        self._terms.abdicate()
 
 
 def _listen(address: Address) -> socket.socket:

@@ -13,7 +13,7 @@ import time
 from typing import Final, Protocol
 
 from kingbus_node.cluster.journal import Draft
-from kingbus_node.cluster.leader_term import Reign
+from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.store.entry import Entry
 from kingbus_node.store.errors import InvalidEntryError
@@ -52,7 +52,7 @@ class FeedSlot:
     def __init__(self, poll: select.epoll) -> None:
         self._poll = poll
         self._lock = threading.Lock()  # held during every call to the feed, so that `detach` waits for its end
-        self._attached: tuple[Feed, Reign] | None = None
+        self._attached: tuple[Feed, LeaderTerm] | None = None
         self._closed = False
         self._polled = False
         self._notified = 0
@@ -64,7 +64,7 @@ class FeedSlot:
         self.readable = False
         """Whether the feed has data. The loop sets it."""
 
-    def attach(self, feed: Feed, reign: Reign) -> None:
+    def attach(self, feed: Feed, leader_term: LeaderTerm) -> None:
         """Drive `feed` until it is detached, asks to be dropped, or the leader term ends. The caller wakes the loop."""
         with self._lock:
             self._drop()
@@ -74,7 +74,7 @@ class FeedSlot:
             self._poll.register(feed.fileno(), select.EPOLLIN)
             self.fd, self._polled, self._notified = feed.fileno(), True, 0
             self.readable = True  # TLS and compression may hold data that the socket does not show
-            self._attached = feed, reign
+            self._attached = feed, leader_term
 
     def detach(self, feed: Feed) -> None:
         """Stop driving `feed`. No call to it is running when this returns."""
@@ -103,8 +103,8 @@ class FeedSlot:
             attached = self._acknowledge()
             if attached is None or not self.readable:
                 return False
-            feed, reign = attached
-            idle = self._notified >= reign.last_index
+            feed, leader_term = attached
+            idle = self._notified >= leader_term.last_index
             if idle != self._polled:  # a socket that is not read would end every poll at once
                 self._polled = idle
                 self._set_polled(idle)
@@ -115,12 +115,12 @@ class FeedSlot:
                     self._drop()
             return idle
 
-    def _acknowledge(self) -> tuple[Feed, Reign] | None:
+    def _acknowledge(self) -> tuple[Feed, LeaderTerm] | None:
         """Report new commits, and return what is attached afterwards."""
         if self._attached is None:
             return None
-        feed, reign = self._attached
-        index = reign.acknowledgeable_index()
+        feed, leader_term = self._attached
+        index = leader_term.acknowledgeable_index()
         if index is None or (index > self._notified and not feed.committed(index)):
             self._drop()
         elif index > self._notified:

@@ -1,9 +1,9 @@
-"""Leader terms: a `Reign` is this node's time as leader in one term, from its election until it steps down.
+"""Leader terms: a `LeaderTerm` is this node's time as leader in one term, from its election until it steps down.
 
 All proposals go through a leader term, and only that term knows their outcome. It ends permanently, and re-election
 creates a new one. Entries may have been lost in between, so a proposer that simply continued could leave a gap.
 
-`Reigns` tracks the Raft core, starts and ends leader terms, and is what other threads read and wait on. It has no
+`LeaderTermTracker` tracks the Raft core, starts and ends leader terms, and is what other threads read and wait on. It has no
 sockets, disk or thread of its own, so the simulator runs it unchanged (`tests/simulation/world.py`).
 """
 
@@ -76,14 +76,14 @@ class _Proposed:
     time: float
 
 
-class Reign:
+class LeaderTerm:
     """One leader term. Thread-safe, but not for listeners. Once it has ended, its methods raise ConsensusError."""
 
-    def __init__(self, reigns: Reigns, leadership: Leadership, term: int) -> None:
+    def __init__(self, terms: LeaderTermTracker, leadership: Leadership, term: int) -> None:
         self.term = term
         self.over = False
-        self._reigns = reigns
-        self._driver = reigns.driver
+        self._terms = terms
+        self._driver = terms.driver
         self._leadership = leadership
         self._in_flight = 0
         self._proposed: deque[_Proposed] = deque()
@@ -110,9 +110,9 @@ class Reign:
         try:
             index, alone = self._propose(drafts, cost, from_source=from_source)
         except BaseException:
-            with self._reigns.changed:
+            with self._terms.changed:
                 self._in_flight -= cost
-                self._reigns.changed.notify_all()
+                self._terms.changed.notify_all()
             raise
         if alone and cost <= _SENT_AT_ONCE:
             self._driver.push()
@@ -122,28 +122,28 @@ class Reign:
 
     def _reserve(self, cost: int) -> None:
         """Wait until `cost` more bytes fit within `max_in_flight`, and reserve them."""
-        reigns = self._reigns
-        with reigns.changed:
+        terms = self._terms
+        with terms.changed:
             # A proposal larger than the limit is admitted when nothing else is in flight.
             self.check()
-            while self._in_flight and self._in_flight + cost > reigns.max_in_flight:
-                reigns.changed.wait()
+            while self._in_flight and self._in_flight + cost > terms.max_in_flight:
+                terms.changed.wait()
                 self.check()
             self._in_flight += cost
 
     def check(self) -> None:
         """Raise an error if this leader term accepts no more proposals."""
-        self._reigns.check(proposing=True)
+        self._terms.check(proposing=True)
         if self.over:
-            raise self._reigns.refusal()
+            raise self._terms.refusal()
 
     def _propose(self, drafts: Sequence[Proposal], cost: int, *, from_source: bool) -> tuple[int, bool]:
         while True:
-            version = self._reigns.version
+            version = self._terms.version
             try:
                 return self.offer(drafts, cost, from_source=from_source)
             except ChangeRefusedError:  # a transfer or a full disk: soon the node either steps down or resumes
-                self._reigns.wait_for_change(version, 1.0)
+                self._terms.wait_for_change(version, 1.0)
 
     def offer(self, drafts: Sequence[Proposal], cost: int = 0, *, from_source: bool = False) -> tuple[int, bool]:
         """Append `drafts` without waiting. Raises ChangeRefusedError if the leader cannot accept them now.
@@ -161,7 +161,7 @@ class Reign:
                 raise
             except StoreError as error:
                 raise self._failed(error) from error
-            with self._reigns.changed:
+            with self._terms.changed:
                 self._proposed.append(_Proposed(index, cost, len(drafts), now))
             return index, index - len(drafts) <= raft.commit_index
 
@@ -186,7 +186,7 @@ class Reign:
     def _check(self) -> None:
         """Like `check`, but consult the core, which is the first to know. The caller holds the core's lock."""
         if not self.is_of(self._driver.raft.leadership):
-            self._reigns.refresh()
+            self._terms.refresh()
         self.check()
 
     # The outcome of proposals
@@ -194,7 +194,7 @@ class Reign:
     @property
     def commit_index(self) -> int:
         """The last entry that is committed, and applied to this node's log state."""
-        return self._reigns.commit_index
+        return self._terms.commit_index
 
     @property
     def last_index(self) -> int:
@@ -216,16 +216,16 @@ class Reign:
         entry at that index. Simulation: ``believe-the-index``, seed 7.
         """
         is_certain = not self.over or index <= self._leadership.committed
-        if is_certain and self._reigns.commit_index >= index:
+        if is_certain and self._terms.commit_index >= index:
             return True
-        self._reigns.check()
+        self._terms.check()
         if not is_certain:
-            raise UndecidedError(self._reigns.refusal().leader)
+            raise UndecidedError(self._terms.refusal().leader)
         return False
 
     def wait_committed(self, index: int, deadline: float) -> bool:
         """Wait for `is_committed`. Return False at `deadline`, a `time.monotonic` value."""
-        return self._reigns.wait(lambda: self.is_committed(index), deadline)
+        return self._terms.wait(lambda: self.is_committed(index), deadline)
 
     def catch_up(self, deadline: float) -> None:
         """Wait until every entry now in the log is committed and readable. Raises DeadlineError.
@@ -238,7 +238,7 @@ class Reign:
         try:
             is_committed = self.wait_committed(last, deadline)
         except UndecidedError as error:  # the caller has proposed nothing yet, so nothing is undecided
-            raise self._reigns.refusal() from error
+            raise self._terms.refusal() from error
         if not is_committed:
             raise DeadlineError("the leader's log was not committed in time: check that the cluster has a quorum")
         self.check()
@@ -262,7 +262,7 @@ class Reign:
         """Commit what `make` derives from the committed configuration. Raises ChangeRefusedError or DeadlineError."""
         index, patience = 0, min(deadline, time.monotonic() + MAJORITY_SECONDS)
         while not index:
-            version, refusal = self._reigns.version, None
+            version, refusal = self._terms.version, None
             with self._driver.lock:
                 self._check()
                 raft = self._driver.raft
@@ -282,28 +282,28 @@ class Reign:
     def _await_change(self, version: int, deadline: float, refusal: ChangeRefusedError) -> None:
         """Wait until a refused change is worth retrying. Raise an error at `deadline`."""
         left = deadline - time.monotonic()
-        if left > 0 and (self._reigns.wait_for_change(version, min(left, _LOOK_SECONDS)) or left > _LOOK_SECONDS):
+        if left > 0 and (self._terms.wait_for_change(version, min(left, _LOOK_SECONDS)) or left > _LOOK_SECONDS):
             return
         if isinstance(refusal, MajorityError):
             raise refusal
         raise DeadlineError(f"the membership could not be changed in time: {refusal}") from refusal
 
 
-ReignListener = Callable[[Reign | None], None]
+TermListener = Callable[[LeaderTerm | None], None]
 CommitListener = Callable[[int], None]
 
 
-class Reigns:
+class LeaderTermTracker:
     """The leadership and commit state that other threads can read without the core's lock.
 
     ``changed`` guards it and is notified of every change. Lock order: the core's lock first, then ``changed``.
 
     :param commit_index: the log's commit index at start-up
-    :param max_in_flight: the uncommitted bytes beyond which `Reign.propose` blocks
+    :param max_in_flight: the uncommitted bytes beyond which `LeaderTerm.propose` blocks
     :param refusal: creates the error to raise when this node is not the leader
     """
 
-    reign_class: type[Reign] = Reign
+    leader_term_class: type[LeaderTerm] = LeaderTerm
 
     def __init__(
         self, driver: Driver, commit_index: int, max_in_flight: int, refusal: Callable[[], NotLeaderError]
@@ -313,7 +313,7 @@ class Reigns:
         self.refusal = refusal
         self.changed = threading.Condition()
         self.commit_index = commit_index
-        self.current: Reign | None = None
+        self.current: LeaderTerm | None = None
         self.leader: str | None = None
         """The leader's address."""
         self.successor: str | None = None
@@ -327,10 +327,10 @@ class Reigns:
         self._elected = (0, "")  # the term and address of the last known leader
         self._telling = threading.RLock()  # serializes listener calls, and keeps them in order
         self._commit_listeners: list[CommitListener] = []
-        self._reign_listeners: list[ReignListener] = []
-        self._to_tell: deque[Reign | None] = deque()
-        self._last: Reign | None = None  # the last value appended to _to_tell
-        self._told: Reign | None = None
+        self._term_listeners: list[TermListener] = []
+        self._to_tell: deque[LeaderTerm | None] = deque()
+        self._last: LeaderTerm | None = None  # the last value appended to _to_tell
+        self._told: LeaderTerm | None = None
 
     # Updates from the core
 
@@ -356,7 +356,7 @@ class Reigns:
             if self.current is not None and not self.current.is_of(leadership):
                 self._end()
             if leadership is not None and self.current is None:
-                self.current = self.reign_class(self, leadership, raft.term)
+                self.current = self.leader_term_class(self, leadership, raft.term)
             if knows_all and not raft.configuration.awaited:
                 self._tell_later(self.current)
             self.changed.notify_all()
@@ -402,13 +402,13 @@ class Reigns:
 
     # Queries and waiting
 
-    def refreshed(self) -> Reign:
-        """Like `reign`, but consult the core first. The caller does not hold the core's lock."""
+    def refreshed(self) -> LeaderTerm:
+        """Like `leader_term`, but consult the core first. The caller does not hold the core's lock."""
         with self.driver.lock:
             self.refresh()
-        return self.reign()
+        return self.leader_term()
 
-    def reign(self) -> Reign:
+    def leader_term(self) -> LeaderTerm:
         """Return the current leader term. Raises NotLeaderError, or the errors of `check`."""
         with self.changed:
             self.check(proposing=True)
@@ -448,16 +448,16 @@ class Reigns:
         with self._telling:
             self._commit_listeners.append(listener)
 
-    def add_reign_listener(self, listener: ReignListener) -> None:
+    def add_term_listener(self, listener: TermListener) -> None:
         with self._telling:
-            self._reign_listeners.append(listener)
+            self._term_listeners.append(listener)
             listener(self._told)
 
-    def _tell_later(self, reign: Reign | None) -> None:
+    def _tell_later(self, leader_term: LeaderTerm | None) -> None:
         """Queue a notification for the listeners. The caller holds ``changed``."""
-        if reign is not self._last:
-            self._last = reign
-            self._to_tell.append(reign)
+        if leader_term is not self._last:
+            self._last = leader_term
+            self._to_tell.append(leader_term)
 
     def tell(self) -> None:
         """Deliver queued notifications. Call it without the core's lock, and before anything more is committed."""
@@ -466,5 +466,5 @@ class Reigns:
         with self._telling:
             while self._to_tell:
                 self._told = self._to_tell.popleft()
-                for listener in self._reign_listeners:
+                for listener in self._term_listeners:
                     listener(self._told)

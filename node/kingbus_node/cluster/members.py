@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Literal
 
-from kingbus_node.cluster.leader_term import Reigns
+from kingbus_node.cluster.leader_term import LeaderTermTracker
 from kingbus_node.cluster.loop import Loop
 from kingbus_node.raft.configuration import Member, MemberRole
 from kingbus_node.raft.errors import ChangeRefusedError
@@ -58,8 +58,8 @@ class MemberStatus:
 class Roster:
     """The member table, derived from the configuration and the peers' greetings."""
 
-    def __init__(self, loop: Loop, reigns: Reigns) -> None:
-        self._loop, self._raft, self._reigns = loop, loop.raft, reigns
+    def __init__(self, loop: Loop, terms: LeaderTermTracker) -> None:
+        self._loop, self._raft, self._terms = loop, loop.raft, terms
 
     # These methods take the loop's lock; `Cluster` documents them
 
@@ -136,7 +136,7 @@ class Roster:
 
     @property
     def leader(self) -> str | None:
-        address = self._reigns.leader
+        address = self._terms.leader
         return None if address is None else self.name_of(address)
 
     def find(self, name: str) -> str | None:

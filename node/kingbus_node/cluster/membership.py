@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from dataclasses import replace
 
-from kingbus_node.cluster.leader_term import Reigns
+from kingbus_node.cluster.leader_term import LeaderTermTracker
 from kingbus_node.cluster.loop import Loop
 from kingbus_node.cluster.members import MemberKind, Roster
 from kingbus_node.cluster.transport.transport import Transport
@@ -22,8 +22,10 @@ class Membership:
     succeed.
     """
 
-    def __init__(self, loop: Loop, reigns: Reigns, roster: Roster, transport: Transport, *, listens: bool) -> None:
-        self._loop, self._raft, self._reigns = loop, loop.raft, reigns
+    def __init__(
+        self, loop: Loop, terms: LeaderTermTracker, roster: Roster, transport: Transport, *, listens: bool
+    ) -> None:
+        self._loop, self._raft, self._terms = loop, loop.raft, terms
         self._roster, self._transport, self._listens = roster, transport, listens
 
     def add(self, name: str, address: str, role: MemberKind, priority: int, deadline: float) -> None:
@@ -32,7 +34,7 @@ class Membership:
         A voter joins as a learner, and is promoted when it has caught up (`MemberStatus.joining`). The second voter is
         promoted only together with a third. Once the node connects, its own configured name and priority apply.
         """
-        address, reign = str(Address.parse(address)), self._reigns.refreshed()
+        address, leader_term = str(Address.parse(address)), self._terms.refreshed()
         name = self._candidate(name, address, deadline)
         if role == "witness":
             priority = min(priority, -1)
@@ -49,7 +51,7 @@ class Membership:
                     )
             return configuration.with_member(member)
 
-        reign.change_members(added, deadline)
+        leader_term.change_members(added, deadline)
 
     def _candidate(self, name: str, address: str, deadline: float) -> str:
         """Check that the node at `address` may join, and return its name. Raises ChangeRefusedError if it may not."""
@@ -82,36 +84,36 @@ class Membership:
 
     def remove(self, name: str, deadline: float) -> None:
         """Remove the member with this name or address, and wait for the commit. A leader then transfers leadership."""
-        self._reigns.refreshed().change_members(lambda members: members.without(self._require(name)), deadline)
+        self._terms.refreshed().change_members(lambda members: members.without(self._require(name)), deadline)
 
     def transfer(self, name: str | None, deadline: float) -> str:
         """Transfer leadership to this name or address (None: the best voter), and return the new leader's name."""
-        reign, reigns = self._reigns.refreshed(), self._reigns
+        leader_term, terms = self._terms.refreshed(), self._terms
         with self._loop.lock:
             chosen = self._raft.transfer(None if name is None else self._require(name), time.monotonic())
-            reigns.refresh()
+            terms.refresh()
         self._loop.wake()
 
         def is_settled() -> bool:
-            if not reign.over:
-                return reigns.successor is None
-            return reigns.leader is not None or reigns.failure is not None or reigns.closed
+            if not leader_term.over:
+                return terms.successor is None
+            return terms.leader is not None or terms.failure is not None or terms.closed
 
         chosen_name = self._roster.name_of(chosen)
-        if not reigns.wait(is_settled, deadline):
+        if not terms.wait(is_settled, deadline):
             raise DeadlineError(f"leadership transfer to {chosen_name} timed out; it may still complete")
         leader = self._roster.leader
-        if not reign.over or leader is None:
+        if not leader_term.over or leader is None:
             raise ChangeRefusedError(f"leadership transfer to {chosen_name} failed")
         return leader
 
     def lower_awaited_voters(self, voters: int, deadline: float) -> None:
         """Lower the number of voters that the cluster waits for, if it is above `voters`."""
         if self._raft.configuration.awaited > voters:
-            if self._reigns.current is None:
+            if self._terms.current is None:
                 leader = self._roster.leader or "unknown"
                 raise ChangeRefusedError(f"only the leader can lower the number of voters to {voters}: it is {leader}")
-            self._reigns.refreshed().change_members(lambda members: replace(members, awaited=voters), deadline)
+            self._terms.refreshed().change_members(lambda members: replace(members, awaited=voters), deadline)
 
     def _require(self, name: str) -> str:
         """Return the address of the member with this name or address. The caller holds the loop's lock."""

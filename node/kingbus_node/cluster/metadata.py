@@ -14,7 +14,7 @@ import threading
 import time
 from collections.abc import Callable, Mapping
 
-from kingbus_node.cluster.leader_term import Reign
+from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.raft.errors import DeadlineError
 from kingbus_node.store.entry import Entry, Json, Kind, Meta
 from kingbus_node.store.readable import ReadableLog
@@ -28,7 +28,7 @@ class Metadata:
         self._lock = threading.Lock()
 
     def change(
-        self, reign: Reign, make: Callable[[Mapping[str, Json]], dict[str, Json]], deadline: float
+        self, leader_term: LeaderTerm, make: Callable[[Mapping[str, Json]], dict[str, Json]], deadline: float
     ) -> int | None:
         """Propose the new values that `make` derives from the latest metadata. Raises ConsensusError, or what `make`
         does.
@@ -38,10 +38,10 @@ class Metadata:
         if not self._lock.acquire(timeout=max(0.0, deadline - time.monotonic())):
             raise DeadlineError("timed out waiting for another metadata change: check that the cluster has a quorum")
         try:
-            reign.catch_up(deadline)
+            leader_term.catch_up(deadline)
             changes = make(self._log.state.metadata)
             if not changes:
                 return None
-            return reign.propose([Entry(Kind.STATE, meta=Meta(json=changes))])
+            return leader_term.propose([Entry(Kind.STATE, meta=Meta(json=changes))])
         finally:
             self._lock.release()

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from typing import BinaryIO, Final
 
 from kingbus_node.cluster.journal import Journal
-from kingbus_node.cluster.leader_term import Reigns
+from kingbus_node.cluster.leader_term import LeaderTermTracker
 from kingbus_node.cluster.log_transfer import OpenStream, receive_json, segment_stream, send_json
 from kingbus_node.cluster.loop import Loop
 from kingbus_node.cluster.members import Roster
@@ -81,13 +81,13 @@ class Mender:
         log: Log,
         journal: Journal,
         loop: Loop,
-        reigns: Reigns,
+        terms: LeaderTermTracker,
         roster: Roster,
         open_stream: OpenStream,
         on_damage: Callable[[], None],
     ) -> None:
         self._log, self._journal, self._loop = log, journal, loop
-        self._reigns, self._roster, self._open_stream = reigns, roster, open_stream
+        self._terms, self._roster, self._open_stream = terms, roster, open_stream
         self._on_damage = on_damage
         self._cases = {first: _Case() for first in log.damaged}
         self._changed = threading.Condition()
@@ -175,7 +175,7 @@ class Mender:
             self._journal.forget_reads()
             given_up = index is None or self._loop.raft.give_up(index, time.monotonic())
             self._journal.spoiled = 0 if given_up or index is None else index
-            self._reigns.refresh()
+            self._terms.refresh()
         self._loop.wake()
         return given_up
 

@@ -27,7 +27,7 @@ from http import HTTPStatus
 from typing import Final
 
 from kingbus_node.cluster.cluster import Cluster
-from kingbus_node.cluster.leader_term import Reign
+from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.config.schema import Config, SourceSettings
 from kingbus_node.failover.dry_run import planned_steps
@@ -88,7 +88,7 @@ class Failover:
         self._promoting = Promoting(self._servers, work, switching)
         self._minding = Minding(self._servers, cluster, work, self._promoting, self._begin)
         self._changed = threading.Condition()
-        self._reign: Reign | None = None
+        self._leader_term: LeaderTerm | None = None
         self._closing = False
         self._woken = False
         self._progresses: dict[int, Progress] = {}
@@ -106,10 +106,10 @@ class Failover:
         if self._thread.is_alive():
             self._thread.join(10)
 
-    def lead(self, reign: Reign | None) -> None:
-        """Handle the start or end of a leader term. This is a `ReignListener`."""
+    def lead(self, leader_term: LeaderTerm | None) -> None:
+        """Handle the start or end of a leader term. This is a `TermListener`."""
         with self._changed:
-            self._reign = reign
+            self._leader_term = leader_term
             self._changed.notify_all()
 
     # Commands. They run on the leader; elsewhere they raise NotLeaderError.
@@ -159,7 +159,7 @@ class Failover:
 
     def promote(self, to: str | None, *, lossy: bool) -> Promoted:
         """Promote a server and wait for the result. A repeated command joins or reports the earlier promotion."""
-        reign = self._cluster.reign()
+        leader_term = self._cluster.leader_term()
         self._servers.await_looks()
         wanted = self._running(to, lossy=lossy)
         if wanted is None:
@@ -171,15 +171,15 @@ class Failover:
                 text = f"{warning}. To promote {target} anyway, use --accept-loss"
                 raise Declined(HTTPStatus.CONFLICT, text)
             wanted = Promotion(0, str(target), str(former), lossy)
-            wanted = replace(wanted, number=self._begin(reign, wanted))
+            wanted = replace(wanted, number=self._begin(leader_term, wanted))
         progress = self._progress(wanted.number)
         with self._changed:
-            self._changed.wait_for(lambda: progress.over or reign.over, _WAIT)
+            self._changed.wait_for(lambda: progress.over or leader_term.over, _WAIT)
         if progress.refusal is not None:
             raise progress.refusal
         if not progress.over:
             try:
-                reign.check()
+                leader_term.check()
             except NotLeaderError as error:  # the request is committed, so the next leader resumes it
                 raise UndecidedError(error.leader) from error
             raise Declined(
@@ -236,7 +236,7 @@ class Failover:
 
     def readmit(self, name: str) -> None:
         """Make a former source a replica of this cluster. Raises Declined, for instance for errant transactions."""
-        reign = self._cluster.reign()
+        leader_term = self._cluster.leader_term()
         endpoint = self._servers.known(name)
         with explained(), self._switching.turn.take(f"{endpoint} is being made a replica"):
             if endpoint == self._servers.source():
@@ -245,11 +245,11 @@ class Failover:
                 raise Declined(HTTPStatus.CONFLICT, "a promotion is in progress: try again when it has finished")
             try:
                 with self._servers.changing(endpoint) as server:
-                    rejoin(self._servers, reign, endpoint, server)
+                    rejoin(self._servers, leader_term, endpoint, server)
             except LateError as error:
                 raise Declined(HTTPStatus.SERVICE_UNAVAILABLE, f"{error}: try again") from error
             lack: list[Json] = [one for one in listed(self._servers.state, KEY_SKIPPED) if one != str(endpoint)]
-            self._servers.note(reign, {KEY_SKIPPED: lack or None})
+            self._servers.note(leader_term, {KEY_SKIPPED: lack or None})
 
     def _chosen(self, to: str | None, *, tries: bool = False) -> Address:
         if not (self._servers.manages or (tries and self._servers.looks)):
@@ -276,7 +276,7 @@ class Failover:
         with self._changed:
             return self._progresses.setdefault(number, Progress())
 
-    def _begin(self, reign: Reign, wanted: Promotion) -> int:
+    def _begin(self, leader_term: LeaderTerm, wanted: Promotion) -> int:
         """Commit a promotion request, which supersedes any earlier one, and return its number."""
         number = 0
 
@@ -289,8 +289,8 @@ class Failover:
 
         deadline = time.monotonic() + WRITTEN
         with explained():
-            index = self._work.metadata.change(reign, make, deadline)
-            if index is not None and not reign.wait_committed(index, deadline):
+            index = self._work.metadata.change(leader_term, make, deadline)
+            if index is not None and not leader_term.wait_committed(index, deadline):
                 raise DeadlineError(
                     "the promotion request was not committed in time, but may still be: check that the cluster has "
                     "a quorum"
@@ -303,50 +303,52 @@ class Failover:
     # The thread
 
     def _run(self) -> None:
-        while (reign := self._next_reign()) is not None:
+        while (leader_term := self._next_term()) is not None:
             if not self._servers.looks:  # without polling, the stored state of the servers would go stale
                 known = (KEY_PROTECTED, KEY_WRITABLE, KEY_PROMOTION)
-                while not self._is_over(reign) and any(key in self._servers.state.metadata for key in known):
-                    self._tried(self._forget, reign)
-                    self._rest(reign, _STEP)
+                while not self._is_over(leader_term) and any(key in self._servers.state.metadata for key in known):
+                    self._tried(self._forget, leader_term)
+                    self._rest(leader_term, _STEP)
                 with self._changed:
-                    self._changed.wait_for(partial(self._is_over, reign))
+                    self._changed.wait_for(partial(self._is_over, leader_term))
                 continue
             with contextlib.suppress(ConfigError):
                 if not self._servers.uuid():
-                    self._rest(reign, _STEP)
+                    self._rest(leader_term, _STEP)
                     continue
                 with self._servers.watched() as known_settings:
-                    self._work_in(reign, known_settings)
-            self._rest(reign, _STEP)
+                    self._work_in(leader_term, known_settings)
+            self._rest(leader_term, _STEP)
 
-    def _next_reign(self) -> Reign | None:
+    def _next_term(self) -> LeaderTerm | None:
         with self._changed:
-            self._changed.wait_for(lambda: self._closing or (self._reign is not None and not self._reign.over))
-            return None if self._closing else self._reign
+            self._changed.wait_for(
+                lambda: self._closing or (self._leader_term is not None and not self._leader_term.over)
+            )
+            return None if self._closing else self._leader_term
 
-    def _is_over(self, reign: Reign) -> bool:
-        return self._closing or reign.over
+    def _is_over(self, leader_term: LeaderTerm) -> bool:
+        return self._closing or leader_term.over
 
-    def _rest(self, reign: Reign, seconds: float) -> None:
+    def _rest(self, leader_term: LeaderTerm, seconds: float) -> None:
         with self._changed:
-            self._changed.wait_for(lambda: self._is_over(reign) or self._woken, seconds)
+            self._changed.wait_for(lambda: self._is_over(leader_term) or self._woken, seconds)
             self._woken = False
 
-    def _work_in(self, reign: Reign, known: SourceSettings) -> None:
+    def _work_in(self, leader_term: LeaderTerm, known: SourceSettings) -> None:
         """Reconcile until the leader term ends or the source settings differ from `known`."""
         begins = time.monotonic() + self._servers.config.raft.election_timeout  # see rule 2
-        while not self._is_over(reign) and (left := begins - time.monotonic()) > 0:
-            self._rest(reign, left)
-        while not self._is_over(reign) and self._servers.settings() == known:
+        while not self._is_over(leader_term) and (left := begins - time.monotonic()) > 0:
+            self._rest(leader_term, left)
+        while not self._is_over(leader_term) and self._servers.settings() == known:
             self._servers.mark()
-            troubles = list(filter(None, (self._tried(work, reign) for work in self._due())))
+            troubles = list(filter(None, (self._tried(work, leader_term) for work in self._due())))
             if troubles and "; ".join(troubles) != self._trouble:
                 logger.warning("managed servers: %s", "; ".join(troubles))
             self._trouble = "; ".join(troubles)
-            self._rest(reign, _STEP)
+            self._rest(leader_term, _STEP)
 
-    def _due(self) -> Iterator[Callable[[Reign], None]]:
+    def _due(self) -> Iterator[Callable[[LeaderTerm], None]]:
         if not self._servers.manages:
             yield from (self._forget, self._minding.note_servers, self._minding.note_protection)
             return
@@ -361,12 +363,12 @@ class Failover:
         if is_named and self._servers.config.source.failover.mode == "automatic":
             yield self._minding.mind_loss
 
-    def _forget(self, reign: Reign) -> None:
+    def _forget(self, leader_term: LeaderTerm) -> None:
         """Delete the metadata about access modes and promotions, because Kingbus no longer manages the servers."""
         known: dict[str, Json] = {KEY_WRITABLE: None, KEY_PROMOTION: None}
-        self._servers.note(reign, known if self._servers.looks else {**known, KEY_PROTECTED: None})
+        self._servers.note(leader_term, known if self._servers.looks else {**known, KEY_PROTECTED: None})
 
-    def _carry_out(self, reign: Reign) -> None:
+    def _carry_out(self, leader_term: LeaderTerm) -> None:
         wanted = Promotion.of(self._servers.state.metadata)
         if wanted is None:
             return
@@ -377,16 +379,16 @@ class Failover:
                     earlier.refusal, earlier.over = Declined(HTTPStatus.CONFLICT, text), True
             self._changed.notify_all()
         progress = self._progress(wanted.number)
-        self._promoting.carry_out(reign, wanted, progress)
+        self._promoting.carry_out(leader_term, wanted, progress)
         with self._changed:
             progress.over = True
             self._changed.notify_all()
 
     @staticmethod
-    def _tried(work: Callable[[Reign], None], reign: Reign) -> str | None:
+    def _tried(work: Callable[[LeaderTerm], None], leader_term: LeaderTerm) -> str | None:
         """Run a task, and return the message of an error that an administrator should see."""
         try:
-            work(reign)
+            work(leader_term)
         except ConsensusError as error:
             logger.debug("skipped reconciling the managed servers: %s", error)
         except (SourceError, Declined) as error:

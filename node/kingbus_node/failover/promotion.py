@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from http import HTTPStatus
 from typing import Final
 
-from kingbus_node.cluster.leader_term import Reign
+from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.failover.protection import listed, why_not_replica
 from kingbus_node.failover.rejoin import rejoin
 from kingbus_node.failover.server.base import COMMITS, LOCKED, ManagedServer
@@ -73,24 +73,24 @@ class Promoting:
         self._work = work
         self._switching = switching
 
-    def carry_out(self, reign: Reign, wanted: Promotion, progress: Progress) -> None:
+    def carry_out(self, leader_term: LeaderTerm, wanted: Promotion, progress: Progress) -> None:
         """Run the remaining steps of a promotion. On return it has either succeeded or been refused."""
         target = Address.parse(wanted.to)
         try:
             with explained():
                 if self._servers.source() != target:
-                    self._move(reign, wanted, target, progress)
-                self.open(reign, target, progress, wanted)
+                    self._move(leader_term, wanted, target, progress)
+                self.open(leader_term, target, progress, wanted)
         except Declined as refusal:
             if self._servers.source() == target:
                 raise  # it is already the source, so making it writable will be retried
             logger.error("promotion failed, %s remains the source: %s", self._servers.source(), refusal)
-            self._servers.note(reign, {}, over=wanted)
+            self._servers.note(leader_term, {}, over=wanted)
             progress.refusal = refusal
         else:
-            self._tidy(reign, progress)
+            self._tidy(leader_term, progress)
 
-    def _move(self, reign: Reign, wanted: Promotion, target: Address, progress: Progress) -> None:
+    def _move(self, leader_term: LeaderTerm, wanted: Promotion, target: Address, progress: Progress) -> None:
         """Run the steps up to recording `target` as the source in the cluster metadata."""
         source = progress.former = self._servers.source()
         with (
@@ -101,14 +101,16 @@ class Promoting:
             if look.upstream is not None and not look.upstream.runs:  # a previous leader may have stopped it
                 server.demand_nothing(self._servers.until())
                 server.resume_replication(self._servers.until())
-            progress.planned = self._end(reign, wanted, source, server, progress)
-            with self._switching.left(reign):
+            progress.planned = self._end(leader_term, wanted, source, server, progress)
+            with self._switching.left(leader_term):
                 with progress.step(f"wait for {target} to apply the whole log"):
                     gone = source if progress.closed is None else None
-                    self._await_applied(reign, wanted, server, _READY if progress.planned else None, gone)
-                self._take(reign, target, server, progress)
+                    self._await_applied(leader_term, wanted, server, _READY if progress.planned else None, gone)
+                self._take(leader_term, target, server, progress)
 
-    def _end(self, reign: Reign, wanted: Promotion, source: Address, server: ManagedServer, progress: Progress) -> bool:
+    def _end(
+        self, leader_term: LeaderTerm, wanted: Promotion, source: Address, server: ManagedServer, progress: Progress
+    ) -> bool:
         """Stop writes on the source for a switchover, and wait until the log has them all. `server` is the candidate.
         Return False, for a failover, if the source is unreachable or has transactions that did not reach the log.
         """
@@ -117,8 +119,8 @@ class Promoting:
             try:
                 with self._servers.changing(source) as former:
                     with progress.step(f"wait for {wanted.to} to catch up"):
-                        self._await_applied(reign, wanted, server, _READY)
-                    return self._close(reign, wanted, source, former, progress)
+                        self._await_applied(leader_term, wanted, server, _READY)
+                    return self._close(leader_term, wanted, source, former, progress)
             except Disconnected as error:
                 logger.info("promotion: %s is unreachable: %s", source, error)
         if not self._servers.is_protected() and not wanted.lossy:
@@ -127,7 +129,7 @@ class Promoting:
 
     def _await_applied(
         self,
-        reign: Reign,
+        leader_term: LeaderTerm,
         wanted: Promotion,
         server: ManagedServer,
         patience: float | None,
@@ -140,7 +142,7 @@ class Promoting:
         if held is None:
             raise Declined(HTTPStatus.CONFLICT, "the cluster has no transactions yet")
         while not server.await_applied(held, 1):
-            reign.check()
+            leader_term.check()
             if Promotion.of(self._servers.state.metadata) != wanted:
                 raise Declined(HTTPStatus.CONFLICT, "a later promotion request has superseded this one")
             look = server.look()
@@ -156,13 +158,13 @@ class Promoting:
                 raise Declined(HTTPStatus.CONFLICT, f"{text}. Let it catch up and try again")
 
     def _close(
-        self, reign: Reign, wanted: Promotion, source: Address, former: ManagedServer, progress: Progress
+        self, leader_term: LeaderTerm, wanted: Promotion, source: Address, former: ManagedServer, progress: Progress
     ) -> bool:
         """Make the source read-only and wait for its last transactions. Return whether they all reached the log."""
         if (now := former.look()).access_mode is AccessMode.OPEN:  # otherwise it is already fenced or read-only
             if self._servers.reads(source):  # otherwise its commits hang until the promotion
                 _await_long_writes(source, former)
-            self._servers.note(reign, {KEY_WRITABLE: {"server": str(source), "closing": True}, **events_of(now)})
+            self._servers.note(leader_term, {KEY_WRITABLE: {"server": str(source), "closing": True}, **events_of(now)})
         progress.closed = time.monotonic()
         try:
             with progress.step(f"make {source} read-only", str(source)):
@@ -176,7 +178,7 @@ class Promoting:
             final = former.look()
         opened = self._servers.state.metadata.get(KEY_WRITABLE)
         if isinstance(opened, dict) and opened.get("closing"):
-            self._servers.note(reign, {KEY_WRITABLE: False})
+            self._servers.note(leader_term, {KEY_WRITABLE: False})
         with progress.step("wait for its last transactions to reach the cluster"):
             ends = time.monotonic() + _READY
             while (missing := self._servers.own(final)) and self._servers.reads(source) and time.monotonic() < ends:
@@ -189,7 +191,7 @@ class Promoting:
         former.shut(self._servers.until())
         return False
 
-    def _take(self, reign: Reign, target: Address, server: ManagedServer, progress: Progress) -> None:
+    def _take(self, leader_term: LeaderTerm, target: Address, server: ManagedServer, progress: Progress) -> None:
         look = server.look()
         own, lost = self._servers.own(look), why_not_replica(look, self._servers.state)
         reasons = [
@@ -203,19 +205,21 @@ class Promoting:
         stored: Json = None if upstream is None else [upstream.host, upstream.port, upstream.user, upstream.tls]
         protected = self._servers.protected_with(target)  # safe, because it has taken no writes yet
         named: list[Json] = [*dict.fromkeys([*listed(self._servers.state, KEY_NEXT_SOURCES), str(target)])]
-        self._servers.note(reign, {KEY_PROTECTED: protected, KEY_UPSTREAM: stored, KEY_NEXT_SOURCES: named})
+        self._servers.note(leader_term, {KEY_PROTECTED: protected, KEY_UPSTREAM: stored, KEY_NEXT_SOURCES: named})
         with progress.step(f"stop replication and enable semi-sync on {target}", str(target)):
             server.pause_replication(self._servers.until())
             server.demand_acknowledgements(self._servers.until())
         try:
             with progress.step(f"switch the cluster to {target}"):
-                self._switching.take(reign, {"endpoints": [str(target)]})
+                self._switching.take(leader_term, {"endpoints": [str(target)]})
         except (Declined, SourceError):
             server.demand_nothing(self._servers.until())
             server.resume_replication(self._servers.until())
             raise
 
-    def open(self, reign: Reign, target: Address, progress: Progress, wanted: Promotion | None = None) -> None:
+    def open(
+        self, leader_term: LeaderTerm, target: Address, progress: Progress, wanted: Promotion | None = None
+    ) -> None:
         """Make the recorded source writable, once the cluster acknowledges its commits."""
         with self._servers.changing(target) as server:
             look = server.look()
@@ -223,13 +227,13 @@ class Promoting:
                 server.end_replication(self._servers.until())
             server.demand_acknowledgements(self._servers.until())
             with progress.step("wait for the cluster to connect with semi-sync"):
-                self._await_acknowledged(reign, target, server)
+                self._await_acknowledged(leader_term, target, server)
             safe = {} if look.readers else {KEY_PROTECTED: self._servers.protected_with(target)}
-            self._servers.note(reign, {**safe, **self._servers.known_by(look), KEY_NEXT_SOURCES: None})
+            self._servers.note(leader_term, {**safe, **self._servers.known_by(look), KEY_NEXT_SOURCES: None})
             with progress.step(f"make {target} writable", str(target)):
                 server.open(self._servers.until(), events=self._servers.state.metadata.get(KEY_EVENT_SCHEDULER) is True)
             progress.opened = time.monotonic()
-            self._servers.note(reign, {KEY_WRITABLE: {"server": str(target)}})
+            self._servers.note(leader_term, {KEY_WRITABLE: {"server": str(target)}})
             try:
                 events, errors = server.enable_events(listed(self._servers.state, KEY_DISABLED_EVENTS))
             except SourceError as error:
@@ -243,12 +247,12 @@ class Promoting:
             finished: dict[str, Json] = {}
             if wanted is not None:
                 finished[KEY_LAST_PROMOTION] = [wanted.number, wanted.to, wanted.former, int(time.time())]
-            self._servers.note(reign, finished, over=wanted)  # last: a new leader must enable events
+            self._servers.note(leader_term, finished, over=wanted)  # last: a new leader must enable events
 
-    def _await_acknowledged(self, reign: Reign, target: Address, server: ManagedServer) -> None:
+    def _await_acknowledged(self, leader_term: LeaderTerm, target: Address, server: ManagedServer) -> None:
         ends, asked = time.monotonic() + _ACKNOWLEDGED, False
         while not self._servers.reads(target) or self._servers.own(server.look()):
-            reign.check()
+            leader_term.check()
             now = self._work.status()
             if now.state is SourceState.CONNECTED and not now.semi_sync and not asked:
                 self._work.resume()  # the reader connected before semi-sync was enabled
@@ -261,7 +265,7 @@ class Promoting:
                 )
             time.sleep(_GLANCE)
 
-    def _tidy(self, reign: Reign, progress: Progress) -> None:
+    def _tidy(self, leader_term: LeaderTerm, progress: Progress) -> None:
         """Make the old source a replica after a switchover. It takes no writes even if this fails."""
         former = progress.former
         if former is None or not progress.planned:
@@ -273,7 +277,7 @@ class Promoting:
                 self._servers.changing(former) as server,
             ):
                 if former != self._servers.source():
-                    rejoin(self._servers, reign, former, server)
+                    rejoin(self._servers, leader_term, former, server)
         except (SourceError, Declined) as error:
             text = f"{former} does not replicate from the cluster yet: {error}"
             progress.warnings.append(f"{text}. Then run `kingbus source rejoin {former}`")

@@ -16,7 +16,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
-from kingbus_node.cluster.leader_term import Reign
+from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.failover.promotion import Progress, Promoting
 from kingbus_node.failover.protection import KEY_SKIPPED, listed, why_open
 from kingbus_node.failover.server.status import AccessMode, Look
@@ -50,7 +50,7 @@ class Minding:
         cluster: Cluster,
         work: LeaderWork,
         promoting: Promoting,
-        begin: Callable[[Reign, Promotion], object],
+        begin: Callable[[LeaderTerm, Promotion], object],
     ) -> None:
         self._servers = servers
         self._cluster = cluster
@@ -61,13 +61,13 @@ class Minding:
         self._full: set[Address] = set()  # servers that were fenced, but may still have clients
         rpc.answer(cluster, _REACH, self._reaches)
 
-    def mind_source(self, reign: Reign) -> None:
+    def mind_source(self, leader_term: LeaderTerm) -> None:
         """Reconcile the source. After a restart it is fenced: make it writable once the log has caught up with it."""
         source = self._servers.source()
         look = self._servers.look(source)
         if look is None:
             return
-        self._servers.note_beginning(reign, source, look)
+        self._servers.note_beginning(leader_term, source, look)
         opened = self._servers.state.metadata.get(KEY_WRITABLE)
         if opened is False and is_stopped(self._servers.state.metadata):
             text = f"applications are not routed to {source} while replication from it is stopped"
@@ -75,7 +75,7 @@ class Minding:
         is_known = opened == {"server": str(source)}  # and not marked as closing by a switchover
         if lost := self._lost_by(source, look):
             if look.access_mode is not AccessMode.CLOSED:
-                self._servers.note(reign, {KEY_WRITABLE: False})
+                self._servers.note(leader_term, {KEY_WRITABLE: False})
                 with self._servers.changing(source) as connection:
                     connection.shut(self._servers.until())
                     connection.stop_writes(self._servers.until())
@@ -83,12 +83,12 @@ class Minding:
             raise Declined(HTTPStatus.CONFLICT, f"{text}. It is fenced: run `kingbus source promote`")
         if look.access_mode is AccessMode.OPEN:
             known: dict[str, Json] = {KEY_WRITABLE: {"server": str(source)}, **self._servers.known_by(look)}
-            self._servers.note(reign, known | events_of(look))
+            self._servers.note(leader_term, known | events_of(look))
             if not look.demands and self._work.status().state is SourceState.CONNECTED:
                 logger.info("enabling semi-sync on %s: its commits will wait for this cluster", source)
                 others: list[Json] = [one for one in self._servers.protected() if one != str(source)]
                 unprotected: dict[str, Json] = {KEY_PROTECTED: others or None}
-                self._servers.note(reign, unprotected)  # until the log has the earlier, unacknowledged commits
+                self._servers.note(leader_term, unprotected)  # until the log has the earlier, unacknowledged commits
                 with self._servers.changing(source) as connection:
                     connection.demand_acknowledgements(self._servers.until())
                 self._work.resume()  # reconnect as a semi-sync replica
@@ -102,7 +102,7 @@ class Minding:
             )
         else:
             logger.info("%s is not writable; making it writable once the cluster has all its transactions", source)
-            self._promoting.open(reign, source, Progress())
+            self._promoting.open(leader_term, source, Progress())
 
     def _lost_by(self, source: Address, look: Look) -> str:
         """Return the GTIDs that were in the log before the source's last poll but are missing on it, as text."""
@@ -113,25 +113,25 @@ class Minding:
             return ""
         return look.lost(held)
 
-    def mind_others(self, reign: Reign) -> None:
+    def mind_others(self, leader_term: LeaderTerm) -> None:
         """Keep the other servers read-only, and fence former sources that are not consistent replicas."""
         source, troubles = self._servers.source(), []
         for endpoint, seen in self._servers.seen.items():
             look = seen.present
             if endpoint != source and look is not None and not self._fits(endpoint, look):
                 try:
-                    self._mind_other(reign, endpoint)
+                    self._mind_other(leader_term, endpoint)
                 except SourceError as error:  # continue with the remaining servers
                     troubles.append(f"{endpoint}: {error}")
         if troubles:
             raise Declined(HTTPStatus.CONFLICT, "; ".join(troubles))
 
-    def _mind_other(self, reign: Reign, endpoint: Address) -> None:
+    def _mind_other(self, leader_term: LeaderTerm, endpoint: Address) -> None:
         with self._servers.changing(endpoint) as server:
             look = server.look()
-            self._servers.note_beginning(reign, endpoint, look)
+            self._servers.note_beginning(leader_term, endpoint, look)
             time.sleep(_SENT)  # a replica may have a transaction that is about to commit here
-            reign.check()
+            leader_term.check()
             if self._fits(endpoint, look):
                 return
             if self._is_left_over(endpoint, look):
@@ -171,7 +171,7 @@ class Minding:
             return False
         return look.semi_sync or (not look.upstream.runs and str(endpoint) in self._servers.protected())
 
-    def note_servers(self, reign: Reign) -> None:
+    def note_servers(self, leader_term: LeaderTerm) -> None:
         """Save in the cluster metadata the observations that later polls could not repeat."""
         source, state = self._servers.source(), self._servers.state
         lack = listed(state, KEY_SKIPPED)
@@ -180,7 +180,7 @@ class Minding:
             look = seen.present
             if look is None:
                 continue
-            self._servers.note_beginning(reign, endpoint, look)
+            self._servers.note_beginning(leader_term, endpoint, look)
             if (
                 look.flavor is Flavor.MARIADB
                 and endpoint != source
@@ -190,10 +190,10 @@ class Minding:
                 and str(endpoint) not in lack
             ):
                 lack.append(str(endpoint))
-        self._servers.note(reign, {KEY_SKIPPED: [*lack] or None})
-        self._servers.note_upstream(reign)
+        self._servers.note(leader_term, {KEY_SKIPPED: [*lack] or None})
+        self._servers.note_upstream(leader_term)
 
-    def note_protection(self, reign: Reign) -> None:
+    def note_protection(self, leader_term: LeaderTerm) -> None:
         source = self._servers.source()
         look = self._servers.look(source)
         known = self._servers.protected()
@@ -206,14 +206,14 @@ class Minding:
         opens = why_open(source, look, self._servers.state)
         safe = not look.lapses and not opens and (sure or (self._servers.reads(source) and not self._servers.own(look)))
         kept = [one for one in known if one != str(source) and self._is_stopped(Address.parse(one))]
-        self._servers.note(reign, {KEY_PROTECTED: [*([str(source)] if safe else []), *kept] or None})
+        self._servers.note(leader_term, {KEY_PROTECTED: [*([str(source)] if safe else []), *kept] or None})
 
     def _is_stopped(self, endpoint: Address) -> bool:
         """Return whether a candidate's replication may still be stopped by an unfinished promotion."""
         look = self._servers.look(endpoint)
         return look is None or (look.upstream is not None and not look.upstream.runs)
 
-    def mind_loss(self, reign: Reign) -> None:
+    def mind_loss(self, leader_term: LeaderTerm) -> None:
         """Start an automatic failover if neither the nodes nor the best candidate can reach the source."""
         source, failover = self._servers.source(), self._servers.config.source.failover
         seen = self._servers.seen.get(source)
@@ -241,7 +241,7 @@ class Minding:
                     HTTPStatus.CONFLICT, f"{gone} from the cluster, but {target} reaches it: check the network"
                 )
         logger.warning("%s from all nodes and from %s: starting automatic failover to that candidate", gone, target)
-        self._begin(reign, Promotion(0, str(target), str(source), automatic=True))
+        self._begin(leader_term, Promotion(0, str(target), str(source), automatic=True))
 
     def _best(self) -> Address | None:
         """Return the promotable candidate that has applied the most of the log."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from http import HTTPStatus
 
-from kingbus_node.cluster.leader_term import Reign
+from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.failover.protection import why_not_replica
 from kingbus_node.failover.server.base import LOCKED, ManagedServer
 from kingbus_node.failover.server.status import Look, Upstream
@@ -16,13 +16,13 @@ from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import Declined
 
 
-def rejoin(servers: Servers, reign: Reign, endpoint: Address, server: ManagedServer) -> None:
+def rejoin(servers: Servers, leader_term: LeaderTerm, endpoint: Address, server: ManagedServer) -> None:
     """Make the server a read-only replica of the cluster. Raises `Declined`, for instance for errant transactions.
     An old source is fenced first. Any other server keeps its clients, and is changed only after all checks passed.
     """
-    reign.check()
+    leader_term.check()
     look = server.look()
-    servers.note_beginning(reign, endpoint, look)
+    servers.note_beginning(leader_term, endpoint, look)
     if look.identity == known_identity(servers.state):
         raise _refusal(f"{endpoint} is the source under another name, or has a copy of its data directory")
     if servers.needs_fencing(endpoint, look):

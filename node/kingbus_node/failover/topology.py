@@ -11,7 +11,7 @@ from typing import Final
 
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.cluster.cluster import Cluster
-from kingbus_node.cluster.leader_term import Reign
+from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.config.schema import Config, SourceSettings
 from kingbus_node.failover.monitor import Seen, Watching
 from kingbus_node.failover.protection import (
@@ -163,15 +163,15 @@ class Servers:
         known = self.state.metadata.get(KEY_SERVER_IDS)
         return isinstance(known, dict) and [look.identity, str(endpoint)] in known.values()
 
-    def note_beginning(self, reign: Reign, endpoint: Address, look: Look) -> None:
+    def note_beginning(self, leader_term: LeaderTerm, endpoint: Address, look: Look) -> None:
         """Update `KEY_STARTS_FENCED`. Call this before changing the access mode, which hides the setting on MariaDB."""
         with self._noting:
             known = set(listed(self.state, KEY_STARTS_FENCED))
             if look.begins_closed not in (None, str(endpoint) in known):
-                self.note(reign, {KEY_STARTS_FENCED: [*sorted(known ^ {str(endpoint)})] or None})
-            self._note_boot(reign, endpoint, look)
+                self.note(leader_term, {KEY_STARTS_FENCED: [*sorted(known ^ {str(endpoint)})] or None})
+            self._note_boot(leader_term, endpoint, look)
 
-    def _note_boot(self, reign: Reign, endpoint: Address, look: Look) -> None:
+    def _note_boot(self, leader_term: LeaderTerm, endpoint: Address, look: Look) -> None:
         stored = self.state.metadata.get(KEY_BOOTS)
         boots = dict(stored) if isinstance(stored, dict) else {}
         known = boots.pop(str(endpoint), None)
@@ -181,7 +181,7 @@ class Servers:
             boots[str(endpoint)] = [look.unproven_boot, ignores_persisted_settings(endpoint, look, self.state)]
         elif known is None:
             return
-        self.note(reign, {KEY_BOOTS: boots or None})
+        self.note(leader_term, {KEY_BOOTS: boots or None})
 
     def warnings(self) -> list[str]:
         return [
@@ -201,13 +201,13 @@ class Servers:
     def replicates_here(self, look: Look) -> bool:
         return look.upstream is not None and self._is_here(look.upstream) and not look.upstream.trouble
 
-    def note_upstream(self, reign: Reign) -> None:
+    def note_upstream(self, leader_term: LeaderTerm) -> None:
         """Record how candidates reach this cluster, so that one that loses its replication settings can rejoin."""
         looks = [seen.present for seen in self.seen.values()]
         working = [look.upstream for look in looks if look is not None and self.replicates_here(look)]
         found: list[Json] = [[one.host, one.port, one.user, one.tls] for one in working if one is not None]
         if found and self.state.metadata.get(KEY_UPSTREAM) not in found:
-            self.note(reign, {KEY_UPSTREAM: found[0]})
+            self.note(leader_term, {KEY_UPSTREAM: found[0]})
 
     def known_by(self, look: Look) -> dict[str, Json]:
         """Return `KEY_SERVER_IDS` with the current source added. `look` is a poll of the source."""
@@ -291,7 +291,7 @@ class Servers:
         """Return the deadline for changes of access mode: the earliest time at which a new leader could make any."""
         return self._cluster.contact + self.config.raft.election_timeout
 
-    def note(self, reign: Reign, values: dict[str, Json], over: Promotion | None = None) -> None:
+    def note(self, leader_term: LeaderTerm, values: dict[str, Json], over: Promotion | None = None) -> None:
         """Update the cluster metadata and wait for the commit. Also clear the promotion `over` if it is current."""
         deadline = time.monotonic() + WRITTEN
 
@@ -301,6 +301,6 @@ class Servers:
             )
             return {name: value for name, value in (values | ended).items() if metadata.get(name) != value}
 
-        index = self._work.metadata.change(reign, different, deadline)
-        if index is not None and not reign.wait_committed(index, deadline):
+        index = self._work.metadata.change(leader_term, different, deadline)
+        if index is not None and not leader_term.wait_committed(index, deadline):
             raise DeadlineError("timed out recording the state of the source: check that the cluster has a quorum")

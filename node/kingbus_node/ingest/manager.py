@@ -30,7 +30,7 @@ from functools import partial
 from typing import Final
 
 from kingbus_node.cluster.feed import Feed
-from kingbus_node.cluster.leader_term import Reign
+from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.cluster.metadata import Metadata
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.config.schema import Config, SourceSettings
@@ -90,7 +90,7 @@ class LeaderWork:
         config: Config,
         log: ReadableLog,
         cluster_id: Callable[[], str],
-        lend: Callable[[Reign, Feed], AbstractContextManager[None]] | None = None,
+        lend: Callable[[LeaderTerm, Feed], AbstractContextManager[None]] | None = None,
         on_ack: Callable[[float], None] = lambda _seconds: None,
         has_quorum: Callable[[], bool] = lambda: True,
     ) -> None:
@@ -108,21 +108,21 @@ class LeaderWork:
         self._log = log
         self._cluster_id = cluster_id
         self._changed = threading.Condition()
-        self._reign: Reign | None = None  # the current leader term; written in the Raft thread
+        self._leader_term: LeaderTerm | None = None  # the current leader term; written in the Raft thread
         self._closing = False
         self._reader_ended = False
         self._restart = False
         self._due: set[int] = set()  # uncommitted entries that change the source settings
         self._resting = False  # replication is stopped or paused by a command
         self._obeys = False  # the last committed settings are in effect
-        self._paused: Reign | None = None
-        self._attempt: tuple[Reign, Switch] | None = None
+        self._paused: LeaderTerm | None = None
+        self._attempt: tuple[LeaderTerm, Switch] | None = None
         self._warned = False
         self._saw_semi_sync = False  # the log records it only when the reader connects
         self._past = _Totals()
-        self._reading: Reign | None = None  # the leader term that `_reader` belongs to
+        self._reading: LeaderTerm | None = None  # the leader term that `_reader` belongs to
         self._reader: SourceReader | None = None
-        self._probe: tuple[Reign, SourceProbe] | None = None  # the probe connection of the running reader
+        self._probe: tuple[LeaderTerm, SourceProbe] | None = None  # the probe connection of the running reader
         self._thread = threading.Thread(target=self._run, name="leader-work", daemon=True)
 
     def start(self) -> None:
@@ -138,19 +138,19 @@ class LeaderWork:
         if self._thread.is_alive():
             self._thread.join(timeout)
 
-    def lead(self, reign: Reign | None) -> None:
-        """Set the current leader term, or None if this node is not the leader. This is a `ReignListener`."""
+    def lead(self, leader_term: LeaderTerm | None) -> None:
+        """Set the current leader term, or None if this node is not the leader. This is a `TermListener`."""
         with self._changed:
-            self._reign = reign
-            if reign is None:
+            self._leader_term = leader_term
+            if leader_term is None:
                 self._due.clear()
             self._changed.notify_all()
 
-    def reconsider(self, reign: Reign, index: int) -> None:
+    def reconsider(self, leader_term: LeaderTerm, index: int) -> None:
         """Reconnect with the source settings of entry `index` once it is committed. Does not block."""
         with self._changed:
             self._due.add(index)
-        self._look_again(reign.commit_index)
+        self._look_again(leader_term.commit_index)
 
     def _look_again(self, committed: int) -> None:
         with self._changed:
@@ -160,36 +160,36 @@ class LeaderWork:
                 self._restart, self._obeys = True, False
                 self._changed.notify_all()
 
-    def pause(self, reign: Reign, timeout: float) -> bool:
+    def pause(self, leader_term: LeaderTerm, timeout: float) -> bool:
         """Pause replication until `resume` or the end of the term. Return True once all that was read is committed.
         After `timeout` seconds, resume and return False. Raises `NotLeaderError`.
         """
         deadline = time.monotonic() + timeout
         with self._changed:
-            self._paused = reign
+            self._paused = leader_term
             self._restart = True
             self._changed.notify_all()
-            rests = self._changed.wait_for(lambda: self._resting or reign.over, timeout)
+            rests = self._changed.wait_for(lambda: self._resting or leader_term.over, timeout)
         try:
-            if rests and reign.wait_committed(reign.last_index, deadline):
+            if rests and leader_term.wait_committed(leader_term.last_index, deadline):
                 return True
         except UndecidedError as error:  # it concerns received events; the command has changed nothing yet
             raise NotLeaderError(error.leader) from error
         self.resume()
         return False
 
-    def await_obeyed(self, reign: Reign, timeout: float) -> bool:
+    def await_obeyed(self, leader_term: LeaderTerm, timeout: float) -> bool:
         """Wait until the committed source settings are in effect, and return False on a timeout.
         They are in effect when the reader has restarted with them, or has stopped and all that it read is committed.
         """
         deadline = time.monotonic() + timeout
         with self._changed:
-            if self._reign is not reign:  # a new leader term starts with the committed settings
+            if self._leader_term is not leader_term:  # a new leader term starts with the committed settings
                 return True
-            obeyed = self._changed.wait_for(lambda: (self._obeys and not self._due) or reign.over, timeout)
+            obeyed = self._changed.wait_for(lambda: (self._obeys and not self._due) or leader_term.over, timeout)
             rests = self._resting
         try:
-            return obeyed and (not rests or reign.wait_committed(reign.last_index, deadline))
+            return obeyed and (not rests or leader_term.wait_committed(leader_term.last_index, deadline))
         except NotLeaderError:
             return True
 
@@ -199,21 +199,21 @@ class LeaderWork:
             self._restart = True
             self._changed.notify_all()
 
-    def take(self, switch: Switch, reign: Reign, timeout: float) -> str | None:
+    def take(self, switch: Switch, leader_term: LeaderTerm, timeout: float) -> str | None:
         """Switch to another source while paused. Return None once the log records it and replication has resumed.
 
         Otherwise return the reason; nothing has changed and replication is still paused. Raises `DeadlineError` if
         nothing commits for `timeout` seconds, so that the outcome is unknown; `NotLeaderError` if nothing was started;
         and `UndecidedError` if only the next leader knows the outcome.
         """
-        reign.check()
+        leader_term.check()
         with self._changed:
-            self._paused, self._attempt = None, (reign, switch)
+            self._paused, self._attempt = None, (leader_term, switch)
             self._restart = True
             self._changed.notify_all()
         try:
-            why = self._await_switch(switch, reign)
-            is_left = why is not None and self.pause(reign, timeout)
+            why = self._await_switch(switch, leader_term)
+            is_left = why is not None and self.pause(leader_term, timeout)
         except NotLeaderError as error:  # the switch may still be committed
             raise UndecidedError(error.leader) from error
         if why is None:
@@ -230,12 +230,12 @@ class LeaderWork:
             return None
         return why
 
-    def _await_switch(self, switch: Switch, reign: Reign) -> str | None:
+    def _await_switch(self, switch: Switch, leader_term: LeaderTerm) -> str | None:
         """Wait until a new source's first events are committed. Return None, or the reason for giving up."""
         begun = time.monotonic()
         refused: float | None = None
         while not (switch.is_made(self._log.state.metadata) and known_identity(self._log.state)):
-            reign.check()
+            leader_term.check()
             now, status = time.monotonic(), self.status()
             refused = (refused or now) if status.state is SourceState.REFUSED else None
             if now - begun >= SILENT or (refused is not None and now - refused >= REFUSING):
@@ -248,7 +248,7 @@ class LeaderWork:
         reading, deadline = self._probe, time.monotonic() + seconds
         if reading is None:
             return None
-        reign, probe = reading
+        leader_term, probe = reading
         if what == "level":
             return probe.source_catch_up_index(seconds)
         untold = probe.untold(seconds)
@@ -261,7 +261,7 @@ class LeaderWork:
         if not note(self._log.state.metadata):
             return 0
         try:
-            return self.metadata.change(reign, note, deadline) or 0
+            return self.metadata.change(leader_term, note, deadline) or 0
         except ConsensusError as error:
             logger.debug("cannot record the source's unlogged GTIDs: %s", error)
             return None
@@ -274,14 +274,14 @@ class LeaderWork:
         """Report commits up to `index`. Call it in the Raft thread, so that a reader sees only those of its term."""
         if self._due:
             self._look_again(index)
-        reader, reign = self._reader, self._reign
-        if reader is not None and reign is not None and reign is self._reading:
+        reader, leader_term = self._reader, self._leader_term
+        if reader is not None and leader_term is not None and leader_term is self._reading:
             reader.committed(index)
 
     def status(self) -> SourceStatus:
         """Return the source status, with counters summed over all leader terms."""
         with self._changed:  # so that no reader is counted twice
-            reader, past, reads = self._reader, self._past, self._reign is not None
+            reader, past, reads = self._reader, self._past, self._leader_term is not None
         endpoint = first_endpoint(self._config, self._log.state.metadata)
         if reader is None:
             return SourceStatus(SourceState.STOPPED, endpoint, commit_wait_seconds=self._monitor.waiting_seconds)
@@ -310,7 +310,7 @@ class LeaderWork:
         """Return how to reach the source, if this node is to watch it for waiting commits.
         The leader watches a source that uses semi-sync. Without a quorum there is no leader, so every node does.
         """
-        if self._reign is None and self._has_quorum():
+        if self._leader_term is None and self._has_quorum():
             return None
         metadata, now = self._log.state.metadata, self.status()
         if now.semi_sync:
@@ -322,12 +322,12 @@ class LeaderWork:
     # The thread
 
     def _run(self) -> None:
-        while (reign := self._next_reign()) is not None:
+        while (leader_term := self._next_term()) is not None:
             backoff = Backoff(_FIRST_RETRY, _SLOWEST_RETRY)
-            while not self._is_over(reign):
+            while not self._is_over(leader_term):
                 begun = time.monotonic()
                 try:
-                    if self._work(reign):
+                    if self._work(leader_term):
                         continue
                 except ConfigError as error:
                     logger.error("cannot replicate from the source: %s", error)
@@ -339,49 +339,51 @@ class LeaderWork:
                     logger.exception("unexpected error while running the source reader; retrying")
                 if time.monotonic() - begun > _LASTED:
                     backoff.reset()
-                self._back_off(reign, backoff.next())
+                self._back_off(leader_term, backoff.next())
 
-    def _next_reign(self) -> Reign | None:
+    def _next_term(self) -> LeaderTerm | None:
         with self._changed:
-            self._changed.wait_for(lambda: self._closing or self._reign is not None)
-            return None if self._closing else self._reign
+            self._changed.wait_for(lambda: self._closing or self._leader_term is not None)
+            return None if self._closing else self._leader_term
 
-    def _is_over(self, reign: Reign) -> bool:
+    def _is_over(self, leader_term: LeaderTerm) -> bool:
         with self._changed:
-            return self._closing or reign.over
+            return self._closing or leader_term.over
 
-    def _back_off(self, reign: Reign, seconds: float) -> None:
+    def _back_off(self, leader_term: LeaderTerm, seconds: float) -> None:
         with self._changed:
-            self._changed.wait_for(lambda: self._closing or reign.over or self._restart, seconds)
+            self._changed.wait_for(lambda: self._closing or leader_term.over or self._restart, seconds)
 
-    def _work(self, reign: Reign) -> bool:
+    def _work(self, leader_term: LeaderTerm) -> bool:
         """Run one reader until the term ends, the reader ends or a restart is requested. Return True to restart."""
         with self._changed:
             self._restart = self._reader_ended = self._resting = False
-            switch = self._attempt[1] if self._attempt is not None and self._attempt[0] is reign else None
-        self._cancel_open(reign)
-        uuid = self._agree(reign)
+            switch = self._attempt[1] if self._attempt is not None and self._attempt[0] is leader_term else None
+        self._cancel_open(leader_term)
+        uuid = self._agree(leader_term)
         metadata = self._log.state.metadata if switch is None else {KEY_SETTINGS: dict(switch.settings)}
         with self._changed:
-            self._resting = is_stopped(metadata) or self._paused is reign
+            self._resting = is_stopped(metadata) or self._paused is leader_term
             self._obeys = self._resting and not self._restart
             self._changed.notify_all()
         if self._resting:
             why = "resume it with `kingbus source start`" if is_stopped(metadata) else "a source switch is in progress"
             logger.info("replication from the source is stopped: %s", why)
-            self._wait(reign)
+            self._wait(leader_term)
             return self._restart
         settings = effective(self._config, metadata)
         identity = Replica(settings.server_id, uuid, port=self._config.serve.listen.port)
-        refresher = VariableRefresher(settings, lambda: self._log.state.metadata, partial(self.metadata.change, reign))
+        refresher = VariableRefresher(
+            settings, lambda: self._log.state.metadata, partial(self.metadata.change, leader_term)
+        )
         reader = SourceReader(
             settings,
             self._log,
-            reign,
+            leader_term,
             identity,
             on_end=self._note_end,
             switch=switch,
-            lend=None if self._lend is None else partial(self._lend, reign),
+            lend=None if self._lend is None else partial(self._lend, leader_term),
             on_ack=self._on_ack,
             on_connect=refresher.refresh_now,
         )
@@ -389,48 +391,48 @@ class LeaderWork:
         with self._changed:
             if self._reader is not None:
                 self._past = self._past.after(self._reader)
-            self._reader, self._reading = reader, reign
+            self._reader, self._reading = reader, leader_term
         try:
             reader.start()
             refresher.start(reader.status)
             with self._changed:
                 self._obeys = not self._restart
                 self._changed.notify_all()
-            self._probe = reign, probe
-            self._wait(reign)
+            self._probe = leader_term, probe
+            self._wait(leader_term)
         finally:
             self._probe = None
             refresher.stop()
-            self._end(reader, reign)  # before anything else that may fail: nothing would stop it later
+            self._end(reader, leader_term)  # before anything else that may fail: nothing would stop it later
             probe.close()
         if switch is not None:  # the outcome of the switch is known once the reader's entries are committed
-            self._await(reign, reign.last_index)
+            self._await(leader_term, leader_term.last_index)
         return self._restart
 
-    def _end(self, reader: SourceReader, reign: Reign) -> None:
+    def _end(self, reader: SourceReader, leader_term: LeaderTerm) -> None:
         """Stop the reader and wait for it. Its last proposals must not interleave with those of the next reader."""
         while not reader.stop():
             logger.warning("still waiting for the source reader to stop: the log is not accepting its entries")
-            if self._is_over(reign):
+            if self._is_over(leader_term):
                 return  # its proposals are rejected from now on
 
-    def _wait(self, reign: Reign) -> None:
+    def _wait(self, leader_term: LeaderTerm) -> None:
         with self._changed:
-            self._changed.wait_for(lambda: self._closing or reign.over or self._reader_ended or self._restart)
+            self._changed.wait_for(lambda: self._closing or leader_term.over or self._reader_ended or self._restart)
 
     def _note_end(self) -> None:
         with self._changed:
             self._reader_ended = True
             self._changed.notify_all()
 
-    def _cancel_open(self, reign: Reign) -> None:
+    def _cancel_open(self, leader_term: LeaderTerm) -> None:
         """Cancel a transaction that an earlier leader left unfinished. All earlier entries are committed by now."""
         opened = self._log.state.open_index
         if opened is not None:
             logger.info("cancelling the unfinished transaction that begins with entry %d", opened)
-            self._await(reign, reign.propose([Entry(Kind.CANCEL)]))
+            self._await(leader_term, leader_term.propose([Entry(Kind.CANCEL)]))
 
-    def _agree(self, reign: Reign) -> str:
+    def _agree(self, leader_term: LeaderTerm) -> str:
         """Propose any missing initial metadata, and return the cluster's server_uuid."""
         metadata = self._log.state.metadata
         if not self._warned:
@@ -439,8 +441,8 @@ class LeaderWork:
                 logger.warning("%s", sentence)
         while self._missing(metadata):
             with contextlib.suppress(DeadlineError):  # retry for as long as the term lasts
-                self.metadata.change(reign, self._missing, time.monotonic() + 0.5)
-            self._check(reign)
+                self.metadata.change(leader_term, self._missing, time.monotonic() + 0.5)
+            self._check(leader_term)
             metadata = self._log.state.metadata
         return str(metadata[KEY_CLUSTER_UUID])
 
@@ -461,12 +463,12 @@ class LeaderWork:
             missing[KEY_SETTINGS] = seed(self._config)
         return missing
 
-    def _await(self, reign: Reign, index: int) -> None:
-        while not reign.wait_committed(index, time.monotonic() + 0.5):
-            self._check(reign)
+    def _await(self, leader_term: LeaderTerm, index: int) -> None:
+        while not leader_term.wait_committed(index, time.monotonic() + 0.5):
+            self._check(leader_term)
 
-    def _check(self, reign: Reign) -> None:
+    def _check(self, leader_term: LeaderTerm) -> None:
         """Raise `ConsensusClosedError` on shutdown, or `NotLeaderError` if the term has ended."""
         if self._closing:
             raise ConsensusClosedError("the node is being stopped")
-        reign.check()
+        leader_term.check()

@@ -14,7 +14,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.forwarding import undecided
-from kingbus_node.cluster.leader_term import Reign
+from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.config.schema import Config
 from kingbus_node.ingest.manager import LeaderWork
@@ -104,7 +104,13 @@ class Switching:
         self._replicas = replicas
 
     def switch(
-        self, reign: Reign, changes: Mapping[str, Json], *, force: bool, accept_purged: bool, begin_anew: bool
+        self,
+        leader_term: LeaderTerm,
+        changes: Mapping[str, Json],
+        *,
+        force: bool,
+        accept_purged: bool,
+        begin_anew: bool,
     ) -> None:
         """Switch the source. The reader is paused first, so that the log does not change during the checks. The new
         source gets a short time to catch up, so that a switch right after a promotion succeeds. Everything happens in
@@ -115,8 +121,8 @@ class Switching:
             if self._cluster.awaited_voters:
                 raise ConsensusError(f"replication has not started yet: {self._cluster.waiting_for}")
             self._work.ask_source("untold", MOMENT)  # the last chance to query the old source
-            with self.left(reign):
-                self.take(reign, changes, force=force, accept_purged=accept_purged, begin_anew=begin_anew)
+            with self.left(leader_term):
+                self.take(leader_term, changes, force=force, accept_purged=accept_purged, begin_anew=begin_anew)
 
     def _refuse_bypassing_failover(self, changes: Mapping[str, Json]) -> None:
         """With failover on, only a promotion may change the server: it fences the old source first.
@@ -139,9 +145,9 @@ class Switching:
             )
 
     @contextlib.contextmanager
-    def left(self, reign: Reign) -> Iterator[None]:
+    def left(self, leader_term: LeaderTerm) -> Iterator[None]:
         """Pause the reader once all that it has read is committed. It resumes after an error, or through `take`."""
-        if not self._work.pause(reign, PATIENCE):
+        if not self._work.pause(leader_term, PATIENCE):
             raise DeadlineError("events from the current source are not committed yet: check that there is a quorum")
         try:
             yield
@@ -151,7 +157,7 @@ class Switching:
 
     def take(
         self,
-        reign: Reign,
+        leader_term: LeaderTerm,
         changes: Mapping[str, Json],
         *,
         force: bool = False,
@@ -167,7 +173,7 @@ class Switching:
         elif result.lacking and isinstance(state.executed, MariadbState):
             wanted[settings.GIVEN_UP] = [*settings.given_up(state.metadata), [result.lacking, state.executed.to_json()]]
         switch = settings.Switch(wanted, result.endpoint, accept_purged, begin_anew, force)
-        why = self._work.take(switch, reign, PATIENCE)
+        why = self._work.take(switch, leader_term, PATIENCE)
         if why is not None:
             raise Declined(HTTPStatus.CONFLICT, f"cannot replicate from the new source: {why}. Nothing was changed")
 

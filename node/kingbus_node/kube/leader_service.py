@@ -20,7 +20,7 @@ import threading
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 
-from kingbus_node.cluster.leader_term import Reign
+from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.kube.api import ApiError, Json, ServiceApi
 from kingbus_node.util.backoff import Backoff
 
@@ -65,10 +65,10 @@ class LeaderService:
             return None
         return cls(services, service, pod)
 
-    def lead(self, reign: Reign | None) -> None:
-        """Record a leadership change without blocking. This is a `ReignListener`."""
+    def lead(self, leader_term: LeaderTerm | None) -> None:
+        """Record a leadership change without blocking. This is a `TermListener`."""
         with self._changed:
-            self._term = None if reign is None else reign.term
+            self._term = None if leader_term is None else leader_term.term
             self._changed.notify_all()
 
     def close(self) -> None:

@@ -14,7 +14,7 @@ import threading
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
-from kingbus_node.cluster.leader_term import Reign
+from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.kube.api import ApiError, Json, ServiceApi
 from kingbus_node.kube.leader_service import MANAGER, Services, in_term, term_of
 from kingbus_node.util.addresses import Address
@@ -37,7 +37,7 @@ class SourceService:
         self._name = name
         self._where = where
         self._changed = threading.Condition()
-        self._reign: Reign | None = None
+        self._leader_term: LeaderTerm | None = None
         self._closed = False
         self._thread = threading.Thread(target=self._run, name="source-service", daemon=True)
         self._thread.start()
@@ -50,10 +50,10 @@ class SourceService:
         name, slices = environ.get("KINGBUS_SOURCE_SERVICE"), ServiceApi.in_pod(environ, kind="endpointslices")
         return None if not name or slices is None else cls(slices, name, where)
 
-    def lead(self, reign: Reign | None) -> None:
-        """Record a leadership change without blocking. This is a `ReignListener`."""
+    def lead(self, leader_term: LeaderTerm | None) -> None:
+        """Record a leadership change without blocking. This is a `TermListener`."""
         with self._changed:
-            self._reign = reign
+            self._leader_term = leader_term
             self._changed.notify_all()
 
     def close(self) -> None:
@@ -68,19 +68,19 @@ class SourceService:
         looks = 0
         while True:
             with self._changed:
-                self._changed.wait_for(lambda: self._closed or self._reign is not None)
+                self._changed.wait_for(lambda: self._closed or self._leader_term is not None)
                 if self._closed:
                     return
-                reign = self._reign
-            assert reign is not None
+                leader_term = self._leader_term
+            assert leader_term is not None
             try:
                 server = self._where()
                 addresses = resolve(server)
-                now = reign, server, addresses
+                now = leader_term, server, addresses
                 looks += 1
                 if now != written or looks % _AGAIN == 0:
                     details = {"service": self._name, "where": str(server), "addresses": addresses}
-                    if lead_to(self._slices, self._name, server, addresses, reign.term):
+                    if lead_to(self._slices, self._name, server, addresses, leader_term.term):
                         logger.info("the source's Service was updated", extra=details)
                     if addresses is None and now != written:
                         logger.warning(
@@ -93,11 +93,11 @@ class SourceService:
                     "could not update the source's Service; retrying",
                     extra={"service": self._name, "error": str(error)},
                 )
-            self._rest(reign)
+            self._rest(leader_term)
 
-    def _rest(self, reign: Reign) -> None:
+    def _rest(self, leader_term: LeaderTerm) -> None:
         with self._changed:
-            self._changed.wait_for(lambda: self._closed or self._reign is not reign, _LOOK)
+            self._changed.wait_for(lambda: self._closed or self._leader_term is not leader_term, _LOOK)
 
 
 def resolve(server: Address | None) -> tuple[str, ...] | None:

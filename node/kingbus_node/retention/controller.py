@@ -23,7 +23,7 @@ from itertools import pairwise
 from typing import Final
 
 from kingbus_node.cluster.cluster import Cluster
-from kingbus_node.cluster.leader_term import Reign
+from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.config.schema import StorageSettings
 from kingbus_node.raft.errors import ChangeRefusedError, ConsensusError
 from kingbus_node.retention import disconnected_replicas
@@ -131,7 +131,7 @@ class RetentionKeeper:
             self.losing, self._known = [], time.monotonic()
             self._log.make_room(self._purged())
             return NOTHING
-        reign = self._cluster.reign()
+        leader_term = self._cluster.leader_term()
         with self._one_at_a_time:
             policy, now = self._policy, time.time()
             segments, free_bytes = self._purger.survey(now), self._space.free_bytes()
@@ -150,7 +150,7 @@ class RetentionKeeper:
                 theirs = self._source_clock()
                 segments = self._watched(segments) if theirs is None else self._purger.survey(min(now, theirs))
             if archived != NO_ARCHIVE:
-                return self._leave_to_archive(reign, segments, free_bytes, archived)
+                return self._leave_to_archive(leader_term, segments, free_bytes, archived)
             decision = self._sparing(segments, free_bytes, ())
             if decision.cut is not None:  # ask the other nodes only when there is something to purge
                 floors = list(self._floors())
@@ -163,7 +163,7 @@ class RetentionKeeper:
                     "the disk is low on space: purging what a connected replica still needs, from entry %d on",
                     decision.forced,
                 )
-            self._carry_out(reign, self._purger.order(decision.cut), decision.reason)
+            self._carry_out(leader_term, self._purger.order(decision.cut), decision.reason)
         return decision
 
     def _sparing(self, segments: Sequence[SegmentUse], free_bytes: int, connected: Sequence[int]) -> Decision:
@@ -184,7 +184,7 @@ class RetentionKeeper:
         return own if others is None else min(own, others)
 
     def _leave_to_archive(
-        self, reign: Reign, segments: Sequence[SegmentUse], free_bytes: int, archived: int | None
+        self, leader_term: LeaderTerm, segments: Sequence[SegmentUse], free_bytes: int, archived: int | None
     ) -> Decision:
         """Delete the local copy of expired, archived segments. Purge unarchived ones only if disk space runs out."""
         decision = decide(segments, self._policy, free_bytes, ())
@@ -199,17 +199,17 @@ class RetentionKeeper:
         cut = min(decision.cut, self._needed(self._purger.survey(), self._space.free_bytes()))
         if cut > (archived or 0) + 1:
             order = self._purger.order(cut)
-            self._carry_out(reign, order, "the disk is low on space")
+            self._carry_out(leader_term, order, "the disk is low on space")
             self._on_hole(f"disk full: binlogs before {order.oldest.name} were purged before they were all archived")
         return decision
 
     def give_up(self, name: str) -> None:
         """Purge the files before `name`, which are lost, even if readers need them. Raises like `purge`."""
-        reign = self._all_known()
+        leader_term = self._all_known()
         order = Purger(self._log).to_file(name)
         with self._one_at_a_time:
             if isinstance(order, PurgePlan) and order.oldest.id > self._log.state.oldest_file:
-                self._carry_out(reign, order, "they are no longer in the archive")
+                self._carry_out(leader_term, order, "they are no longer in the archive")
 
     def _watch(self, segments: Sequence[SegmentUse]) -> None:
         now = time.monotonic()
@@ -226,11 +226,11 @@ class RetentionKeeper:
         """Purge the files before `to`, or those that ended before Unix time `before`, unless a connected replica needs
         them. Return None if nothing matches. Raises UnknownLogError, StoreError or ConsensusError.
         """
-        reign = self._all_known()
+        leader_term = self._all_known()
         with self._one_at_a_time:
             floors = self._floors()
             found = self._purger.to_file(to, floors) if to is not None else self._purger.before(before or 0.0, floors)
-            return self._asked_for(reign, found, dry_run=dry_run)
+            return self._asked_for(leader_term, found, dry_run=dry_run)
 
     def free_disk(self, to: str | None, before: float | None, *, dry_run: bool = False) -> int:
         """Delete this disk's copy of the files that `purge` selects, and return the bytes freed. Followers then do the
@@ -260,20 +260,22 @@ class RetentionKeeper:
                 self._log.make_room(cut)
             return freed
 
-    def _all_known(self) -> Reign:
+    def _all_known(self) -> LeaderTerm:
         """Wait until this leader has caught up. A new one may not yet know a file name that another node has shown."""
-        reign = self._cluster.reign()
-        reign.catch_up(time.monotonic() + _PATIENCE)
-        return reign
+        leader_term = self._cluster.leader_term()
+        leader_term.catch_up(time.monotonic() + _PATIENCE)
+        return leader_term
 
-    def _asked_for(self, reign: Reign, order: PurgePlan | NothingGoes | None, *, dry_run: bool) -> PurgeOutcome | None:
+    def _asked_for(
+        self, leader_term: LeaderTerm, order: PurgePlan | NothingGoes | None, *, dry_run: bool
+    ) -> PurgeOutcome | None:
         if order is None:
             return None
         if isinstance(order, NothingGoes):
             return PurgeOutcome(order.oldest.name, 0, order.held, readers=order.readers)
         self._check_stored(order.oldest)
         if not dry_run:
-            self._carry_out(reign, order, "requested by an administrator")
+            self._carry_out(leader_term, order, "requested by an administrator")
         return PurgeOutcome(order.oldest.name, order.files, order.held, order.readers)
 
     def _check_stored(self, oldest: FileInfo) -> None:
@@ -292,11 +294,11 @@ class RetentionKeeper:
             what = f"a file before {oldest.name}" if archived or whole is None else f"{whole.name} or a later file"
             raise PurgeUnfinishedError(f"{what} is not in the archive yet: see `kingbus archive status`")
 
-    def _carry_out(self, reign: Reign, order: PurgePlan, why: str) -> None:
+    def _carry_out(self, leader_term: LeaderTerm, order: PurgePlan, why: str) -> None:
         logger.info("purging %d binlogs up to %s: %s", order.files, order.oldest.name, why)
-        index = reign.propose([order.entry])
+        index = leader_term.propose([order.entry])
         deadline = time.monotonic() + _PATIENCE
-        while not reign.wait_committed(index, min(deadline, time.monotonic() + 1)):
+        while not leader_term.wait_committed(index, min(deadline, time.monotonic() + 1)):
             if time.monotonic() < deadline and not self._stopping.is_set():
                 continue
             raise PurgeUnfinishedError(f"the purge up to {order.oldest.name} was not committed within {_PATIENCE:g} s")

@@ -30,7 +30,7 @@ DEPTH: Final = 8 << 20
 
 
 class Proposer(Protocol):
-    """The part of a leader term (`cluster.leader_term.Reign`, in a higher layer) that the source reader needs."""
+    """The part of a leader term (`cluster.leader_term.LeaderTerm`, in a higher layer) that the source reader needs."""
 
     def propose(self, entries: Sequence[Entry]) -> int:
         """Append entries to the log, and return the index of the last."""

@@ -189,8 +189,8 @@ class Lab:
         while True:
             leader = self.leader()
             try:
-                index = leader.cluster.reign().propose([note(text, size) for text in texts])
-                if leader.cluster.reign().wait_committed(index, deadline):
+                index = leader.cluster.leader_term().propose([note(text, size) for text in texts])
+                if leader.cluster.leader_term().wait_committed(index, deadline):
                     return leader
             except ConsensusError:
                 pass

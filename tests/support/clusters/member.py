@@ -53,14 +53,14 @@ def _write(cluster: Cluster, name: str, over: threading.Event) -> None:
             over.wait(0.05)
             continue
         with contextlib.suppress(ConsensusError):
-            reign, texts = cluster.reign(), []
+            leader_term, texts = cluster.leader_term(), []
             index = 0
             for _ in range(20):
                 number += 1
                 texts.append(f"{run} {number}")
-                index = reign.propose([note(texts[-1], number * 37 % 3000)])
+                index = leader_term.propose([note(texts[-1], number * 37 % 3000)])
             try:
-                committed = reign.wait_committed(index, time.monotonic() + PATIENCE)
+                committed = leader_term.wait_committed(index, time.monotonic() + PATIENCE)
             except ConsensusClosedError:
                 return
             if committed:

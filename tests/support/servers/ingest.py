@@ -61,7 +61,7 @@ class Ingest:
         node = lead_alone(log)
         values = SourceSettings.model_validate(self.settings | settings)
         reader = SourceReader(
-            values, log, node.reign(), Replica(4242, UUID), heartbeat=1.0, entry_bytes=self.entry_bytes
+            values, log, node.leader_term(), Replica(4242, UUID), heartbeat=1.0, entry_bytes=self.entry_bytes
         )
         node.add_commit_listener(reader.committed)
         reader.start()

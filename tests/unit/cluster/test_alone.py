@@ -71,9 +71,9 @@ def test_what_is_proposed_is_committed_in_order(log: Log) -> None:
     source = Source()
     begun = last = consensus.last_index
     for group in ([source.flavor(), source.file()], *([source.transaction()] for _ in range(50))):
-        last = consensus.reign().propose(group)
+        last = consensus.leader_term().propose(group)
     assert last == consensus.last_index == begun + 52
-    assert consensus.reign().wait_committed(last, soon())
+    assert consensus.leader_term().wait_committed(last, soon())
     assert (consensus.commit_index, log.durable_index, log.visible_index) == (last, last, last)
     assert (consensus.is_leader, consensus.leader, consensus.failure) == (True, "alone", None)
     in_touch(consensus)
@@ -89,19 +89,19 @@ def test_nothing_is_committed_before_it_is_durable_and_one_fsync_serves_all_that
     source = Source()
     begun = consensus.commit_index
     disk = SlowDisk(monkeypatch)
-    first = consensus.reign().propose([source.flavor(), source.file()])
+    first = consensus.leader_term().propose([source.flavor(), source.file()])
     assert disk.reached.acquire(timeout=30)
     last = first
     for _ in range(100):
-        last = consensus.reign().propose([source.transaction()])
-    assert not consensus.reign().wait_committed(first, time.monotonic() + 0.05)
+        last = consensus.leader_term().propose([source.transaction()])
+    assert not consensus.leader_term().wait_committed(first, time.monotonic() + 0.05)
     assert (consensus.commit_index, log.visible_index) == (begun, begun)
     disk.let.release()
-    assert consensus.reign().wait_committed(first, soon())
+    assert consensus.leader_term().wait_committed(first, soon())
     assert disk.reached.acquire(timeout=30)
     assert consensus.commit_index < last
     disk.let.release()
-    assert consensus.reign().wait_committed(last, soon())
+    assert consensus.leader_term().wait_committed(last, soon())
     assert disk.calls == 2
     monkeypatch.undo()
     consensus.close()
@@ -112,9 +112,9 @@ def test_listeners_hear_of_commits_when_readers_can_see_them(log: Log) -> None:
     heard: list[tuple[int, int]] = []
     consensus.add_commit_listener(lambda index: heard.append((index, log.visible_index)))
     source = Source()
-    consensus.reign().propose([source.flavor(), source.file()])
-    last = consensus.reign().propose([source.transaction()])
-    assert consensus.reign().wait_committed(last, soon())
+    consensus.leader_term().propose([source.flavor(), source.file()])
+    last = consensus.leader_term().propose([source.transaction()])
+    assert consensus.leader_term().wait_committed(last, soon())
     consensus.close()
     assert heard[-1] == (last, last)
     assert all(visible >= index for index, visible in heard)
@@ -126,14 +126,16 @@ def test_propose_waits_while_too_much_is_in_flight(tmp_path: Path, monkeypatch: 
     consensus = Cluster(log, "alone", ClusterOptions(min_free_bytes=0, max_in_flight=10_000))
     wait_until(lambda: consensus.is_leader, 30, "the only member to lead")
     source = Source()
-    assert consensus.reign().wait_committed(consensus.reign().propose([source.flavor(), source.file()]), soon())
+    assert consensus.leader_term().wait_committed(
+        consensus.leader_term().propose([source.flavor(), source.file()]), soon()
+    )
     disk = SlowDisk(monkeypatch)
-    first = consensus.reign().propose([source.transaction((50_000,))])  # more than the limit, but alone
+    first = consensus.leader_term().propose([source.transaction((50_000,))])  # more than the limit, but alone
     assert disk.reached.acquire(timeout=30)
     done = threading.Event()
 
     def second() -> None:
-        consensus.reign().propose([source.transaction()])
+        consensus.leader_term().propose([source.transaction()])
         done.set()
 
     thread = threading.Thread(target=second)
@@ -144,7 +146,7 @@ def test_propose_waits_while_too_much_is_in_flight(tmp_path: Path, monkeypatch: 
     assert done.wait(30)
     disk.let.release()
     thread.join()
-    assert consensus.reign().wait_committed(first + 1, soon())
+    assert consensus.leader_term().wait_committed(first + 1, soon())
     monkeypatch.undo()
     consensus.close()
     log.close()
@@ -158,8 +160,8 @@ def test_what_is_refused_takes_no_room(tmp_path: Path) -> None:
         with ThreadPoolExecutor(1) as pool:
             for _ in range(20):
                 with pytest.raises(InvalidEntryError):  # no source file has begun
-                    pool.submit(cluster.reign().propose, [Source().transaction((1000,))]).result(60)
-            assert pool.submit(cluster.reign().propose, [Source().flavor()]).result(60)
+                    pool.submit(cluster.leader_term().propose, [Source().transaction((1000,))]).result(60)
+            assert pool.submit(cluster.leader_term().propose, [Source().flavor()]).result(60)
     finally:
         cluster.close()
         log.close()
@@ -172,7 +174,7 @@ def test_a_node_that_is_alone_goes_on_without_its_identity(tmp_path: Path) -> No
         log = Log.open(tmp_path)
         consensus = lead_alone(log)
         first = [source.transaction()] if number else [source.flavor(), source.file()]
-        assert consensus.reign().wait_committed(consensus.reign().propose(first), soon())
+        assert consensus.leader_term().wait_committed(consensus.leader_term().propose(first), soon())
         assert str(log.state.executed) == executed(number)
         consensus.close()
         log.close()
@@ -210,7 +212,9 @@ def test_a_disk_that_fails_is_told_to_all_who_propose_or_wait(tmp_path: Path, mo
     consensus = Cluster(log, "alone", ClusterOptions(min_free_bytes=0, max_in_flight=10_000))
     wait_until(lambda: consensus.is_leader, 30, "the only member to lead")
     source = Source()
-    assert consensus.reign().wait_committed(consensus.reign().propose([source.flavor(), source.file()]), soon())
+    assert consensus.leader_term().wait_committed(
+        consensus.leader_term().propose([source.flavor(), source.file()]), soon()
+    )
     reached, let = threading.Event(), threading.Event()
 
     def failing(_fd: int) -> None:
@@ -219,19 +223,19 @@ def test_a_disk_that_fails_is_told_to_all_who_propose_or_wait(tmp_path: Path, mo
         raise OSError(errno.EIO, "Input/output error")
 
     monkeypatch.setattr(durable, "fdatasync", failing)
-    index = consensus.reign().propose([source.transaction((9_000,))])
+    index = consensus.leader_term().propose([source.transaction((9_000,))])
     assert reached.wait(30)
     caught: list[Exception] = []
 
     def waiting() -> None:
         try:
-            consensus.reign().wait_committed(index, soon())
+            consensus.leader_term().wait_committed(index, soon())
         except ConsensusFailedError as error:
             caught.append(error)
 
     def proposing() -> None:
         try:
-            consensus.reign().propose([source.transaction((9_000,))])
+            consensus.leader_term().propose([source.transaction((9_000,))])
         except ConsensusFailedError as error:
             caught.append(error)
 
@@ -247,7 +251,7 @@ def test_a_disk_that_fails_is_told_to_all_who_propose_or_wait(tmp_path: Path, mo
     assert consensus.failure is not None
     assert log.visible_index == index - 1
     with pytest.raises(ConsensusFailedError):
-        consensus.reign().propose([source.transaction()])
+        consensus.leader_term().propose([source.transaction()])
     monkeypatch.undo()
     consensus.close()
     log.close()
@@ -280,28 +284,30 @@ def test_an_entry_that_may_not_follow_is_refused_and_nothing_else_is_changed(log
     consensus = lead_alone(log)
     last = consensus.last_index
     with pytest.raises(InvalidEntryError, match="flavor"):
-        consensus.reign().propose([Source().file()])
+        consensus.leader_term().propose([Source().file()])
     assert consensus.last_index == last
     source = Source()
-    assert consensus.reign().wait_committed(consensus.reign().propose([source.flavor(), source.file()]), soon())
+    assert consensus.leader_term().wait_committed(
+        consensus.leader_term().propose([source.flavor(), source.file()]), soon()
+    )
     consensus.close()
 
 
 def test_closing_commits_what_was_proposed_and_refuses_the_rest(log: Log, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(clusters, "CLOSE_SECONDS", 60.0)  # however slow the disk is
     consensus = lead_alone(log)
-    reign = consensus.reign()
+    leader_term = consensus.leader_term()
     source = Source()
-    reign.propose([source.flavor(), source.file()])
-    last = reign.propose([source.transaction() for _ in range(500)])
+    leader_term.propose([source.flavor(), source.file()])
+    last = leader_term.propose([source.transaction() for _ in range(500)])
     consensus.close()
     consensus.close()
     assert log.commit_index == last
-    assert reign.wait_committed(last, soon())
+    assert leader_term.wait_committed(last, soon())
     with pytest.raises(ConsensusClosedError):
-        reign.propose([source.transaction()])
+        leader_term.propose([source.transaction()])
     with pytest.raises(ConsensusClosedError):
-        reign.wait_committed(last + 1, soon())
+        leader_term.wait_committed(last + 1, soon())
 
 
 def test_an_only_member_that_may_not_lead_is_in_touch_with_itself(log: Log) -> None:

@@ -67,8 +67,8 @@ def test_a_peer_may_lose_a_link_and_have_the_next_one_in_the_same_moment(cluster
             loop.offer(second.connected)
         wait_until(lambda: linked(loop, 2), 30, "the second link")
         source = Source()
-        assert cluster.reign().wait_committed(
-            cluster.reign().propose([source.flavor(), source.file()]), time.monotonic() + 30
+        assert cluster.leader_term().wait_committed(
+            cluster.leader_term().propose([source.flavor(), source.file()]), time.monotonic() + 30
         )
     finally:
         first.close()
@@ -85,14 +85,14 @@ def test_nobody_hears_of_a_commit_that_readers_cannot_see_for_want_of_room(
         raise OSError(errno.ENOSPC, "No space left on device")
 
     heard: list[int] = []
-    reign = cluster.reign()
-    assert reign.wait_committed(reign.propose([source.flavor()]), time.monotonic() + 30)
+    leader_term = cluster.leader_term()
+    assert leader_term.wait_committed(leader_term.propose([source.flavor()]), time.monotonic() + 30)
     cluster.add_commit_listener(heard.append)
     with monkeypatch.context() as patch:
         patch.setattr(Catalogue, "put", full)
-        index = reign.propose([source.file()])
+        index = leader_term.propose([source.file()])
         assert tried.wait(30)
-        assert not reign.wait_committed(index, time.monotonic() + 0.2)
+        assert not leader_term.wait_committed(index, time.monotonic() + 0.2)
         assert heard == []
-    assert reign.wait_committed(index, time.monotonic() + 30)
+    assert leader_term.wait_committed(index, time.monotonic() + 30)
     wait_until(lambda: heard == [index], 30, "listeners to hear of it")

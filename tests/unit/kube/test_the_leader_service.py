@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from unit.leader.played import PlayedReign
+from unit.leader.played import FakeLeaderTerm
 from unit.source.harness import MemoryLog
 
 from kingbus_node.kube.api import ApiError, Json
@@ -18,8 +18,8 @@ from kingbus_node.kube.leader_service import MANAGER, POD_NAME_LABEL, TERM_ANNOT
 _DEADLINE = 60.0
 
 
-def reign(term: int) -> PlayedReign:
-    return PlayedReign(MemoryLog(), term)
+def reign(term: int) -> FakeLeaderTerm:
+    return FakeLeaderTerm(MemoryLog(), term)
 
 
 class FakeServices:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Protocol
 
-from kingbus_node.cluster.leader_term import Reign
+from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.raft.errors import DeadlineError, NotLeaderError
 from kingbus_node.store.entry import Entry
 
@@ -24,7 +24,7 @@ class Consensus(Protocol):
     def wait_committed(self, index: int, deadline: float, /) -> bool: ...
 
 
-class PlayedReign(Reign):
+class FakeLeaderTerm(LeaderTerm):
     """A leader term that ends when the test sets `over`."""
 
     def __init__(self, consensus: Consensus, term: int = 1) -> None:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-from unit.leader.played import PlayedReign
+from unit.leader.played import FakeLeaderTerm
 from unit.store.samples import started, write
 
 from kingbus_node.retention.controller import RetentionKeeper
@@ -27,8 +27,8 @@ class Alone:
         self.log = log
         self.committed = threading.Event()
 
-    def reign(self) -> PlayedReign:
-        return PlayedReign(self)
+    def leader_term(self) -> FakeLeaderTerm:
+        return FakeLeaderTerm(self)
 
     @property
     def commit_index(self) -> int:

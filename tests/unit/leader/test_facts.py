@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from support.clusters.lab import Lab, soon
 from support.single_node import lead_alone
-from unit.leader.played import PlayedReign
+from unit.leader.played import FakeLeaderTerm
 from unit.source.harness import MemoryLog
 
 from kingbus_node.cluster.metadata import Metadata
@@ -51,44 +51,44 @@ def adds(name: str, facts: Mapping[str, Json]) -> dict[str, Json]:
 
 def test_nobody_reads_a_fact_while_somebody_else_changes_it() -> None:
     log = Lazy()
-    facts, reign = Metadata(log), PlayedReign(log)
+    facts, leader_term = Metadata(log), FakeLeaderTerm(log)
 
     def slow(latest: Mapping[str, Json]) -> dict[str, Json]:
         with ThreadPoolExecutor(1) as other, pytest.raises(DeadlineError):
-            other.submit(facts.change, reign, lambda now: adds("b", now), time.monotonic()).result()
+            other.submit(facts.change, leader_term, lambda now: adds("b", now), time.monotonic()).result()
         return adds("a", latest)
 
-    facts.change(reign, slow, soon())
-    facts.change(reign, lambda now: adds("b", now), soon())
-    reign.catch_up(0)
+    facts.change(leader_term, slow, soon())
+    facts.change(leader_term, lambda now: adds("b", now), soon())
+    leader_term.catch_up(0)
     assert log.state.metadata["names"] == ["a", "b"]
 
 
 def test_a_change_that_was_given_up_waiting_for_counts_for_the_next_one() -> None:
     log = Lazy()
-    facts, reign = Metadata(log), PlayedReign(log)
+    facts, leader_term = Metadata(log), FakeLeaderTerm(log)
     for name in "abc":
-        facts.change(reign, lambda now, name=name: adds(name, now), soon())  # type: ignore[misc]
-    reign.catch_up(0)
+        facts.change(leader_term, lambda now, name=name: adds(name, now), soon())  # type: ignore[misc]
+    leader_term.catch_up(0)
     assert log.state.metadata["names"] == ["a", "b", "c"]
 
 
 def test_what_was_read_in_one_reign_is_not_proposed_in_another() -> None:
     log = Lazy()
-    reign = PlayedReign(log)
+    leader_term = FakeLeaderTerm(log)
 
     def overtaken(latest: Mapping[str, Json]) -> dict[str, Json]:
-        reign.over = True
+        leader_term.over = True
         return adds("a", latest)
 
     with pytest.raises(NotLeaderError):
-        Metadata(log).change(reign, overtaken, soon())
+        Metadata(log).change(leader_term, overtaken, soon())
     assert log.waiting == []
 
 
 def test_nothing_is_proposed_when_nothing_changes() -> None:
     log = Lazy()
-    assert Metadata(log).change(PlayedReign(log), lambda _: {}, soon()) is None
+    assert Metadata(log).change(FakeLeaderTerm(log), lambda _: {}, soon()) is None
     assert log.waiting == []
 
 
@@ -104,19 +104,19 @@ def test_a_leader_knows_the_latest_facts_when_all_that_it_holds_is_committed(
 
     log = Log.open(tmp_path)
     cluster = lead_alone(log)
-    facts, reign = Metadata(log), cluster.reign()
+    facts, leader_term = Metadata(log), cluster.leader_term()
     monkeypatch.setattr(durable, "fdatasync", slow)
-    facts.change(reign, lambda now: adds("a", now), soon())
+    facts.change(leader_term, lambda now: adds("a", now), soon())
     with pytest.raises(DeadlineError, match="not committed in time: check that the cluster has a quorum"):
-        facts.change(reign, lambda now: adds("b", now), time.monotonic() + 0.05)
+        facts.change(leader_term, lambda now: adds("b", now), time.monotonic() + 0.05)
     let.set()
-    index = facts.change(reign, lambda now: adds("b", now), soon())
+    index = facts.change(leader_term, lambda now: adds("b", now), soon())
     assert index is not None
-    assert reign.wait_committed(index, soon())
+    assert leader_term.wait_committed(index, soon())
     assert log.state.metadata["names"] == ["a", "b"]
     cluster.close()
     with pytest.raises(ConsensusClosedError):
-        reign.catch_up(soon())
+        leader_term.catch_up(soon())
     log.close()
 
 
@@ -126,6 +126,6 @@ def test_only_the_leader_changes_facts(tmp_path: Path) -> None:
         leader = lab.leader()
         follower = next(node for node in nodes if node is not leader)
         with pytest.raises(NotLeaderError) as refused:
-            follower.cluster.reign()
+            follower.cluster.leader_term()
         assert refused.value.leader == leader.name
-        assert leader.cluster.reign().term == leader.cluster.term
+        assert leader.cluster.leader_term().term == leader.cluster.term

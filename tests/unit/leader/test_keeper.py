@@ -12,7 +12,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from unit.leader.played import PlayedReign
+from unit.leader.played import FakeLeaderTerm
 from unit.leader.retention_node import Alone, Node
 from unit.store.samples import UUID, Source, append, executed, started, write
 
@@ -231,10 +231,10 @@ def test_a_new_leader_learns_of_the_latest_files_before_it_says_that_there_is_no
     last = append(node.log, [node.source.end_of_file(), node.source.file()], 1)
     node.log.sync()
 
-    def catch_up(_reign: PlayedReign, _deadline: float) -> None:
+    def catch_up(_reign: FakeLeaderTerm, _deadline: float) -> None:
         node.log.commit(last)
 
-    monkeypatch.setattr(PlayedReign, "catch_up", catch_up)
+    monkeypatch.setattr(FakeLeaderTerm, "catch_up", catch_up)
     assert node.keeper(RetentionPolicy()).purge("binlog.000011", None) == PurgeOutcome("binlog.000011", 10, 0)
 
 
@@ -242,7 +242,7 @@ def test_purges_are_refused_where_the_cluster_is_not_led(node: Node) -> None:
     class Follower:
         is_leader = False
 
-        def reign(self) -> PlayedReign:
+        def leader_term(self) -> FakeLeaderTerm:
             raise NotLeaderError("node-2")
 
     node.cluster = Follower()

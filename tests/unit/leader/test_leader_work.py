@@ -12,13 +12,13 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from unit.leader.played import PlayedReign
+from unit.leader.played import FakeLeaderTerm
 from unit.source.fake_source import FakeSource
 from unit.source.harness import MemoryLog
 from unit.source.origin import Origin
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.cluster.leader_term import ReignListener
+from kingbus_node.cluster.leader_term import TermListener
 from kingbus_node.config.schema import Config
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.ingest import manager as leader
@@ -41,8 +41,8 @@ class MemoryCluster(MemoryLog):
     def __init__(self) -> None:
         super().__init__()
         self.cluster_id = "a-cluster"
-        self.current: PlayedReign | None = None
-        self.listeners: list[ReignListener] = []
+        self.current: FakeLeaderTerm | None = None
+        self.listeners: list[TermListener] = []
         self.refused = 0
         self.in_time = True
         self.room = threading.Event()
@@ -58,13 +58,13 @@ class MemoryCluster(MemoryLog):
     def wait_committed(self, index: int, deadline: float) -> bool:
         return self.in_time and self.commit_index >= index and super().wait_committed(index, deadline)
 
-    def reign(self) -> PlayedReign:
+    def leader_term(self) -> FakeLeaderTerm:
         if self.current is None:
             raise NotLeaderError(None)
         return self.current
 
     def lead(self, term: int) -> None:
-        self.current = PlayedReign(self, term)
+        self.current = FakeLeaderTerm(self, term)
         self.tell()
 
     def lose(self) -> None:
@@ -111,7 +111,7 @@ class Setup:
 
     def change_settings(self, value: dict[str, Json]) -> None:
         index = self.cluster.propose([Entry(Kind.STATE, meta=Meta(json={KEY_SETTINGS: value}))])
-        self.work.reconsider(self.cluster.reign(), index)
+        self.work.reconsider(self.cluster.leader_term(), index)
 
     def holds_all(self) -> bool:
         return self.cluster.files() == {file.name: file.bytes for file in self.source.origin.files}
@@ -266,7 +266,7 @@ def test_a_source_that_was_stopped_by_command_is_not_read_until_it_is_started(se
     eventually(setup.holds_all, "the log to hold the source's file")
     facts = setup.cluster.state.metadata
     setup.change_settings(stopped(setup.config, facts, True))
-    assert setup.work.await_obeyed(setup.cluster.reign(), 60)
+    assert setup.work.await_obeyed(setup.cluster.leader_term(), 60)
     assert not is_reading(setup)
     setup.write(b"two")
     setup.cluster.lose()
@@ -293,7 +293,7 @@ def test_totals_go_on_over_reigns(setup: Setup) -> None:
 def test_a_pause_lasts_until_it_is_ended(setup: Setup) -> None:
     setup.cluster.lead(1)
     eventually(setup.holds_all, "the log to hold the source's file")
-    assert setup.work.pause(setup.cluster.reign(), 60)
+    assert setup.work.pause(setup.cluster.leader_term(), 60)
     assert not is_reading(setup)
     setup.write(b"two")
     setup.work.resume()
@@ -304,7 +304,7 @@ def test_a_pause_that_takes_too_long_is_none(setup: Setup) -> None:
     setup.cluster.lead(1)
     eventually(setup.holds_all, "the log to hold the source's file")
     setup.cluster.in_time = False
-    assert not setup.work.pause(setup.cluster.reign(), 0.1)
+    assert not setup.work.pause(setup.cluster.leader_term(), 0.1)
     setup.cluster.in_time = True
     setup.write(b"two")
     eventually(setup.holds_all, "the second transaction")
@@ -318,10 +318,10 @@ def test_another_source_is_named_by_the_log_when_something_has_come_of_it(setup:
     setup.cluster.lead(1)
     eventually(setup.holds_all, "the log to hold the source's file")
     with FakeSource(setup.source.origin) as other:  # by its identity the same server
-        reign = setup.cluster.reign()
-        assert setup.work.pause(reign, 60)
+        leader_term = setup.cluster.leader_term()
+        assert setup.work.pause(leader_term, 60)
         switch = switch_to(setup, other.endpoint)
-        assert setup.work.take(switch, reign, 60) is None
+        assert setup.work.take(switch, leader_term, 60) is None
         assert is_reading(setup)
         assert setup.work.status().endpoint == other.endpoint
         assert setup.cluster.state.metadata[KEY_SETTINGS] == switch.settings
@@ -346,9 +346,9 @@ def test_one_that_does_not_answer_changes_nothing(setup: Setup, monkeypatch: pyt
     before = list(setup.cluster.entries)
     with FakeSource(setup.source.origin) as other:
         gone = other.endpoint
-    reign = setup.cluster.reign()
-    assert setup.work.pause(reign, 60)
-    assert "cannot connect" in (setup.work.take(switch_to(setup, gone), reign, 60) or "")
+    leader_term = setup.cluster.leader_term()
+    assert setup.work.pause(leader_term, 60)
+    assert "cannot connect" in (setup.work.take(switch_to(setup, gone), leader_term, 60) or "")
     assert setup.cluster.entries == before
     setup.work.resume()
     setup.write(b"two")
@@ -360,13 +360,13 @@ def test_a_switch_ends_with_the_leadership_that_it_began_in(setup: Setup) -> Non
     eventually(setup.holds_all, "the log to hold the source's file")
     before = setup.cluster.state.metadata[KEY_SETTINGS]
     with FakeSource(setup.source.origin) as other:
-        reign = setup.cluster.reign()
-        assert setup.work.pause(reign, 60)
+        leader_term = setup.cluster.leader_term()
+        assert setup.work.pause(leader_term, 60)
         switch = switch_to(setup, other.endpoint)
         setup.cluster.lose()
         setup.cluster.lead(2)
         with pytest.raises(NotLeaderError):
-            setup.work.take(switch, reign, 60)
+            setup.work.take(switch, leader_term, 60)
         setup.write(b"two")
         eventually(setup.holds_all, "the old source to be read on")
         assert setup.cluster.state.metadata[KEY_SETTINGS] == before
@@ -402,7 +402,7 @@ def test_there_is_no_second_reader_before_the_first_has_ended(setup: Setup, monk
     setup.cluster.room.clear()
     setup.write(b"two")
     eventually(lambda: setup.cluster.waiting, "the reader to propose")
-    setup.work.reconsider(setup.cluster.reign(), setup.cluster.commit_index)
+    setup.work.reconsider(setup.cluster.leader_term(), setup.cluster.commit_index)
     eventually(lambda: len(stops) > 1 or readers() > 1, "another attempt to end it")
     assert readers() == 1
     setup.cluster.room.set()
@@ -425,12 +425,12 @@ def test_nobody_else_reads_while_a_reader_does_not_end(setup: Setup, monkeypatch
     monkeypatch.setattr(setup.cluster, "propose", slow)
     setup.cluster.lead(1)
     assert stuck.wait(60)
-    assert not setup.work.pause(setup.cluster.reign(), 0.3)  # True says that nothing is read any more
+    assert not setup.work.pause(setup.cluster.leader_term(), 0.3)  # True says that nothing is read any more
     setup.work.resume()
     assert sum(command[0] in (0x12, 0x1E) for command in setup.source.commands) == 1  # binlog dumps
     free.set()
     eventually(setup.holds_all, "the log to hold the source's file")
-    assert setup.work.pause(setup.cluster.reign(), 60)
+    assert setup.work.pause(setup.cluster.leader_term(), 60)
     setup.work.resume()
 
 
@@ -454,7 +454,7 @@ def test_whatever_fails_a_reader_does_not_outlive_its_work(
     setup.cluster.lead(1)
     assert failed.wait(60)
     eventually(setup.holds_all, "the log to hold the source's file")
-    assert setup.work.pause(setup.cluster.reign(), 60)
+    assert setup.work.pause(setup.cluster.leader_term(), 60)
     assert readers() == 0
     setup.work.resume()
 
@@ -463,10 +463,10 @@ def test_a_reader_hears_of_the_commits_of_its_own_reign_only(setup: Setup) -> No
     """At the places of its last entries there may be another leader's."""
     work, heard = LeaderWork(setup.config, setup.cluster, str), list[int]()
     reader: Any = SimpleNamespace(committed=heard.append)
-    first, second = PlayedReign(setup.cluster), PlayedReign(setup.cluster)
+    first, second = FakeLeaderTerm(setup.cluster), FakeLeaderTerm(setup.cluster)
     work._reader, work._reading = reader, first
-    for index, reign in enumerate((first, None, second)):
-        work.lead(reign)
+    for index, leader_term in enumerate((first, None, second)):
+        work.lead(leader_term)
         work.committed(index)
     assert heard == [0]
 

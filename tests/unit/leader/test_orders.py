@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from unit.leader.played import PlayedReign
+from unit.leader.played import FakeLeaderTerm
 from unit.source.harness import MemoryLog
 
 from kingbus_node.admin.commands import Orders
@@ -62,9 +62,9 @@ class Cluster:
     cluster_id = "a-cluster"
 
     def __post_init__(self) -> None:
-        self.current = PlayedReign(self, 7)
+        self.current = FakeLeaderTerm(self, 7)
 
-    def reign(self) -> PlayedReign:
+    def leader_term(self) -> FakeLeaderTerm:
         if not self.leads:
             raise NotLeaderError("node-2")
         return self.current
@@ -128,23 +128,23 @@ class Work:
     def ask_source(self, _what: str, _seconds: float) -> int | None:
         return None
 
-    def reconsider(self, _reign: PlayedReign, _index: int) -> None:
+    def reconsider(self, _reign: FakeLeaderTerm, _index: int) -> None:
         self.told.append("reconsider")
 
-    def pause(self, _reign: PlayedReign, _timeout: float) -> bool:
+    def pause(self, _reign: FakeLeaderTerm, _timeout: float) -> bool:
         self.told.append("pause")
         return self.settles
 
-    def take(self, switch: Switch, reign: PlayedReign, _timeout: float) -> str | None:
+    def take(self, switch: Switch, leader_term: FakeLeaderTerm, _timeout: float) -> str | None:
         self.told.append("take")
         if self.why_not is None:
-            self.metadata.change(reign, lambda _: {KEY_SETTINGS: dict(switch.settings)}, 0.0)
+            self.metadata.change(leader_term, lambda _: {KEY_SETTINGS: dict(switch.settings)}, 0.0)
         return self.why_not
 
     def resume(self) -> None:
         self.told.append("resume")
 
-    def await_obeyed(self, _reign: PlayedReign, _timeout: float) -> bool:
+    def await_obeyed(self, _reign: FakeLeaderTerm, _timeout: float) -> bool:
         self.told.append("obeyed")
         return self.settles
 
