@@ -229,7 +229,7 @@ def files(pool: Pool, _store: ObjectStore, say: Say) -> None:
     archive = {"url": f"file://{folder}", "interval": "100ms"}
     node = pool.node(pool.server(_MYSQL), {"archive": archive})
     wait_stored(node)
-    node.order("POST", "/v1/source/stop")
+    node.command("POST", "/v1/source/stop")
 
     def restart(count: int) -> None:
         begun = time.monotonic()

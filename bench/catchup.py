@@ -39,7 +39,7 @@ def _catch_up(server: Server, folder: Path) -> _Round:
     nodes = Nodes(folder)
     try:
         settle()  # after the nodes have started, because a VM host soon reclaims free memory
-        answer, processor = nodes.order("fetch", port=server.port, last=last, end=end)
+        answer, processor = nodes.command("fetch", port=server.port, last=last, end=end)
         return _Round(answer["took"], processor, [memory for _, memory in nodes.tell()], answer["events"])
     finally:
         nodes.stop()

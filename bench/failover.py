@@ -95,7 +95,7 @@ class Failover:
 
 def hand_over(leader: NodeProcess) -> None:
     """Transfer leadership to a node that the leader chooses."""
-    leader.order("POST", "/v1/leader/transfer", {})
+    leader.command("POST", "/v1/leader/transfer", {})
 
 
 def main() -> None:

@@ -120,10 +120,10 @@ class Stage:
         )
         self.node.alone = False
         self.node.start(ready=False)
-        self.node.order("POST", "/v1/init", {})
+        self.node.command("POST", "/v1/init", {})
         wait_until(self._leads, _PATIENCE, "the node to lead", found=self.node.log_tail)
         self.observer = Observer(folder / "observer", port.number, election_timeout)
-        self.node.order("POST", "/v1/members", {"address": self.observer.cluster.address, "role": "learner"})
+        self.node.command("POST", "/v1/members", {"address": self.observer.cluster.address, "role": "learner"})
         wait_until(self.node.is_ready, _PATIENCE, "the node to serve", found=self.node.log_tail)
         Chain(pool, workload, self.node).wait_node()
 

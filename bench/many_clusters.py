@@ -52,13 +52,13 @@ class Crowd:
     async def __aexit__(self, *_: object) -> None:
         pass
 
-    def __getattr__(self, order: str) -> Callable[..., Awaitable[object]]:
+    def __getattr__(self, method: str) -> Callable[..., Awaitable[object]]:
         async def give(target: Target, *arguments: object) -> object:
             pod, _, cluster = target.host.partition(".")
             nodes = self._clusters[cluster]
             nodes.start(pod, pod)
             nodes.rafts.go_on()
-            answer: object = await getattr(nodes, order)(target, *arguments)
+            answer: object = await getattr(nodes, method)(target, *arguments)
             return answer
 
         return give

@@ -111,27 +111,27 @@ def run_node(directory: Path, number: int, ports: Sequence[int]) -> None:
     sys.setswitchinterval(0.0005)  # as a node does
     work = Work()
     for line in sys.stdin:
-        order = json.loads(line)
-        if order["do"] == "stop":
+        request = json.loads(line)
+        if request["do"] == "stop":
             break
-        if order["do"] == "tell":
+        if request["do"] == "tell":
             print(json.dumps({"seen": seen, "memory": peak_memory()}), flush=True)
             continue
         commits.clear()
-        if order["do"] == "fetch":
-            settings = source_settings(order["port"], directory)
-            took, events = fetch(log, cluster, settings, order["last"], order["end"])
+        if request["do"] == "fetch":
+            settings = source_settings(request["port"], directory)
+            took, events = fetch(log, cluster, settings, request["last"], request["end"])
             print(json.dumps({"took": took, "events": events}), flush=True)
             continue
         leader_term = cluster.leader_term()
         if work.number == 0 and work.position == 4:
             leader_term.wait_committed(leader_term.propose(work.begin()), time.monotonic() + PATIENCE)
-        make = work.entries(order["size"])
+        make = work.entries(request["size"])
         begun = time.perf_counter()
         index = 0
-        for _ in range(order["count"]):
+        for _ in range(request["count"]):
             index = leader_term.propose([make()])
-            if order["do"] == "one by one":
+            if request["do"] == "one by one":
                 leader_term.wait_committed(index, time.monotonic() + PATIENCE)
         leader_term.wait_committed(index, time.monotonic() + PATIENCE)
         took = time.perf_counter() - begun
@@ -176,11 +176,11 @@ class Nodes:
             else:
                 self._answers[number].put(answer)
 
-    def _ask(self, number: int, order: dict[str, Any]) -> dict[str, Any]:
-        print(json.dumps(order), file=self._runs[number].stdin, flush=True)
+    def _ask(self, number: int, request: dict[str, Any]) -> dict[str, Any]:
+        print(json.dumps(request), file=self._runs[number].stdin, flush=True)
         return self._answers[number].get(timeout=PATIENCE)
 
-    def order(self, do: str, **how: int | str) -> tuple[dict[str, Any], list[float]]:
+    def command(self, do: str, **how: int | str) -> tuple[dict[str, Any], list[float]]:
         """Send the leader a command. Return its response and each node's CPU seconds, the leader's first."""
         before = [processor_seconds(one.pid) for one in self._runs]
         answer = self._ask(self._leader, {"do": do, **how})

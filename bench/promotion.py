@@ -43,7 +43,7 @@ def promotions(managed: Managed, rounds: int) -> None:
             managed.wait_protected()
             source = managed.source()
             other = next(server for server in managed.servers if server is not source)
-            status, told = managed.order("/v1/source/promote", {"to": managed.name(other)})
+            status, told = managed.post("/v1/source/promote", {"to": managed.name(other)})
             assert status == 200, told
             closed = told["closed_seconds"]
             assert isinstance(closed, float)

@@ -146,7 +146,7 @@ def stream(nodes: Nodes, directory: Path, size: int, total: int) -> None:
         settle()
         alone = min(alone, three_alone(directory, size if big else 256 << 10, max(1, total // (256 << 10))))
         settle()
-        answer, spent = nodes.order("stream", size=size, count=count)
+        answer, spent = nodes.command("stream", size=size, count=count)
         if answer["took"] < took:
             took, commits, cpu = answer["took"], answer["commits"], spent
     speed = count * size / took
@@ -176,7 +176,7 @@ def stream(nodes: Nodes, directory: Path, size: int, total: int) -> None:
 def one_by_one(nodes: Nodes, directory: Path, count: int) -> None:
     """Append 1 KiB entries, each after the previous one is committed, and compare with a plain fdatasync."""
     size = 1024
-    answer, cpu = nodes.order("one by one", size=size, count=count)
+    answer, cpu = nodes.command("one by one", size=size, count=count)
     commits = answer["commits"]
     alone, three = sync_alone(directory / "syncs", size, count), three_syncing(directory, size, count)
     print(f"\n1 KiB entries one by one, {count} of them")

@@ -104,11 +104,11 @@ def catch_up(ensemble: Ensemble, sites: Sites, megabytes: int) -> list[Speed]:
     near = ensemble.cluster.nodes[0]
     source = ensemble.source
     source.sql(_NEED_NOT_WAIT)
-    near.order("POST", "/v1/source/stop")
+    near.command("POST", "/v1/source/stop")
     before = size(ensemble)
     ensemble.workload.blobs((_BLOB,) * megabytes)
     count, goal = size(ensemble) - before, executed(source)
-    near.order("POST", "/v1/source/start")
+    near.command("POST", "/v1/source/start")
     begun = time.monotonic()
     took: dict[str, float] = {}
     in_flight = dict.fromkeys(NAMES, 0)

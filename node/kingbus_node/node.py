@@ -26,7 +26,7 @@ from kingbus_node.admin import binlog_search
 from kingbus_node.admin import status as admin_status
 from kingbus_node.admin.archived_files import FileStarts
 from kingbus_node.admin.backend import NodeBackend
-from kingbus_node.admin.commands import Orders
+from kingbus_node.admin.commands import AdminCommands
 from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.serve_backend import ServeBackend
 from kingbus_node.admin.server import AdminError, AdminServer
@@ -234,8 +234,10 @@ class Node:
             self._archiving.start()
         switching = Switching(config, self._log, cluster, self._leader, self._supervisor.replicas)
         failover = Failover(config, self._log, cluster, self._leader, switching)
-        orders = Orders(config, self._log, cluster, self._leader, retention, switching, failover, self._init_warnings)
-        self._serve_backend = ServeBackend(config, self._log, cluster, self._leader, orders)
+        commands = AdminCommands(
+            config, self._log, cluster, self._leader, retention, switching, failover, self._init_warnings
+        )
+        self._serve_backend = ServeBackend(config, self._log, cluster, self._leader, commands)
         scrub = Scrub(directory, config.storage.scrub, lambda damages: self.backend.report_corruption(damages))
         self.backend = NodeBackend(
             config=config,
@@ -258,7 +260,7 @@ class Node:
             bootstrapper=None if self._bootstrap is None else self._bootstrap.begin,
             is_stopping=lambda: self._stopping,
         )
-        admin = AdminServer(config.admin, config.node.name, self.backend, orders, self._metrics)
+        admin = AdminServer(config.admin, config.node.name, self.backend, commands, self._metrics)
         self._undo.callback(admin.stop)
         self._undo.callback(known.file.stop)
         self._undo.callback(self._supervisor.stop)

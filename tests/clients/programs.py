@@ -22,7 +22,7 @@ from kingbus_node.demo.servers.releases import cache_folder, locked
 _HERE = Path(__file__).parent
 _BUILD_SECONDS = 1800
 
-Order = Mapping[str, str | int | bool]
+ReaderSettings = Mapping[str, str | int | bool]
 """The input of a program: where to connect and what to read. See `reading`."""
 
 
@@ -33,7 +33,7 @@ class Program:
     name: str
     version: str
     command: tuple[str, ...]
-    encode: Callable[[Order], str]
+    encode: Callable[[ReaderSettings], str]
 
     def __str__(self) -> str:
         return f"{self.name} {self.version}"
@@ -51,7 +51,7 @@ def go_mysql(program: str) -> Program:
     module = re.search(r"go-mysql (v\S+)", (_HERE / "go" / "go.mod").read_text())
     assert module is not None
     name = {"syncer": "go-mysql syncer", "canal": "go-mysql's canal package"}[program]
-    return Program(name, module[1], (str(folder / "reader"),), lambda order: _json({**order, "program": program}))
+    return Program(name, module[1], (str(folder / "reader"),), lambda settings: _json({**settings, "program": program}))
 
 
 def mysql_binlog_connector_java() -> Program:
@@ -91,15 +91,15 @@ def _version_in_pom(project: str, pattern: str) -> str:
     return found[1]
 
 
-def _json(order: Order) -> str:
-    return json.dumps(order)
+def _json(settings: ReaderSettings) -> str:
+    return json.dumps(settings)
 
 
-def _properties(order: Order) -> str:
+def _properties(settings: ReaderSettings) -> str:
     def shown(value: str | int | bool) -> str:
         return str(value).lower() if isinstance(value, bool) else str(value).replace("\\", "\\\\")
 
-    return "".join(f"{key}={shown(value)}\n" for key, value in order.items())
+    return "".join(f"{key}={shown(value)}\n" for key, value in settings.items())
 
 
 def _built(project: str, build: Callable[[Path], None]) -> Path:

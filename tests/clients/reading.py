@@ -23,7 +23,7 @@ from uuid import uuid4
 
 from support.servers.workload import Workload
 
-from clients.programs import Order, Program
+from clients.programs import Program, ReaderSettings
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
@@ -98,7 +98,7 @@ class Running:
 
 
 @contextmanager
-def reading(program: Program, order: Order, folder: Path, read: Read | None = None) -> Iterator[Running]:
+def reading(program: Program, settings: ReaderSettings, folder: Path, read: Read | None = None) -> Iterator[Running]:
     """Run a program inside the context. To resume, pass the output of its previous run as `read`."""
     name = uuid4().hex[:8]
     output, errors = folder / f"{name}.out", folder / f"{name}.err"
@@ -106,7 +106,7 @@ def reading(program: Program, order: Order, folder: Path, read: Read | None = No
         process = subprocess.Popen(program.command, stdin=subprocess.PIPE, stdout=out, stderr=err, cwd=folder)
     try:
         assert process.stdin is not None
-        process.stdin.write(program.encode(order).encode())
+        process.stdin.write(program.encode(settings).encode())
         process.stdin.close()
         yield Running(process, output, errors, Read() if read is None else read)
     finally:
@@ -114,9 +114,9 @@ def reading(program: Program, order: Order, folder: Path, read: Read | None = No
         process.wait()
 
 
-def order(port: int, source: Server, until: str, **more: str | int | bool) -> Order:
+def reader_settings(port: int, source: Server, until: str, **more: str | int | bool) -> ReaderSettings:
     """Return the settings to read from `port` up to the marker `until`; by default from the first file."""
-    defaults: Order = {
+    defaults: ReaderSettings = {
         "host": "127.0.0.1",
         "port": port,
         "user": REPLICATION_USER,

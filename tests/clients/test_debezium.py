@@ -11,7 +11,7 @@ from support.servers.cdc_workload import source_name, write
 from support.servers.compatibility import Note
 
 from clients.conftest import Chains
-from clients.programs import Order, debezium
+from clients.programs import ReaderSettings, debezium
 from clients.reading import assert_equal, mark, reading
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
 
@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.thorough, pytest.mark.timeout(600)]
 every_release = pytest.mark.parametrize("release", ["mysql-8.0", "mysql-8.4", "mysql-9.7"])
 
 
-def connector(folder: Path, port: int, until: str, **more: str) -> Order:
+def connector(folder: Path, port: int, until: str, **more: str) -> ReaderSettings:
     """The connector's properties, with offsets and the history of the schema in `folder`."""
     properties = {
         "name": "orders",

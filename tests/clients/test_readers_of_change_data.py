@@ -16,8 +16,8 @@ from support.servers.fixtures import Pool
 from support.servers.workload import Workload
 
 from clients.conftest import Chains
-from clients.programs import Order, Program, go_mysql, mysql_binlog_connector_java, python_mysql_replication
-from clients.reading import Read, ReaderFailed, assert_equal, mark, order, reading
+from clients.programs import Program, ReaderSettings, go_mysql, mysql_binlog_connector_java, python_mysql_replication
+from clients.reading import Read, ReaderFailed, assert_equal, mark, reader_settings, reading
 from kingbus_node.binlog.constants import Flavor
 
 RELEASES = ("mysql-8.4", "mariadb-10.11", "mariadb-11.8")
@@ -48,7 +48,7 @@ def test_it_reads_by_file_and_position_while_the_source_writes(
 ) -> None:
     chain, program = chains(release), READERS[reader]()
     marker = f"file {reader}"
-    with reading(program, order(chain.node.port, chain.source, marker), tmp_path) as running:
+    with reading(program, reader_settings(chain.node.port, chain.source, marker), tmp_path) as running:
         write(chain)
         mark(chain.workload, marker)
         assert_equal(chain.source, running.finish(), gtids=not _knows_no_gtids(reader, chain))
@@ -66,12 +66,12 @@ def test_it_goes_on_by_gtid_where_it_was(
     first, second = f"first {reader}", f"second {reader}"
     held = mark(chain.workload, first)
     mysql = chain.source.flavor is Flavor.MYSQL
-    by_gtid: Order = {"by_gtid": True, "gtids": NOTHING} if mysql else {}
-    with reading(program, order(chain.node.port, chain.source, first, **by_gtid), tmp_path) as running:
+    by_gtid: ReaderSettings = {"by_gtid": True, "gtids": NOTHING} if mysql else {}
+    with reading(program, reader_settings(chain.node.port, chain.source, first, **by_gtid), tmp_path) as running:
         read = running.finish()
     write(chain)
     mark(chain.workload, second)
-    again = order(chain.node.port, chain.source, second, by_gtid=True, gtids=held)
+    again = reader_settings(chain.node.port, chain.source, second, by_gtid=True, gtids=held)
     with reading(program, again, tmp_path, read) as running:
         assert_equal(chain.source, running.finish())
     works(str(program), "GTID", source_name(chain))
@@ -90,7 +90,7 @@ def test_it_reads_over_tls(reader: str, release: str, chains: Chains, tmp_path: 
     chain, program = chains(release), READERS[reader]()
     marker = f"tls {reader}"
     mark(chain.workload, marker)
-    with reading(program, order(chain.node.port, chain.source, marker, tls=True), tmp_path) as running:
+    with reading(program, reader_settings(chain.node.port, chain.source, marker, tls=True), tmp_path) as running:
         assert_equal(chain.source, running.finish(), gtids=not _knows_no_gtids(reader, chain))
     works(str(program), "TLS", source_name(chain))
 
@@ -121,7 +121,7 @@ def test_it_reads_from_a_node_what_it_reads_from_the_source(
     outcomes: list[str] = []
     read: list[Read] = []
     for port in (chain.source.port, chain.node.port):
-        with reading(program, order(port, chain.source, "the end"), tmp_path) as running:
+        with reading(program, reader_settings(port, chain.source, "the end"), tmp_path) as running:
             try:
                 read.append(running.finish())
                 if kind != "xa":

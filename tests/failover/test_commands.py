@@ -7,7 +7,7 @@ from contextlib import closing
 
 import pytest
 from support.failover.faults import promoted
-from support.failover.testbed import MYSQL, MYSQL_8_0, Refusal, Stage, order, quietly, wait_told
+from support.failover.testbed import MYSQL, MYSQL_8_0, Refusal, Stage, quietly, send_command, wait_told
 
 from kingbus_node.demo.servers.instance import connect
 from kingbus_node.demo.servers.managed import APPLICATION
@@ -106,9 +106,9 @@ def test_source_switch_is_refused_before_it_interrupts_the_stream(stage):
 
     before = dumps()
     with pytest.raises(Refusal, match=f"Use `kingbus source promote {stage.name(candidate)}`"):
-        order(node, "POST", "/v1/source/switch", {"endpoints": [stage.name(candidate)], "force": True})
+        send_command(node, "POST", "/v1/source/switch", {"endpoints": [stage.name(candidate)], "force": True})
     assert dumps() == before
-    order(node, "POST", "/v1/source/switch", {"endpoints": [stage.name(source)]})
+    send_command(node, "POST", "/v1/source/switch", {"endpoints": [stage.name(source)]})
 
 
 def test_readmit_restores_lost_replication_settings_and_keeps_the_readers(stage):
@@ -131,11 +131,11 @@ def test_a_dry_run_gives_no_time_for_steps_that_it_has_not_measured(stage):
 
 def test_a_source_that_is_not_read_is_not_protected(stage):
     node = stage.cluster.running[0]
-    order(node, "POST", "/v1/source/stop")
+    send_command(node, "POST", "/v1/source/stop")
     try:
         wait_told(stage, "cannot acknowledge commits: run `kingbus source start`")
     finally:
-        order(node, "POST", "/v1/source/start")
+        send_command(node, "POST", "/v1/source/start")
 
 
 def test_a_refused_readmit_leaves_a_replica_online(begin):

@@ -15,7 +15,7 @@ import pymysql
 import pytest
 from stress.failovers import play
 from support.failover.faults import acknowledges, promoted
-from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, Refusal, Stage, order, quietly, wait_told, waits
+from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, Refusal, Stage, quietly, send_command, wait_told, waits
 from support.servers.documents import blocks
 from support.servers.fixtures import Pool
 from support.servers.raw import dumping, file_command
@@ -238,7 +238,7 @@ def late_leader(begin: Callable[..., Stage], monkeypatch: pytest.MonkeyPatch, tm
 def quiet_order(stage: Stage, node: object, server: Server) -> bool:
     """Request a promotion and ignore the response."""
     with suppress(Refusal, OSError):
-        order(node, "POST", "/v1/source/promote", {"to": stage.name(server)})  # type: ignore[arg-type]
+        send_command(node, "POST", "/v1/source/promote", {"to": stage.name(server)})  # type: ignore[arg-type]
         return True
     return False
 

@@ -57,7 +57,7 @@ def join(ensemble: Ensemble, number: int, joined: ExitStack) -> None:
     ensemble.cluster.nodes.append(node)
     joined.callback(node.kill)
     node.start(ready=False)  # before it is a member: so that the copy is seen from the beginning
-    first.order("POST", "/v1/members", {"name": name, "address": f"127.0.0.1:{node.raft_port}"})
+    first.command("POST", "/v1/members", {"name": name, "address": f"127.0.0.1:{node.raft_port}"})
 
     def seen_from() -> tuple[float, dict[str, object]] | None:
         """With a moment at which no more was copied than it tells."""
@@ -91,7 +91,7 @@ def votes(asked: NodeProcess, name: str) -> bool:
 
 def purges(ensemble: Ensemble, node: NodeProcess) -> bool:
     """Asks until it is done: the node keeps what it does not know yet that the replica has got."""
-    node.order("POST", "/v1/binlogs/purge", {"to": ensemble.source.binary_logs()[2]})
+    node.command("POST", "/v1/binlogs/purge", {"to": ensemble.source.binary_logs()[2]})
     gtid = node.status(local=True)["gtid"]
     return isinstance(gtid, dict) and bool(gtid["purged"])
 

@@ -214,14 +214,14 @@ def test_the_last_moment_is_not_that_at_which_the_cluster_caught_up(pool: Pool, 
     chain.wait_node()
     wait_stored(chain.node)
     before = archived(chain.node)["parcels"]
-    chain.node.order("POST", "/v1/source/stop")
+    chain.node.command("POST", "/v1/source/stop")
     wait_until(lambda: archived(chain.node)["parcels"] != before, 60, "the order to be stored")
     wait_until(lambda: "'state': 'stopped'" in str(chain.node.status()["source"]), 60, "it to be carried out")
     gate.fate = lambda _: Fate.FULL
     chain.workload.small(1)
     committed = time.time()
     time.sleep(2)  # events have whole seconds
-    chain.node.order("POST", "/v1/source/start")
+    chain.node.command("POST", "/v1/source/start")
     chain.wait_node()
     wait_until(lambda: "'lag_seconds': 0.0," in str(chain.node.status()["source"]), 60, "the node to be level")
     time.sleep(3)  # for the moment to move on, which it must not

@@ -27,7 +27,7 @@ def behind(chain: Chain, node: NodeProcess, server_id: int) -> NodeProcess:
 def switch(node: NodeProcess, to: NodeProcess | Server) -> str:
     """Why it is refused; '' when it is done."""
     try:
-        node.order("POST", "/v1/source/switch", {"endpoints": [endpoint(to)]})
+        node.command("POST", "/v1/source/switch", {"endpoints": [endpoint(to)]})
     except urllib.error.HTTPError as error:
         with error:
             return error.read().decode()

@@ -114,7 +114,7 @@ def test_leadership_is_handed_over_and_replicas_notice_nothing(shared: Ensemble,
     )
     leader = shared.leader
     with shared.workload.in_background():
-        leader.order("POST", "/v1/leader/transfer", {})
+        leader.command("POST", "/v1/leader/transfer", {})
         shared.cluster.wait_leader(other_than=leader)
         shared.workload.random_transactions(seed=1, count=20)
     shared.converge(*replicas)

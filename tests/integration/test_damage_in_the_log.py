@@ -169,7 +169,7 @@ def test_a_damaged_list_of_source_files_is_made_again(pool: Pool) -> None:
 
     def purged() -> bool:
         """A replica may have to say first that it needs none of it."""
-        node.order("POST", "/v1/binlogs/purge", {"to": names[2]})
+        node.command("POST", "/v1/binlogs/purge", {"to": names[2]})
         with urllib.request.urlopen(f"http://127.0.0.1:{node.admin_port}/v1/binlogs", timeout=60) as answer:
             return [file["name"] for file in json.load(answer)] == names[2:]
 

@@ -66,7 +66,7 @@ def test_a_leader_without_room_hands_over_and_comes_back_by_itself(pool: Pool) -
     node = ensemble.follower
     replicas = [ensemble.replica(one) for one in ensemble.cluster.nodes]
     with on_a_small_disk(node):
-        ensemble.leader.order("POST", "/v1/leader/transfer", {"to": node.name})
+        ensemble.leader.command("POST", "/v1/leader/transfer", {"to": node.name})
         ensemble.cluster.wait_leader(PATIENCE, among=[node])
         others = [one for one in ensemble.cluster.nodes if one is not node]
         ensemble.workload.blobs((4 << 20,) * 8)
@@ -98,7 +98,7 @@ def test_a_follower_without_room_drops_what_the_cluster_has_purged(pool: Pool) -
         leader = ensemble.cluster.wait_leader(PATIENCE, among=others)
         ensemble.wait_held(executed(source), leader)
         assert node.executed() != executed(source)
-        leader.order("POST", "/v1/binlogs/purge", {"to": newest})
+        leader.command("POST", "/v1/binlogs/purge", {"to": newest})
         wait_until(lambda: not suspended(node), PATIENCE, "it to make room", found=node.log_tail)
         ensemble.workload.small()
         ensemble.wait_held(executed(source), node)
@@ -130,7 +130,7 @@ def test_where_all_are_full_replicas_are_served_and_a_purge_makes_room(pool: Poo
 
         def purged() -> bool:
             """The leader keeps what it does not know yet that the replica has got."""
-            ensemble.follower.order("POST", "/v1/binlogs/purge", {"to": newest})
+            ensemble.follower.command("POST", "/v1/binlogs/purge", {"to": newest})
             return not suspended(leader)
 
         wait_until(purged, PATIENCE, "the purge to make room", found=lambda: suspended(leader))

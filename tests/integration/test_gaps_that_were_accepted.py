@@ -31,7 +31,7 @@ def test_nobody_crosses_by_position_what_a_new_source_had_purged(chain: Chain) -
     held = chain.node.executed()
     wait_until(lambda: further.executed() == held, 60, f"{further!r} to have it all", found=further.executed)
     resting.sql(f"STOP {word(resting)}")
-    chain.node.order("POST", "/v1/source/stop")
+    chain.node.command("POST", "/v1/source/stop")
     chain.workload.small(3)
     wait_caught_up(chain.source, second)
     missing = lost(chain, held)
@@ -42,7 +42,7 @@ def test_nobody_crosses_by_position_what_a_new_source_had_purged(chain: Chain) -
     purge(second, to=announced)
     promote(second)
     order = {"endpoints": [f"127.0.0.1:{second.port}"], "accept_purged": True}
-    chain.node.order("POST", "/v1/source/switch", order)
+    chain.node.command("POST", "/v1/source/switch", order)
     Chain(chain.pool, chain.workload.at(second), chain.node).workload.small(3)
 
     refusal = wait_refused(live, missing)
@@ -65,15 +65,15 @@ def test_nobody_crosses_by_position_what_a_new_source_had_purged(chain: Chain) -
     assert after.end.payload[:1] == EOF
 
     if chain.source.flavor is Flavor.MARIADB:
-        further.order("POST", "/v1/source/stop")
+        further.command("POST", "/v1/source/stop")
         wait_until(lambda: purged(chain, behind[1]), 60, "the files before the gap to go")
-    further.order("POST", "/v1/source/switch", order | {"endpoints": [endpoint]})
+    further.command("POST", "/v1/source/switch", order | {"endpoints": [endpoint]})
     wait_until(lambda: further.executed() == executed(second), 60, "the other cluster to go on", found=further.executed)
 
 
 def purged(chain: Chain, to: str) -> bool:
     """Whether that is the oldest file; who still reads older ones keeps them."""
-    chain.node.order("POST", "/v1/binlogs/purge", {"to": to})
+    chain.node.command("POST", "/v1/binlogs/purge", {"to": to})
     return to.encode() in dumped(chain, "").events[0].payload  # the ROTATE that names the first one
 
 

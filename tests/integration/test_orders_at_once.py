@@ -56,7 +56,7 @@ def settings(node: NodeProcess) -> dict[str, object]:
 def answer(node: NodeProcess, path: str, body: Mapping[str, object] | None = None) -> tuple[int, str]:
     """The status, and what a refusal says."""
     try:
-        node.order("POST", path, body)
+        node.command("POST", path, body)
     except urllib.error.HTTPError as error:
         with error:
             return error.code, str(json.load(error)["detail"])
@@ -69,8 +69,8 @@ def test_of_two_orders_at_once_none_is_lost(node: NodeProcess) -> None:
         for number in range(20):
             stopped = number % 2 == 0
             orders = [
-                clients.submit(node.order, "PUT", "/v1/source", {"server_id": 1000 + number}),
-                clients.submit(node.order, "POST", f"/v1/source/{'stop' if stopped else 'start'}"),
+                clients.submit(node.command, "PUT", "/v1/source", {"server_id": 1000 + number}),
+                clients.submit(node.command, "POST", f"/v1/source/{'stop' if stopped else 'start'}"),
             ]
             for order in orders:
                 order.result()

@@ -345,7 +345,7 @@ def test_switch_ends_sessions_and_positions_lead_to_the_next_transaction(pool, k
     assert b"before" not in dump_after(file, position, "first")
 
     # The source is ahead of the log, in a file that the log does not have yet.
-    chain.node.order("POST", "/v1/source/stop")
+    chain.node.command("POST", "/v1/source/stop")
     wait_until(lambda: chain.node.status()["source"]["state"] == "stopped", 60, "reading to stop")
     chain.source.sql("FLUSH BINARY LOGS", "INSERT INTO shop.items (id, name) VALUES (6, 'snapshot')")
     with closing(connect(chain.node)) as session:
@@ -360,7 +360,7 @@ def test_switch_ends_sessions_and_positions_lead_to_the_next_transaction(pool, k
     with ThreadPoolExecutor() as threads:
         waiting = threads.submit(dump_after, file, position, "second")
         wait_until(lambda: chain.node.status()["replicas"], 60, "the dump to wait")
-        chain.node.order("POST", "/v1/source/start")
+        chain.node.command("POST", "/v1/source/start")
         assert b"snapshot" not in waiting.result(90)
 
 
@@ -390,7 +390,7 @@ def test_dumps_go_on_and_queries_fail_clearly_while_the_source_is_down(pool):
     with raw.dumping(chain.node.port, raw.file_command(""), CHECKSUM, user=USER, password=PASSWORD) as sock:
         assert raw.read_packet(sock).payload[0] == 0
 
-    chain.node.order("POST", "/v1/source/stop")
+    chain.node.command("POST", "/v1/source/stop")
     impostor = pool.server(SOURCE[Flavor.MARIADB], port=chain.source.port)
     passthrough.create_account(impostor)
     assert "is not the source" in failure(query, chain.node, "SHOW DATABASES")[1]

@@ -22,11 +22,11 @@ from support.servers.fixtures import Pool
 from support.servers.raw import Dump, Packet, dump
 from support.servers.requests import (
     Request,
-    in_order,
     mariadb_by_gtid,
     mariadb_by_position,
     mysql_by_gtid,
     mysql_by_position,
+    sort_gtid_list,
 )
 from support.servers.workload import PACKET_LIMIT, Workload
 from unit.serve.binlogs import events_of
@@ -97,7 +97,7 @@ def _error(end: Packet | None, error: MySQLError | None) -> Packet | None:
 
 
 def _canonical(answer: Dump) -> Dump:
-    return Dump(tuple(replace(event, payload=in_order(event.payload)) for event in answer.events), answer.end)
+    return Dump(tuple(replace(event, payload=sort_gtid_list(event.payload)) for event in answer.events), answer.end)
 
 
 def _filled(pool: Pool, release: str) -> Server:

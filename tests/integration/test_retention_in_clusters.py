@@ -14,7 +14,7 @@ import pytest
 from support.clusters.lab import Lab, Node, note, soon, until
 from unit.store.samples import Source
 
-from kingbus_node.admin.commands import Orders
+from kingbus_node.admin.commands import AdminCommands
 from kingbus_node.cluster.transport.hello import Hello
 from kingbus_node.config.schema import AdminSettings
 from kingbus_node.retention import connected_replicas
@@ -56,11 +56,11 @@ class Keepers:
             node.log, node.cluster, RetentionPolicy(max_bytes=1), source_clock=lambda: None, replica_floors=ask
         )
 
-    def orders(self, node: Node) -> Orders:
+    def orders(self, node: Node) -> AdminCommands:
         """With no source, and none needed."""
         nobody: Any = None
         config: Any = SimpleNamespace(admin=AdminSettings())
-        return Orders(config, node.log, node.cluster, nobody, self.keepers[node.name], nobody, nobody)
+        return AdminCommands(config, node.log, node.cluster, nobody, self.keepers[node.name], nobody, nobody)
 
     def start_of(self, file_id: int) -> int:
         self.lab.settle()

@@ -155,13 +155,13 @@ def test_status_and_metrics_report_waiting_commits(synchronous):
     source, node = synchronous.source, synchronous.node
     wait_without_replicas(source)
     wait_until(lambda: node.status()["source"]["commit_wait_seconds"] == 0, 30, "the first poll")
-    node.order("POST", "/v1/source/stop")
+    node.command("POST", "/v1/source/stop")
     writer = threading.Thread(target=synchronous.workload.small, args=(1,), daemon=True)
     writer.start()
     wait_until(lambda: node.status()["verdict"]["text"].startswith("commits are waiting"), 60, "the report")
     with urlopen(f"http://127.0.0.1:{node.admin_port}/metrics", timeout=30) as metrics:
         assert float(re.search(rb"^kingbus_source_commit_wait_seconds (.*)", metrics.read(), re.MULTILINE)[1]) >= 3
 
-    node.order("POST", "/v1/source/start")
+    node.command("POST", "/v1/source/start")
     writer.join(60)
     wait_until(lambda: node.status()["verdict"]["state"] == "healthy", 60, "the report to end")

@@ -131,14 +131,14 @@ def test_no_switch_passes_over_transactions_without_a_gtid(pool: Pool) -> None:
     chain = Chain.start(pool, Flavor.MYSQL)
     chain.workload.small(3)
     chain.wait_node()
-    chain.node.order("POST", "/v1/source/stop")  # a dump that goes on has them, too
+    chain.node.command("POST", "/v1/source/stop")  # a dump that goes on has them, too
     for mode in ("ON_PERMISSIVE", "OFF_PERMISSIVE"):
         chain.source.sql(f"SET GLOBAL gtid_mode = {mode}")
     chain.workload.small(2)
     for mode in ("ON_PERMISSIVE", "ON"):
         chain.source.sql(f"SET GLOBAL gtid_mode = {mode}")
     chain.workload.small(1)
-    chain.node.order("POST", "/v1/source/start")
+    chain.node.command("POST", "/v1/source/start")
 
     def verdict() -> str:
         return str(chain.node.status()["verdict"])
@@ -212,7 +212,7 @@ def test_a_switch_to_a_server_that_has_purged_what_comes_next_is_refused_even_by
     replica = chain.replica()
     chain.workload.small(3)
     chain.converge(replica)
-    chain.node.order("POST", "/v1/source/stop")
+    chain.node.command("POST", "/v1/source/stop")
     second = copy_of(chain.source, chain.pool)
     first = last_of(executed(chain.source)) + 1
     chain.workload.small(3)
@@ -238,7 +238,7 @@ def test_a_gap_that_a_mariadb_server_has_forgotten_is_seen(pool: Pool) -> None:
     chain.workload.small(3)
     chain.wait_node()
     second = copy_of(chain.source, pool)
-    chain.node.order("POST", "/v1/source/stop")
+    chain.node.command("POST", "/v1/source/stop")
     first = last_of(executed(chain.source)) + 1
     chain.workload.small(3)
     wait_caught_up(chain.source, second)
@@ -400,7 +400,7 @@ def test_other_settings_of_the_link_take_effect_while_the_cluster_runs(chain: Ch
     replica = chain.replica()
     best = "zstd" if chain.source.flavor is Flavor.MYSQL else "zlib"
     for allowed, wanted in ((["zstd", "zlib"], best), (["uncompressed"], None)):
-        chain.node.order("PUT", "/v1/source", {"compression": allowed})
+        chain.node.command("PUT", "/v1/source", {"compression": allowed})
         what = f"the connection to be compressed with {wanted}"
         wait_until(lambda wanted=wanted: compression() == wanted, 60, what)  # type: ignore[misc]
         chain.workload.small()

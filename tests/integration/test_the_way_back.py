@@ -16,7 +16,7 @@ from kingbus_node.demo.waiting import wait_until
 
 
 def switch(chain: Chain, to: Server, **words: bool) -> None:
-    chain.node.order("POST", "/v1/source/switch", {"endpoints": [f"127.0.0.1:{to.port}"], **words})
+    chain.node.command("POST", "/v1/source/switch", {"endpoints": [f"127.0.0.1:{to.port}"], **words})
 
 
 def is_refused(replica: Server) -> Callable[[], str]:

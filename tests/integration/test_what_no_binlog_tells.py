@@ -71,7 +71,7 @@ def test_a_domain_that_the_source_has_forgotten_does_not_come_again(pool: Pool) 
     wait_until(lambda: deleted(source, 7), 60, "the source to forget domain 7")
     assert_answers_alike(chain)
     assert any(gtid.startswith("7-") for gtid in gtids_from(node.port, "")), "an empty replica lacks all of it"
-    node.order("POST", "/v1/binlogs/purge", {"to": source.binary_logs()[-1]})
+    node.command("POST", "/v1/binlogs/purge", {"to": source.binary_logs()[-1]})
     assert_answers_alike(chain)
 
 
@@ -88,7 +88,7 @@ def test_a_new_source_that_was_built_from_a_backup_does_not_bring_old_rows_back(
     wait_caught_up(chain.source, second)
     second.sql("STOP SLAVE", "RESET SLAVE ALL")
     endpoint = f"127.0.0.1:{second.port}"
-    chain.node.order("POST", "/v1/source/switch", {"endpoints": [endpoint], "force": True})
+    chain.node.command("POST", "/v1/source/switch", {"endpoints": [endpoint], "force": True})
     edge = ",".join(gtid for gtid in chain.node.executed().split(",") if not gtid.startswith("7-"))
     assert any(gtid.startswith("7-") for gtid in gtids_from(chain.node.port, edge)), "who was cut off there may lack it"
     assert_answers_alike(Chain(pool, chain.workload.at(second), chain.node))
@@ -103,13 +103,13 @@ def test_a_domain_that_was_given_up_for_one_source_comes_from_the_next_that_has_
     promote(second)
     write_in(first, 7, ["CREATE TABLE w.seven (id INT PRIMARY KEY)", "INSERT INTO w.seven VALUES (1)"])
     chain.wait_node()
-    node.order("POST", "/v1/source/switch", {"endpoints": [f"127.0.0.1:{second.port}"], "force": True})
+    node.command("POST", "/v1/source/switch", {"endpoints": [f"127.0.0.1:{second.port}"], "force": True})
     assert_answers_alike(Chain(pool, chain.workload.at(second), node))
     place = executed(second)
     follow(first, second)
     wait_caught_up(second, first)
     promote(first)
-    node.order("POST", "/v1/source/switch", {"endpoints": [f"127.0.0.1:{first.port}"]})
+    node.command("POST", "/v1/source/switch", {"endpoints": [f"127.0.0.1:{first.port}"]})
     chain.workload.small(2)
     chain.wait_node()
     expected = gtids_from(first.port, place)

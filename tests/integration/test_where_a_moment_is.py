@@ -104,7 +104,7 @@ def test_a_moment_and_a_gtid_are_found_where_the_source_has_them(chain: Chain) -
     assert found == {"file": name, "position": position, "gtid": timed[4], "time": begun + 110}
 
     def too_old() -> str:
-        chain.node.order("POST", "/v1/binlogs/purge", {"to": source.binary_logs()[-1]})
+        chain.node.command("POST", "/v1/binlogs/purge", {"to": source.binary_logs()[-1]})
         (_, refused), why = asked(chain, time=begun - 10**6)
         return why if refused == 404 else ""
 
@@ -125,7 +125,7 @@ def test_each_kind_of_transaction_is_found(chain: Chain) -> None:
     places = transactions(chain.source.sql)
     assert {gtid: asked(chain, gtid=gtid) for gtid in places} == {gtid: (at, gtid) for gtid, at in places.items()}
     last = chain.source.binary_logs()[-1]
-    chain.node.order("POST", "/v1/binlogs/purge", {"to": last})
+    chain.node.command("POST", "/v1/binlogs/purge", {"to": last})
     gone = next(gtid for gtid, (file, _) in places.items() if file != last)
     (_, refused), why = asked(chain, gtid=gone)
     assert (refused, last in why) == (404, True), why

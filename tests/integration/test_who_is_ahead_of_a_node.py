@@ -101,7 +101,7 @@ def test_a_node_that_is_behind_refuses_nobody_for_good(site: Site) -> None:
     replicas = [site.pool.server(SOURCE[source.flavor]) for _ in range(2)]
     for replica in replicas:
         replicate(replica, Upstream(source.port))
-    leader.order("POST", "/v1/source/stop")
+    leader.command("POST", "/v1/source/stop")
     site.workload.small(3)
     for replica, by_gtid in zip(replicas, (True, False), strict=True):
         wait_caught_up(source, replica)
@@ -117,7 +117,7 @@ def test_a_node_that_is_behind_refuses_nobody_for_good(site: Site) -> None:
 
     often = 2 * ATTEMPTS if source.flavor is Flavor.MYSQL else 2
     wait_until(lambda: sent_away(follower) > often, 90, "the replicas to come again and again")
-    leader.order("POST", "/v1/source/start")
+    leader.command("POST", "/v1/source/start")
     site.workload.small(3)
     for replica in replicas:
         wait_caught_up(source, replica)

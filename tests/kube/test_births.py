@@ -26,7 +26,7 @@ async def make_again(it: Scene, replicas: int, lost: tuple[int, ...] = ()) -> No
     await garbage_collector(it.admin, where, it.name)
     for ordinal in lost:
         await delete_claim(it.admin, where, f"data-{it.name}-{ordinal}")
-    it.nodes.orders.clear()
+    it.nodes.commands.clear()
     await it.admin.create(it.namespace.here(plain(replicas=replicas)))
 
 
@@ -57,7 +57,7 @@ def test_a_cluster_begins_on_one_disk_and_the_others_join(namespace: Namespace) 
         async with scene(namespace) as it:
             await it.settle()
             await check_whole(it, 3)
-            assert it.nodes.orders == ["begin orders-0, 3 voters", "add orders-1", "add orders-2"]
+            assert it.nodes.commands == ["begin orders-0, 3 voters", "add orders-1", "add orders-2"]
             assert any(
                 re.match(r"ClusterBegun: bootstrapped cluster \S+ on pod orders-0", one) for one in await it.events()
             )
@@ -80,7 +80,7 @@ def test_made_again_over_kept_volumes_it_is_the_same_cluster(
             await it.settle(24)
             await check_whole(it, new)
             assert it.nodes.raft.index > acknowledged
-            assert not [order for order in it.nodes.orders if order.startswith("begin")]
+            assert not [order for order in it.nodes.commands if order.startswith("begin")]
             if new == 1:
                 await scale(it, 3)
                 await it.settle()
@@ -158,13 +158,13 @@ def test_the_leader_lets_go_of_a_node_before_its_lost_volume_is_thrown_away(name
     async def story() -> None:
         async with scene(namespace) as it:
             await it.settle()
-            it.nodes.orders.clear()
+            it.nodes.commands.clear()
             lost = dig(await it.get("PersistentVolumeClaim", "data-orders-2"), "metadata", "uid")
             await set_phase(it.admin, namespace.name, "data-orders-2", "Lost")
             it.nodes.needed = "orders-2"  # a moment ago all were there
             await it.round()
             await it.round()
-            assert it.nodes.orders == ["remove orders-2"] * 2
+            assert it.nodes.commands == ["remove orders-2"] * 2
             assert (await degraded(it))[1].endswith("without orders-2 there would be too few")
             assert dig(await it.get("PersistentVolumeClaim", "data-orders-2"), "metadata", "deletionTimestamp") is None
 

@@ -358,14 +358,14 @@ def test_one_three_five_three(namespace: Namespace) -> None:
     async def story() -> None:
         async with scene(namespace, 1) as it:
             await it.settle()
-            it.nodes.orders.clear()
+            it.nodes.commands.clear()
             for size in (3, 5, 3):
                 body = changed(plain(), "spec.replicas", size)
                 await it.admin.apply(namespace.here(body), manager="a-person")
                 await it.settle()
                 assert sorted(it.nodes.raft.voters) == [f"orders-{ordinal}" for ordinal in range(size)]
                 assert dig(await it.get("StatefulSet", "orders"), "spec", "replicas") == size
-            assert it.nodes.orders == [
+            assert it.nodes.commands == [
                 *(f"add orders-{ordinal}" for ordinal in range(1, 5)),
                 "remove orders-4",
                 "remove orders-3",
@@ -379,7 +379,7 @@ def test_an_image_is_rolled_out_by_evictions_the_leader_last(namespace: Namespac
     async def story() -> None:
         async with scene(namespace) as it:
             await it.settle()
-            it.nodes.orders.clear()
+            it.nodes.commands.clear()
             before = await it.admin.list("Pod", namespace.name)
             budget: Json = {"status": {"disruptionsAllowed": 1, **HEALTHY}}
             body = changed(plain(), "spec.image", "kingbus:2")
@@ -390,7 +390,7 @@ def test_an_image_is_rolled_out_by_evictions_the_leader_last(namespace: Namespac
             pods = await it.admin.list("Pod", namespace.name)
             assert {dig(pod, "spec", "containers", 0, "image") for pod in pods} == {"kingbus:2"}
             assert {dig(p, "metadata", "uid") for p in before}.isdisjoint(dig(p, "metadata", "uid") for p in pods)
-            assert it.nodes.orders == ["transfer orders-1"]
+            assert it.nodes.commands == ["transfer orders-1"]
             assert (await it.status())["currentImage"] == "kingbus:2"
 
     asyncio.run(story())
@@ -417,7 +417,7 @@ def test_pods_that_are_not_ready_get_a_new_template_although_their_budget_is_not
     async def story() -> None:
         async with scene(namespace) as it:
             await it.settle()
-            it.nodes.orders.clear()
+            it.nodes.commands.clear()
             unready: Json = {"status": {"conditions": [{"type": "Ready", "status": "False"}]}}
             for ordinal in range(3):
                 await it.admin.merge_patch("Pod", namespace.name, f"orders-{ordinal}/status", unready)
@@ -427,7 +427,7 @@ def test_pods_that_are_not_ready_get_a_new_template_although_their_budget_is_not
             await it.settle(8)
             pods = await it.admin.list("Pod", namespace.name)
             assert {dig(pod, "spec", "containers", 0, "image") for pod in pods} == {"kingbus:2"}
-            assert it.nodes.orders == ["transfer orders-1"], "one at a time, the leader last"
+            assert it.nodes.commands == ["transfer orders-1"], "one at a time, the leader last"
 
     asyncio.run(story())
 
@@ -718,7 +718,7 @@ def test_a_source_that_lacks_transactions_is_not_moved_to(namespace: Namespace) 
     async def story() -> None:
         async with scene(namespace) as it:
             await it.settle()
-            it.nodes.orders.clear()
+            it.nodes.commands.clear()
             it.nodes.refuse_switch = "0-1-4"
             body = changed(plain(), "spec.source.endpoints", [{"host": "other"}])
             await it.admin.apply(namespace.here(body), manager="a-person")
@@ -727,7 +727,7 @@ def test_a_source_that_lacks_transactions_is_not_moved_to(namespace: Namespace) 
             degraded = await it.condition("Degraded")
             assert degraded["reason"] == "SourceSwitchRefused"
             assert "0-1-4" in str(degraded["message"])
-            assert it.nodes.orders == ["switch"], "not asked again at once"
+            assert it.nodes.commands == ["switch"], "not asked again at once"
             it.nodes.refuse_switch = None
             it.now += timedelta(minutes=2)
             await it.settle(2)

@@ -121,12 +121,12 @@ def test_who_may_give_orders_to_a_node_can_not_have_the_password_sent_to_him(poo
         with Thief(ask, folder) as thief:
             address = str(thief.endpoint)
             with pytest.raises(urllib.error.HTTPError) as refused:
-                node.order("POST", "/v1/source/switch", {"endpoints": [address], "force": True})
+                node.command("POST", "/v1/source/switch", {"endpoints": [address], "force": True})
             with refused.value as answer:
                 assert "asks for the password itself" in json.load(answer)["detail"]
-            node.order("PUT", "/v1/source", {"endpoints": [address], "tls": {"mode": "preferred"}})
+            node.command("PUT", "/v1/source", {"endpoints": [address], "tls": {"mode": "preferred"}})
             wait_until(lambda: refuses(node.status()), 60, "the source to be refused", found=lambda: str(node.status()))
-            node.order("PUT", "/v1/source", {"endpoints": [f"127.0.0.1:{source.port}"]})
+            node.command("PUT", "/v1/source", {"endpoints": [f"127.0.0.1:{source.port}"]})
         assert thief.logins > 1
         assert thief.knows(REPLICATION_USER)
         assert not thief.knows(REPLICATION_PASSWORD)

@@ -61,7 +61,7 @@ def node(source: Absent, tmp_path: Path) -> Iterator[NodeProcess]:
     node.alone = False
     try:
         node.start(ready=False)
-        node.order("POST", "/v1/init", {"voters": 1})
+        node.command("POST", "/v1/init", {"voters": 1})
         wait_until(lambda: endpoint(node) == f"{HOST}:{source.port}", 90, "its source", found=node.log_tail)
         yield node
     finally:

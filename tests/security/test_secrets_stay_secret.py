@@ -140,8 +140,8 @@ def live_and_look(pool: Pool, flavor: Flavor, tmp_path: Path) -> None:
     wait_source(cluster, "connected", source)
 
     password_file.write_text(not_of_source)
-    first.order("POST", "/v1/source/stop")
-    first.order("POST", "/v1/source/start")
+    first.command("POST", "/v1/source/stop")
+    first.command("POST", "/v1/source/start")
     wait_source(cluster, "refused", source)
     password_file.write_text(of_source)
     wait_source(cluster, "connected", source)
@@ -154,7 +154,7 @@ def live_and_look(pool: Pool, flavor: Flavor, tmp_path: Path) -> None:
             Liar(node.raft_address, f"{HOST}:1", credentials(None))
         with socket.create_connection((HOST, node.port)) as cut:
             cut.recv(10)
-    first.order("POST", "/v1/source/switch", {"endpoints": [f"{HOST}:{next_source.port}"]})
+    first.command("POST", "/v1/source/switch", {"endpoints": [f"{HOST}:{next_source.port}"]})
     wait_source(cluster, "connected", next_source)
     for node in cluster.nodes:
         node.stop()

@@ -395,7 +395,7 @@ class Scenario:
 
     def _misfortunes(self, state: State, node: int, raft: Raft) -> Iterator[tuple[str, State | str]]:
         left = state.left
-        if left.bootstraps and raft.disk.is_new and self._may_order(state, node):
+        if left.bootstraps and raft.disk.is_new and self._may_bootstrap(state, node):
             yield from self._next(state, node, "is founded", left=left._replace(bootstraps=left.bootstraps - 1))
         if left.power_failures:
             yield from self._next(
@@ -521,7 +521,7 @@ class Scenario:
         names = [self._name(node) for node in range(self.size)]
         return next((name for name in names if raft.configuration.get(name) is None), None)
 
-    def _may_order(self, state: State, node: int) -> bool:
+    def _may_bootstrap(self, state: State, node: int) -> bool:
         """Allow the first bootstrap, or one on a node that a member is connected to. See ``World.begin_cluster``."""
         others = [self._nodes[state.nodes[other]] for other in range(self.size) if other != node]
         there = self._summaries[state.nodes[node]].peers

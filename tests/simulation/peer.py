@@ -23,7 +23,7 @@ from pysyncobj import SyncObj, SyncObjConf, replicated
 from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
-from .theatre import orders
+from .theatre import parse_story
 
 _TICK: Final = 0.02
 _MOMENT: Final = 1.0
@@ -103,7 +103,7 @@ class PeerTheatre:
         logging.disable(logging.CRITICAL)
         written: list[str] = []
         try:
-            for line, happens in orders(text):
+            for line, happens in parse_story(text):
                 written += ["", line] if happens else [line]
                 if happens and not self._do(line[1:].split()):
                     written.append("  (pysyncobj does not support this)")

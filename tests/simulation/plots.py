@@ -515,7 +515,7 @@ def copied_past(rules: Rules) -> None:
     world.settle()
 
 
-def second_order(rules: Rules) -> None:
+def second_init(rules: Rules) -> None:
     """A cluster is bootstrapped on one of three connected machines, and then a second bootstrap is requested."""
     stage = Stage(3, rules, born=True)
     _, n2, n3 = sorted(stage.nodes)
@@ -569,6 +569,6 @@ PLOTS: dict[str, Callable[[Rules], None]] = {
     "replaced-disk-vote": vote_of_a_stranger,
     "one-to-three": one_to_three,
     "slow-copy": copied_past,
-    "second-init": second_order,
+    "second-init": second_init,
     "majority-lost": majority_lost,
 }

@@ -48,7 +48,7 @@ _MOMENT = 0.5
 """Seconds to run after each command, enough for all messages that it causes."""
 
 
-def orders(text: str) -> Iterator[tuple[str, bool]]:
+def parse_story(text: str) -> Iterator[tuple[str, bool]]:
     """Yield a story's commands (with True) and comments (with False), skipping the generated lines."""
     for line in text.splitlines():
         if line.startswith(">"):
@@ -72,7 +72,7 @@ class Theatre:
     def play(self, text: str) -> str:
         """Run a story, and return its text with a regenerated transcript."""
         written: list[str] = []
-        for line, happens in orders(text):
+        for line, happens in parse_story(text):
             if not happens:
                 written.append(line)
                 continue

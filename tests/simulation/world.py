@@ -288,24 +288,24 @@ class World:
         node = self.nodes[address]
         cluster = f"born on {address}"
 
-        def order() -> int:
+        def command() -> int:
             node.raft.begin_cluster(cluster, address, awaited, self.clock(node))
             if not self.ledger.cluster:
                 self.ledger.born(cluster, node.raft.configuration)
             return 1
 
-        return self.act(node, order) is not None
+        return self.act(node, command) is not None
 
     def begin_from_log(self, address: str) -> bool:
         """Force a new cluster from a node's log. Return False if the node refuses."""
         node = self.nodes[address]
 
-        def order() -> int:
+        def command() -> int:
             node.raft.begin_from_log(f"born again on {address}", address, self.clock(node))
             self.ledger.born_again(node.disk)
             return 1
 
-        return self.act(node, order) is not None
+        return self.act(node, command) is not None
 
     def _tell(self, node: Node) -> None:
         """Report the node's durable progress to its reachable peers, as `loop` does with its pings."""

@@ -8,7 +8,7 @@ With one source the responses are equal byte for byte. After a switch they canno
 own binlog while the node continues the old one. They must then have the same transactions in the same order, and the
 same errors. Files begun after the switch are again equal, under the node's own file names. Permitted differences:
 
-1. The order of the domains in an artificial GTID_LIST (`requests.in_order`).
+1. The order of the domains in an artificial GTID_LIST (`requests.sort_gtid_list`).
 2. Which GTID MariaDB names when it rejects a position with several wrong ones. This is also hash table order.
 3. MariaDB ends a dump UNTIL a position one transaction late if the dump starts at that same position and that
    transaction ends in COMMIT instead of an XID: it looks for the COMMIT in the packet that it has just reused for a
@@ -39,11 +39,11 @@ from support.servers.fixtures import Pool
 from support.servers.raw import NON_BLOCK, SEND_ANNOTATE_ROWS, Dump, dump, file_command
 from support.servers.requests import (
     Request,
-    in_order,
     mariadb_by_gtid,
     mariadb_by_position,
     mysql_by_gtid,
     mysql_by_position,
+    sort_gtid_list,
 )
 from support.servers.running import Say, teller
 from support.servers.switching import begin_binlogs_anew, promote
@@ -102,7 +102,7 @@ def _gtid_of(event: bytes) -> str:
 
 def every_byte(answer: Dump) -> object:
     """Return the whole response, except for permitted differences 1 to 3."""
-    events = [in_order(packet.payload) for packet in answer.events]
+    events = [sort_gtid_list(packet.payload) for packet in answer.events]
     if events and events[-1][4] == EventType.GTID_LIST and events[-1][HEADER_LENGTH + 3] & _UNTIL_REACHED:
         events[-1] = b"until here"
     return events, _end(answer)
@@ -139,7 +139,7 @@ def code_of(answer: Dump) -> int:
 
 def _shown(one: Dump, other: Dump) -> str:
     """Describe a response: its length, its first difference from `other`, and its end."""
-    events, others = ([in_order(packet.payload) for packet in answer.events] for answer in (one, other))
+    events, others = ([sort_gtid_list(packet.payload) for packet in answer.events] for answer in (one, other))
     gtids, other_gtids = _gtids(one), _gtids(other)
     event, gtid = _differ(events, others), _differ(gtids, other_gtids)
     first = events[event].hex()[:300] if event < len(events) else "-"
@@ -152,7 +152,7 @@ def _goes_on(request: Request, native: Dump, answer: Dump) -> bool:
     begin, end = (request.variables.get(name, b"") for name in ("slave_connect_state", "slave_until_gtid"))
     if not isinstance(begin, bytes) or not isinstance(end, bytes) or not set(begin.split(b",")) & set(end.split(b",")):
         return False
-    events, others = ([in_order(packet.payload) for packet in one.events] for one in (native, answer))
+    events, others = ([sort_gtid_list(packet.payload) for packet in one.events] for one in (native, answer))
     until = others.pop() if others else b""
     reached = until[4:5] == bytes([EventType.GTID_LIST]) and bool(until[HEADER_LENGTH + 3] & _UNTIL_REACHED)
     return reached and events[: len(others)] == others and _gtids(native) == _gtids(answer)
@@ -245,7 +245,7 @@ class Story:
         self._source.sql(f"PURGE BINARY LOGS TO '{self._dice.choice(self._source.binary_logs())}'")
         oldest = self._source.binary_logs()[0]
         self._say(f"purged to {oldest}")
-        self._chain.node.order("POST", "/v1/binlogs/purge", {"to": oldest})
+        self._chain.node.command("POST", "/v1/binlogs/purge", {"to": oldest})
 
     def _switch(self) -> None:
         """Make the spare server the source, and write two files that the node receives from start to end."""
@@ -259,7 +259,7 @@ class Story:
             )
         promote(new)
         old.kill()
-        self._chain.node.order("POST", "/v1/source/switch", {"endpoints": [f"127.0.0.1:{new.port}"]})
+        self._chain.node.command("POST", "/v1/source/switch", {"endpoints": [f"127.0.0.1:{new.port}"]})
         self._chain = Chain(self._pool, self._chain.workload.at(new), self._chain.node)
         self._begin_two_files()
 
@@ -267,12 +267,12 @@ class Story:
         """Reset the source's binlog but restore its GTIDs, so that everything earlier counts as purged."""
         self._say("the binlogs of the source and the node are reset")
         begin_binlogs_anew(self._source)
-        self._chain.node.order("POST", "/v1/source/switch", {"endpoints": [f"127.0.0.1:{self._source.port}"]})
+        self._chain.node.command("POST", "/v1/source/switch", {"endpoints": [f"127.0.0.1:{self._source.port}"]})
         self._begin_two_files()
         first = list(Binlog.of(self._source.port).places)[-3]
         served = list(Binlog.of(self._chain.node.port).places)[-3]
         self._source.sql(f"PURGE BINARY LOGS TO '{first}'")
-        self._chain.node.order("POST", "/v1/binlogs/purge", {"to": served})
+        self._chain.node.command("POST", "/v1/binlogs/purge", {"to": served})
 
     def _begin_two_files(self) -> None:
         for _ in range(2):
@@ -288,7 +288,7 @@ class Story:
         else:
             self._say("the source forgets a domain")
             wait_until(self._forgets, 60, "the source to forget domain 8")
-            self._chain.node.order(
+            self._chain.node.command(
                 "POST", "/v1/binlogs/purge", {"to": list(Binlog.of(self._chain.node.port).places)[-1]}
             )
         self._chain.workload.small(5)

@@ -245,10 +245,10 @@ class NodeBackend:
             logger.error("%s is corrupt at byte %s: %s", damage["file"], damage["offset"], damage["problem"])
             self.cluster.mender.look(int(Path(str(damage["file"])).stem), known=True)
 
-    def begin_from_archive(self, order: Birth, wait: float | None = None) -> BootstrapResult:
+    def begin_from_archive(self, request: Birth, wait: float | None = None) -> BootstrapResult:
         if self.bootstrapper is None:
             raise Declined(HTTPStatus.CONFLICT, "archive.url is not set in this configuration")
-        return self.bootstrapper(order, wait)
+        return self.bootstrapper(request, wait)
 
     def mend(self, segment: str) -> Mended:
         try:

@@ -142,7 +142,7 @@ class Readmission(_Body):
     server: _ServerAddress = Field(description="The server's HOST:PORT.")
 
 
-class PurgeOrder(_Body):
+class PurgeRequest(_Body):
     """A request to purge binlog files. It needs either ``to`` or ``before``."""
 
     to: str | None = Field(default=None, description="The oldest file to keep.")
@@ -155,7 +155,7 @@ class PurgeOrder(_Body):
     )
 
 
-class MendOrder(_Body):
+class RepairRequest(_Body):
     """A request to repair a corrupt segment with a copy from another node."""
 
     segment: str = Field(

@@ -14,7 +14,7 @@ from typing import TypeVar
 from aiohttp import web
 
 from kingbus_node.admin import bodies
-from kingbus_node.admin.commands import Orders
+from kingbus_node.admin.commands import AdminCommands
 from kingbus_node.admin.peers import cut_off
 from kingbus_node.admin.problems import problem
 from kingbus_node.admin.query_handlers import QueryHandlers, json_response
@@ -36,9 +36,9 @@ _T = TypeVar("_T")
 class CommandHandlers:
     """The handlers that parse a request and run its command. They run in the server's event loop."""
 
-    def __init__(self, node: Node, orders: Orders, queries: QueryHandlers) -> None:
+    def __init__(self, node: Node, commands: AdminCommands, queries: QueryHandlers) -> None:
         self._node = node
-        self._orders = orders
+        self._commands = commands
         self._queries = queries
         self._threads = ThreadPoolExecutor(_THREADS, "admin-order")
 
@@ -57,90 +57,90 @@ class CommandHandlers:
         return json_response(BinlogPosition, place)
 
     async def init(self, request: web.Request) -> web.Response:
-        order = await bodies.read_body(request, bodies.Birth)
-        if order.from_this_log and order.model_fields_set - {"from_this_log"}:
+        body = await bodies.read_body(request, bodies.Birth)
+        if body.from_this_log and body.model_fields_set - {"from_this_log"}:
             return problem(HTTPStatus.UNPROCESSABLE_ENTITY, "from_this_log cannot be combined with other fields")
-        if order.archive is not None and not order.from_archive:
+        if body.archive is not None and not body.from_archive:
             return problem(HTTPStatus.UNPROCESSABLE_ENTITY, "archive requires from_archive")
 
         def bootstrap() -> BootstrapResult:
-            if order.from_archive and request.query.get("progress") == "true":
-                return self._node.begin_from_archive(order, _PROGRESS_SECONDS)
-            if order.from_archive:
-                return self._node.begin_from_archive(order)
-            if order.from_this_log:
-                born = self._orders.begin_from_log()
+            if body.from_archive and request.query.get("progress") == "true":
+                return self._node.begin_from_archive(body, _PROGRESS_SECONDS)
+            if body.from_archive:
+                return self._node.begin_from_archive(body)
+            if body.from_this_log:
+                born = self._commands.begin_from_log()
             else:
-                born = self._orders.begin_cluster(order.cluster_id, order.disk, order.voters)
+                born = self._commands.begin_cluster(body.cluster_id, body.disk, body.voters)
             return BootstrapResult(born.cluster_id, str(born.disk), warnings=born.warnings)
 
         return json_response(BootstrapResult, await self._carry_out(request, bootstrap))
 
     async def repair(self, request: web.Request) -> web.Response:
-        order = await bodies.read_body(request, bodies.MendOrder)
-        return json_response(Mended, await self._carry_out(request, lambda: self._node.mend(order.segment)))
+        body = await bodies.read_body(request, bodies.RepairRequest)
+        return json_response(Mended, await self._carry_out(request, lambda: self._node.mend(body.segment)))
 
     # Routes that are forwarded to the leader
 
     async def add_member(self, request: web.Request) -> web.Response:
         new = await bodies.read_body(request, bodies.NewMember)
-        await self._carry_out(request, lambda: self._orders.add_member(new.name, new.address, new.role, new.priority))
+        await self._carry_out(request, lambda: self._commands.add_member(new.name, new.address, new.role, new.priority))
         return await self._queries.members(request)
 
     async def remove_member(self, request: web.Request) -> web.Response:
-        return await self._order(request, lambda: self._orders.remove_member(request.match_info["name"]))
+        return await self._run_no_content(request, lambda: self._commands.remove_member(request.match_info["name"]))
 
     async def transfer(self, request: web.Request) -> web.Response:
         to = (await bodies.read_body(request, bodies.Transfer)).to
-        return web.json_response({"leader": await self._carry_out(request, lambda: self._orders.transfer(to))})
+        return web.json_response({"leader": await self._carry_out(request, lambda: self._commands.transfer(to))})
 
     async def source(self, _request: web.Request) -> web.Response:
         """Return the source's details. Avoids the command threads, which may all be blocked for a long time."""
-        return json_response(SourceDetails, await asyncio.to_thread(self._orders.source))
+        return json_response(SourceDetails, await asyncio.to_thread(self._commands.source))
 
     async def set_source(self, request: web.Request) -> web.Response:
         changes = (await bodies.read_body(request, bodies.SourceChanges)).changes()
-        details = await self._carry_out(request, lambda: self._orders.set_source(changes))
+        details = await self._carry_out(request, lambda: self._commands.set_source(changes))
         return json_response(SourceDetails, details)
 
     async def stop_source(self, request: web.Request) -> web.Response:
-        return await self._order(request, self._orders.stop_source)
+        return await self._run_no_content(request, self._commands.stop_source)
 
     async def start_source(self, request: web.Request) -> web.Response:
-        return await self._order(request, self._orders.start_source)
+        return await self._run_no_content(request, self._commands.start_source)
 
     async def switch_source(self, request: web.Request) -> web.Response:
-        order = await bodies.read_body(request, bodies.Switch)
+        body = await bodies.read_body(request, bodies.Switch)
         details = await self._carry_out(
             request,
-            lambda: self._orders.switch_source(
-                order.changes(), force=order.force, accept_purged=order.accept_purged, begin_anew=order.begin_anew
+            lambda: self._commands.switch_source(
+                body.changes(), force=body.force, accept_purged=body.accept_purged, begin_anew=body.begin_anew
             ),
         )
         return json_response(SourceDetails, details)
 
     async def primary(self, _request: web.Request) -> web.Response:
-        return json_response(Primary, await asyncio.to_thread(self._orders.primary))
+        return json_response(Primary, await asyncio.to_thread(self._commands.primary))
 
     async def promote(self, request: web.Request) -> web.Response:
-        order = await bodies.read_body(request, bodies.Promotion)
+        body = await bodies.read_body(request, bodies.Promotion)
         promoted = await self._carry_out(
-            request, lambda: self._orders.promote(order.to, lossy=order.accept_loss, rehearse=order.dry_run)
+            request, lambda: self._commands.promote(body.to, lossy=body.accept_loss, rehearse=body.dry_run)
         )
         return json_response(Promoted, promoted)
 
     async def rejoin(self, request: web.Request) -> web.Response:
-        order = await bodies.read_body(request, bodies.Readmission)
-        return await self._order(request, lambda: self._orders.readmit(order.server))
+        body = await bodies.read_body(request, bodies.Readmission)
+        return await self._run_no_content(request, lambda: self._commands.readmit(body.server))
 
     async def purge(self, request: web.Request) -> web.Response:
-        order = await bodies.read_body(request, bodies.PurgeOrder)
-        if (order.to is None) == (order.before is None):
+        body = await bodies.read_body(request, bodies.PurgeRequest)
+        if (body.to is None) == (body.before is None):
             return problem(HTTPStatus.UNPROCESSABLE_ENTITY, "expected one of to and before")
-        if order.keep_archived:
-            return await self._free_disk(request, order)
+        if body.keep_archived:
+            return await self._free_disk(request, body)
         files = await asyncio.to_thread(self._node.binlogs)
-        done = await self._carry_out(request, lambda: self._orders.purge(order.to, order.before, dry_run=order.dry_run))
+        done = await self._carry_out(request, lambda: self._commands.purge(body.to, body.before, dry_run=body.dry_run))
         purged = (await asyncio.to_thread(self._node.status)).gtid.purged
         if done is None or not done.purged:
             return json_response(Purged, Purged(0, None, purged, held=0 if done is None else done.held))
@@ -152,14 +152,14 @@ class CommandHandlers:
         answer |= {"cut_off": cut_off(status, gone), "silent": status["silent"], "archive": _archive_url(status)}
         return web.json_response(answer)
 
-    async def _free_disk(self, request: web.Request, order: bodies.PurgeOrder) -> web.Response:
-        free = partial(self._orders.free_disk, order.to, order.before, dry_run=order.dry_run)
+    async def _free_disk(self, request: web.Request, body: bodies.PurgeRequest) -> web.Response:
+        free = partial(self._commands.free_disk, body.to, body.before, dry_run=body.dry_run)
         freed = await self._carry_out(request, free)
         purged = (await asyncio.to_thread(self._node.status)).gtid.purged
         url = _archive_url(await self._queries.merged_status(request, alone=False, remembered=False))
         return json_response(Purged, Purged(0, None, purged, archive=url, freed_bytes=freed))
 
-    async def _order(self, request: web.Request, work: Callable[[], None]) -> web.Response:
+    async def _run_no_content(self, request: web.Request, work: Callable[[], None]) -> web.Response:
         await self._carry_out(request, work)
         return web.Response(status=HTTPStatus.NO_CONTENT)
 

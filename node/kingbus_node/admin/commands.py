@@ -34,7 +34,7 @@ from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import Declined
 from kingbus_node.util.tokens import TokenError, TokenFile
 
-_ORDER_SECONDS: Final = 180.0
+_COMMAND_TIMEOUT: Final = 180.0
 """Timeout for a forwarded command. Some commands wait for a member to catch up."""
 _LOOK_SECONDS: Final = 3.0
 _CLIENT_SECONDS: Final = 10.0  # how long a SQL client waits for a leader to be elected
@@ -42,7 +42,7 @@ _FIRST_WORD: Final = 5.0
 _GLANCE: Final = 0.05
 
 
-class Orders:
+class AdminCommands:
     """The administrative commands. Thread-safe. A rejected command raises `Declined` with the reason."""
 
     def __init__(
@@ -83,8 +83,8 @@ class Orders:
             "free_disk": self._free_disk,
         }
         self._look_by_leader = ByLeader(cluster, "look", _LOOK_SECONDS, queries, self._proof)
-        self._purge_by_leader = ByLeader(cluster, "sql-purge", _ORDER_SECONDS, {"purge": self._purge})
-        self._by_leader = ByLeader(cluster, "order", _ORDER_SECONDS, commands, self._proof)
+        self._purge_by_leader = ByLeader(cluster, "sql-purge", _COMMAND_TIMEOUT, {"purge": self._purge})
+        self._by_leader = ByLeader(cluster, "order", _COMMAND_TIMEOUT, commands, self._proof)
 
     def _proof(self) -> str:
         """Return proof that this node knows the admin token, but not the token: the link may be unencrypted."""
@@ -196,13 +196,15 @@ class Orders:
                 "semi-sync on the new source before clients write to it",
             )
         action = "the source settings are being changed"
-        leader_term = self._order(action, lambda metadata: settings.changed(self._config, metadata, changes))
+        leader_term = self._change_settings(action, lambda metadata: settings.changed(self._config, metadata, changes))
         self._await_source(leader_term)
         return self._details()
 
     def _stop_source(self) -> None:
         action = "replication from the source is being stopped"
-        leader_term = self._order(action, lambda metadata: settings.stopped(self._config, metadata, value=True))
+        leader_term = self._change_settings(
+            action, lambda metadata: settings.stopped(self._config, metadata, value=True)
+        )
         with explained():
             if not self._work.await_obeyed(leader_term, PATIENCE):
                 raise DeadlineError(
@@ -212,7 +214,9 @@ class Orders:
 
     def _start_source(self) -> None:
         action = "replication from the source is being started"
-        leader_term = self._order(action, lambda metadata: settings.stopped(self._config, metadata, value=False))
+        leader_term = self._change_settings(
+            action, lambda metadata: settings.stopped(self._config, metadata, value=False)
+        )
         self._await_source(leader_term)
 
     def _await_source(self, leader_term: LeaderTerm) -> None:
@@ -225,7 +229,7 @@ class Orders:
                 return
             time.sleep(_GLANCE)
 
-    def _order(self, what: str, make: Callable[[Mapping[str, Json]], dict[str, Json]]) -> LeaderTerm:
+    def _change_settings(self, what: str, make: Callable[[Mapping[str, Json]], dict[str, Json]]) -> LeaderTerm:
         """Commit and apply the settings that `make` derives from the metadata, if changed. Return the leader term."""
 
         def changes(metadata: Mapping[str, Json]) -> dict[str, Json]:

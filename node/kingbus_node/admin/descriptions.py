@@ -13,8 +13,8 @@ from kingbus_node.retention.disconnected_replicas import Losing
 
 _PUBLISHED_NAMES: Final = {
     bodies.Birth.__name__: "Birth",
-    bodies.MendOrder.__name__: "MendOrder",
-    bodies.PurgeOrder.__name__: "PurgeOrder",
+    bodies.RepairRequest.__name__: "MendOrder",
+    bodies.PurgeRequest.__name__: "PurgeOrder",
     bodies.Readmission.__name__: "Readmission",
     views.Archived.__name__: "Archived",
     views.Copying.__name__: "Copying",

@@ -6,7 +6,7 @@ import logging
 from http import HTTPStatus
 
 from kingbus_node.admin import status as admin_status
-from kingbus_node.admin.commands import Orders
+from kingbus_node.admin.commands import AdminCommands
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.config.schema import Config
@@ -29,12 +29,12 @@ _MAX_NAME = 512  # of a binlog, including its directory
 class ServeBackend:
     """The callbacks of `Supervisor`, and the leader's side of their RPCs. Thread-safe."""
 
-    def __init__(self, config: Config, log: Log, cluster: Cluster, ingest: LeaderWork, orders: Orders) -> None:
+    def __init__(self, config: Config, log: Log, cluster: Cluster, ingest: LeaderWork, commands: AdminCommands) -> None:
         self._config = config
         self._log = log
         self._cluster = cluster
         self._ingest = ingest
-        self._orders = orders
+        self._commands = commands
         rpc.answer(cluster, _STATUS_RPC, lambda _: admin_status.told_to_followers(self._local_status()))
         rpc.answer(cluster, _QUERY_RPC, self._handle_query)
 
@@ -42,7 +42,7 @@ class ServeBackend:
         if to_file is not None and len(to_file) > _MAX_NAME:
             raise UnknownLogError(f"no binlog has a name of {len(to_file)} characters")
         try:
-            return self._orders.purge_for_client(to_file, before)
+            return self._commands.purge_for_client(to_file, before)
         except Declined as refusal:
             kind = UnknownLogError if refusal.status == HTTPStatus.NOT_FOUND else ConsensusError
             raise kind(str(refusal)) from refusal

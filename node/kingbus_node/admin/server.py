@@ -20,7 +20,7 @@ from aiohttp import web
 from kingbus_node.admin import routes
 from kingbus_node.admin.auth import PROTECTED, refusal
 from kingbus_node.admin.command_handlers import CommandHandlers
-from kingbus_node.admin.commands import Orders
+from kingbus_node.admin.commands import AdminCommands
 from kingbus_node.admin.connection_limit import ConnectionLimiter
 from kingbus_node.admin.history import STEP, History
 from kingbus_node.admin.metrics import Metrics
@@ -52,7 +52,9 @@ class AdminError(Exception):
 class AdminServer:
     """The server of the admin API of ``node``, whose name is ``name``."""
 
-    def __init__(self, settings: AdminSettings, name: str, node: Node, orders: Orders, metrics: Metrics) -> None:
+    def __init__(
+        self, settings: AdminSettings, name: str, node: Node, commands: AdminCommands, metrics: Metrics
+    ) -> None:
         self._settings = settings
         self._name = name
         self._node = node
@@ -63,7 +65,7 @@ class AdminServer:
         self._peers: Peers
         self._history = History()
         self._queries = QueryHandlers(name, node, metrics, self._history, lambda: self._peers)
-        self._commands = CommandHandlers(node, orders, self._queries)
+        self._commands = CommandHandlers(node, commands, self._queries)
         self._verifier = VerifyHandler(node)
         self._loop: asyncio.AbstractEventLoop | None = None  # set while the server runs
         self._thread = threading.Thread(target=self._run, name="admin", daemon=True)

@@ -66,7 +66,7 @@ class Archive:
         self._task = Task(log, settings, least, -1, log_level, log_format)
         self._lock = threading.Lock()
         self._control: ControlSocket | None = None
-        self._orders: Message = {}
+        self._parts_message: Message = {}
         self._questions = Questions(self._tell)
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name="archive", daemon=True)
@@ -86,10 +86,10 @@ class Archive:
 
     def follow(self, parts: Sequence[Part], *, writes: bool) -> None:
         """Send the process the archive's current parts. `writes` is true on the node that should upload."""
-        orders: Message = {"op": "parts", "parts": [list(one) for one in parts], "writes": writes}
-        if orders != self._orders:
-            self._orders = orders
-            self._tell(orders)
+        message: Message = {"op": "parts", "parts": [list(one) for one in parts], "writes": writes}
+        if message != self._parts_message:
+            self._parts_message = message
+            self._tell(message)
 
     def fetch(self, index: int, seconds: float = _PATIENCE) -> None:
         """Download the object with this entry into the cache. Raises LaterError."""
@@ -164,8 +164,8 @@ class Archive:
                     process.stdin.close()
             with self._lock:
                 self._control = control
-            if self._orders:
-                self._tell(self._orders)
+            if self._parts_message:
+                self._tell(self._parts_message)
             with contextlib.suppress(ControlClosedError):
                 while not self._stopping.is_set():
                     received = control.receive()

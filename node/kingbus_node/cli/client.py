@@ -27,7 +27,7 @@ from kingbus_node.util.tokens import authorization, clean_token, read_token
 
 DEFAULT_URL = "http://127.0.0.1:8080"
 
-ORDER_SECONDS = 200.0  # timeout for commands, which may have to wait for a new member or a new source
+COMMAND_TIMEOUT = 200.0  # timeout for commands, which may have to wait for a new member or a new source
 
 _CONNECT_SECONDS = 3.0  # connect timeout while there is another node left to try
 

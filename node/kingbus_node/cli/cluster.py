@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 import click
 
-from kingbus_node.cli.client import ORDER_SECONDS, AdminClient, asks_a_node
+from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, asks_a_node
 from kingbus_node.cli.output import Format, Report, field, items, output_option, show, tell, text
 from kingbus_node.util.addresses import RAFT_PORT, with_port
 
@@ -65,7 +65,7 @@ def init(
     client.refuse_if_others_lead()
     client.ask_only_the_first()
     path, shown = "/v1/init" + "?progress=true" * from_archive, ""
-    while field(answer := client.send("POST", path, body, ORDER_SECONDS), "fetching"):
+    while field(answer := client.send("POST", path, body, COMMAND_TIMEOUT), "fetching"):
         if not shown:
             click.echo("The node is reading the archive. It continues if you interrupt this command.", err=True)
         step = text(field(answer, "progress") or "still reading the archive")
@@ -136,7 +136,7 @@ def add_members(
             click.echo(f"{address} is a member already", err=True)
             continue
         body: dict[str, object] = {"address": address, "name": name, "role": role, "priority": priority}
-        answer = client.send("POST", "/v1/members", body, ORDER_SECONDS)
+        answer = client.send("POST", "/v1/members", body, COMMAND_TIMEOUT)
     show(answer, form, _members)
 
 
@@ -145,7 +145,7 @@ def add_members(
 @asks_a_node
 def remove_member(client: AdminClient, name: str) -> None:
     """Remove a member from the cluster, by NAME or address. A leader transfers leadership first."""
-    client.send("DELETE", f"/v1/members/{quote(name, safe='')}", seconds=ORDER_SECONDS)
+    client.send("DELETE", f"/v1/members/{quote(name, safe='')}", seconds=COMMAND_TIMEOUT)
 
 
 @click.group()
@@ -184,7 +184,7 @@ def _leader(answer: object) -> Report:
 @asks_a_node
 def transfer(client: AdminClient, form: Format, node: str | None) -> None:
     """Transfer leadership to NODE, or to the best follower. Replicas stay connected."""
-    answer = client.send("POST", "/v1/leader/transfer", {"to": node}, ORDER_SECONDS)
+    answer = client.send("POST", "/v1/leader/transfer", {"to": node}, COMMAND_TIMEOUT)
     leads = text(field(answer, "leader"))
     tell(answer, form, f"{leads} is the leader")
     priorities = {text(field(one, "name")): field(one, "priority") for one in items(client.get("/v1/members"))}

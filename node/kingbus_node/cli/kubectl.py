@@ -216,11 +216,11 @@ def _switch(kubectl: Sequence[str], cluster: _Cluster, words: Sequence[str]) -> 
     """Switch the source, and update ``spec.source.endpoints``, which the operator enforces. The spec is patched first,
     which checks the user's permission. It stays paused during the switch, and is restored if that is refused.
     """
-    orders = words[2:]
-    endpoints = [word.rpartition(":") for word in orders if not word.startswith("-")]
+    arguments = words[2:]
+    endpoints = [word.rpartition(":") for word in arguments if not word.startswith("-")]
     if not all(host and port.isdigit() for host, _, port in endpoints) or not endpoints:
         _fail("expected kubectl kingbus source switch HOST:PORT")
-    if unknown := {word for word in orders if word.startswith("-")}.difference(_SWITCHES, ["--begin-anew"]):
+    if unknown := {word for word in arguments if word.startswith("-")}.difference(_SWITCHES, ["--begin-anew"]):
         _fail(
             f"unsupported option {', '.join(unknown)}: expected {', '.join(_SWITCHES)}. Put other settings in "
             "spec.source of the BinlogCluster"

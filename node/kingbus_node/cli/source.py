@@ -9,7 +9,7 @@ from typing import ParamSpec, TypeVar
 
 import click
 
-from kingbus_node.cli.client import ORDER_SECONDS, AdminClient, asks_a_node
+from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, asks_a_node
 from kingbus_node.cli.output import Format, Report, field, items, output_option, seconds, show, text
 
 _P = ParamSpec("_P")
@@ -102,7 +102,7 @@ def set_source(client: AdminClient, form: Format, endpoints: tuple[str, ...], ch
     body = changes | ({"endpoints": list(endpoints)} if endpoints else {})
     if not body:
         raise click.UsageError("give at least one setting to change")
-    show(client.send("PUT", "/v1/source", body, ORDER_SECONDS), form, report)
+    show(client.send("PUT", "/v1/source", body, COMMAND_TIMEOUT), form, report)
 
 
 @source.command("switch")
@@ -143,7 +143,7 @@ def switch_source(
     """
     body = changes | {"endpoints": list(endpoints), "force": force, "accept_purged": accept_purged}
     body |= {"begin_anew": reset_log or begin_anew}
-    show(client.send("POST", "/v1/source/switch", body, ORDER_SECONDS), form, report)
+    show(client.send("POST", "/v1/source/switch", body, COMMAND_TIMEOUT), form, report)
 
 
 @source.command("stop")
@@ -153,14 +153,14 @@ def stop_source(client: AdminClient) -> None:
 
     It stays stopped across restarts and elections. Replicas are still served.
     """
-    client.send("POST", "/v1/source/stop", seconds=ORDER_SECONDS)
+    client.send("POST", "/v1/source/stop", seconds=COMMAND_TIMEOUT)
 
 
 @source.command("start")
 @asks_a_node
 def start_source(client: AdminClient) -> None:
     """Resume replication from the source after `kingbus source stop`."""
-    client.send("POST", "/v1/source/start", seconds=ORDER_SECONDS)
+    client.send("POST", "/v1/source/start", seconds=COMMAND_TIMEOUT)
 
 
 @source.command("primary")
@@ -192,7 +192,7 @@ def promote_source(
     if you name another server.
     """
     body = {"to": server, "accept_loss": accept_loss, "dry_run": dry_run or print_sql}
-    answer = client.send("POST", "/v1/source/promote", body, ORDER_SECONDS)
+    answer = client.send("POST", "/v1/source/promote", body, COMMAND_TIMEOUT)
     if field(answer, "already_done"):
         if not print_sql:
             show(answer, form, report_promotion)
@@ -215,7 +215,7 @@ def promote_source(
 @asks_a_node
 def rejoin_source(client: AdminClient, server: str) -> None:
     """Make a former source a replica of the cluster. If it has errant transactions, refuse and list them."""
-    client.send("POST", "/v1/source/readmit", {"server": server}, ORDER_SECONDS)
+    client.send("POST", "/v1/source/readmit", {"server": server}, COMMAND_TIMEOUT)
     click.echo(f"{server} is now a replica of the cluster.", err=True)
 
 

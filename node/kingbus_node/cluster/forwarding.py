@@ -55,32 +55,32 @@ class ByLeader:
         cluster: Cluster,
         stream: str,
         seconds: float,
-        orders: Mapping[str, Callable[..., object]],
+        commands: Mapping[str, Callable[..., object]],
         proof: Callable[[], str] = lambda: "",
     ) -> None:
-        """Register `orders` by their RPC names on the stream `stream`, with a timeout of `seconds`. `proof`
+        """Register `commands` by their RPC names on the stream `stream`, with a timeout of `seconds`. `proof`
         returns proof of this node's admin token; a leader that has a token rejects any other proof.
         """
         self._cluster = cluster
         self._stream = stream
         self._seconds = seconds
         self._proof = proof
-        self._orders = orders
-        self._names = {order: name for name, order in orders.items()}
+        self._commands = commands
+        self._names = {command: name for name, command in commands.items()}
         self._answers: dict[str, type[object]] = {
-            name: get_type_hints(order)["return"] for name, order in self._orders.items()
+            name: get_type_hints(command)["return"] for name, command in self._commands.items()
         }
         rpc.answer(cluster, stream, self._answer)
 
-    def __call__(self, order: Callable[P, T], *arguments: P.args, **options: P.kwargs) -> T:
-        """Run `order` on the leader. Raises LeaderlessError, or Declined if it is rejected or the leader is lost."""
-        name = self._names.get(order)
+    def __call__(self, command: Callable[P, T], *arguments: P.args, **options: P.kwargs) -> T:
+        """Run `command` on the leader. Raises LeaderlessError, or Declined if it is rejected or the leader is lost."""
+        name = self._names.get(command)
         if name is None:
-            raise LookupError(f"the command {order!r} is not registered for forwarding")
+            raise LookupError(f"the command {command!r} is not registered for forwarding")
         if not self._cluster.is_leader:
             return self._pass_on(name, arguments, options)  # type: ignore[return-value] # validated at run time
         with leading():
-            return order(*arguments, **options)
+            return command(*arguments, **options)
 
     def _pass_on(self, name: str, arguments: tuple[object, ...], options: dict[str, object]) -> object:
         cluster = self._cluster
@@ -121,7 +121,7 @@ class ByLeader:
 
     def _answer(self, question: object) -> object:
         match question:
-            case [str(name), list(arguments), dict(options), str(proof)] if name in self._orders:
+            case [str(name), list(arguments), dict(options), str(proof)] if name in self._commands:
                 pass
             case _:
                 return {"declined": [HTTPStatus.NOT_IMPLEMENTED, "the leader does not support this command", {}]}
@@ -129,7 +129,7 @@ class ByLeader:
             return {"leads": False, "begun": False}
         try:
             self._check(proof)
-            answer = self._orders[name](*arguments, **options)
+            answer = self._commands[name](*arguments, **options)
         except NotLeaderError as error:
             return {"leads": False, "begun": isinstance(error, UndecidedError)}
         except Declined as refusal:

@@ -90,7 +90,7 @@ class _Demo:
         self._console.print(Text(f"{time.monotonic() - self._begun:6.1f} s  {text}", style=style), soft_wrap=True)
 
     def _promoted(self) -> bool:
-        return self._managed.order("/v1/source/promote", {})[0] == 200
+        return self._managed.post("/v1/source/promote", {})[0] == 200
 
     def _back(self, name: str) -> str:
         """Try to rejoin the old source, and return a sentence about the outcome."""
@@ -98,7 +98,7 @@ class _Demo:
 
         def is_decided() -> bool:
             nonlocal refusal
-            status, told = self._managed.order("/v1/source/readmit", {"server": name})
+            status, told = self._managed.post("/v1/source/readmit", {"server": name})
             refusal = str(told.get("detail", ""))
             return status == 204 or "own" in told  # `own` lists the errant transactions
 

@@ -78,16 +78,16 @@ class Bootstrap:
         self.progress = ""  # the current step; empty while no cluster is being started from the archive
         shutil.rmtree(self._folder, ignore_errors=True)
 
-    def begin(self, order: Birth, wait: float | None = None) -> BootstrapResult:
+    def begin(self, request: Birth, wait: float | None = None) -> BootstrapResult:
         """Return the result, or after `wait` seconds the progress (``fetching``): then call again. Raises Declined."""
         if self._config.raft.listen is None:
             raise Declined(HTTPStatus.CONFLICT, _ALONE)
         with self._lock:
-            if self._work is None or (self._work[0] != order and self._work[1].done()):
-                self._work = order, Future()
+            if self._work is None or (self._work[0] != request and self._work[1].done()):
+                self._work = request, Future()
                 threading.Thread(target=self._run, args=self._work, name="bootstrap", daemon=True).start()
             begun, outcome = work = self._work
-        if begun != order:
+        if begun != request:
             raise Declined(HTTPStatus.CONFLICT, "a different bootstrap is running: restart the node to cancel it")
         if not futures.wait([outcome], _ANSWER if wait is None else wait).done:
             return BootstrapResult("", str(self._cluster.disk), fetching=True, progress=self.progress)
@@ -96,12 +96,12 @@ class Bootstrap:
                 self._work = None
         return outcome.result()
 
-    def _run(self, order: Birth, outcome: Future[BootstrapResult]) -> None:
+    def _run(self, request: Birth, outcome: Future[BootstrapResult]) -> None:
         try:
             try:
                 self.progress = f"looking for the end of {self._config.archive.url}"
                 with explained():
-                    result = self._bootstrap(order)
+                    result = self._bootstrap(request)
             finally:
                 self.progress = ""
             outcome.set_result(result)
@@ -111,13 +111,13 @@ class Bootstrap:
             known = isinstance(error, StoreError | OSError)
             outcome.set_exception(Declined(HTTPStatus.CONFLICT, str(error)) if known else error)
 
-    def _bootstrap(self, order: Birth) -> BootstrapResult:
+    def _bootstrap(self, request: Birth) -> BootstrapResult:
         config, cluster = self._config, self._cluster
-        if order.cluster_id == cluster.cluster_id:
+        if request.cluster_id == cluster.cluster_id:
             return BootstrapResult(cluster.cluster_id, str(cluster.disk))
-        cluster.check_new(order.cluster_id, None if order.disk is None else int(order.disk))
-        cluster_id = order.cluster_id or str(uuid.uuid4())
-        parcels = parcels_of(config.archive, order.archive, latest=True)
+        cluster.check_new(request.cluster_id, None if request.disk is None else int(request.disk))
+        cluster_id = request.cluster_id or str(uuid.uuid4())
+        parcels = parcels_of(config.archive, request.archive, latest=True)
         newest = self._at_rest(parcels, None)
         watched = time.monotonic() + CLAIM_SECONDS + min(config.archive.interval, _WATCHED)
         only = Member(cluster.address, incarnation=cluster.disk, name=cluster.name)
@@ -134,7 +134,7 @@ class Bootstrap:
             end = _fill(log, parcels, newest.last, report)
             own = (
                 Entry(Kind.STATE, meta=Meta(json=_new_metadata(config, end, cluster_id, parcels))),
-                Entry(Kind.CONFIGURATION, meta=Meta(members=Configuration((only,), order.voters).encode())),
+                Entry(Kind.CONFIGURATION, meta=Meta(members=Configuration((only,), request.voters).encode())),
             )
             log.append(prepare(entry).at(index, end.term + 1) for index, entry in enumerate(own, end.index + 1))
             staged = stage(log)

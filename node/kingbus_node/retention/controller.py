@@ -163,7 +163,7 @@ class RetentionKeeper:
                     "the disk is low on space: purging what a connected replica still needs, from entry %d on",
                     decision.forced,
                 )
-            self._carry_out(leader_term, self._purger.order(decision.cut), decision.reason)
+            self._carry_out(leader_term, self._purger.plan_at(decision.cut), decision.reason)
         return decision
 
     def _sparing(self, segments: Sequence[SegmentUse], free_bytes: int, connected: Sequence[int]) -> Decision:
@@ -198,18 +198,18 @@ class RetentionKeeper:
             return decision
         cut = min(decision.cut, self._needed(self._purger.survey(), self._space.free_bytes()))
         if cut > (archived or 0) + 1:
-            order = self._purger.order(cut)
-            self._carry_out(leader_term, order, "the disk is low on space")
-            self._on_hole(f"disk full: binlogs before {order.oldest.name} were purged before they were all archived")
+            plan = self._purger.plan_at(cut)
+            self._carry_out(leader_term, plan, "the disk is low on space")
+            self._on_hole(f"disk full: binlogs before {plan.oldest.name} were purged before they were all archived")
         return decision
 
     def give_up(self, name: str) -> None:
         """Purge the files before `name`, which are lost, even if readers need them. Raises like `purge`."""
         leader_term = self._all_known()
-        order = Purger(self._log).to_file(name)
+        plan = Purger(self._log).to_file(name)
         with self._one_at_a_time:
-            if isinstance(order, PurgePlan) and order.oldest.id > self._log.state.oldest_file:
-                self._carry_out(leader_term, order, "they are no longer in the archive")
+            if isinstance(plan, PurgePlan) and plan.oldest.id > self._log.state.oldest_file:
+                self._carry_out(leader_term, plan, "they are no longer in the archive")
 
     def _watch(self, segments: Sequence[SegmentUse]) -> None:
         now = time.monotonic()
@@ -267,16 +267,16 @@ class RetentionKeeper:
         return leader_term
 
     def _asked_for(
-        self, leader_term: LeaderTerm, order: PurgePlan | NothingGoes | None, *, dry_run: bool
+        self, leader_term: LeaderTerm, plan: PurgePlan | NothingGoes | None, *, dry_run: bool
     ) -> PurgeOutcome | None:
-        if order is None:
+        if plan is None:
             return None
-        if isinstance(order, NothingGoes):
-            return PurgeOutcome(order.oldest.name, 0, order.held, readers=order.readers)
-        self._check_stored(order.oldest)
+        if isinstance(plan, NothingGoes):
+            return PurgeOutcome(plan.oldest.name, 0, plan.held, readers=plan.readers)
+        self._check_stored(plan.oldest)
         if not dry_run:
-            self._carry_out(leader_term, order, "requested by an administrator")
-        return PurgeOutcome(order.oldest.name, order.files, order.held, order.readers)
+            self._carry_out(leader_term, plan, "requested by an administrator")
+        return PurgeOutcome(plan.oldest.name, plan.files, plan.held, plan.readers)
 
     def _check_stored(self, oldest: FileInfo) -> None:
         """Raise PurgeUnfinishedError if files before `oldest` are not archived yet, unless the disk is full. If the
@@ -294,14 +294,14 @@ class RetentionKeeper:
             what = f"a file before {oldest.name}" if archived or whole is None else f"{whole.name} or a later file"
             raise PurgeUnfinishedError(f"{what} is not in the archive yet: see `kingbus archive status`")
 
-    def _carry_out(self, leader_term: LeaderTerm, order: PurgePlan, why: str) -> None:
-        logger.info("purging %d binlogs up to %s: %s", order.files, order.oldest.name, why)
-        index = leader_term.propose([order.entry])
+    def _carry_out(self, leader_term: LeaderTerm, plan: PurgePlan, why: str) -> None:
+        logger.info("purging %d binlogs up to %s: %s", plan.files, plan.oldest.name, why)
+        index = leader_term.propose([plan.entry])
         deadline = time.monotonic() + _PATIENCE
         while not leader_term.wait_committed(index, min(deadline, time.monotonic() + 1)):
             if time.monotonic() < deadline and not self._stopping.is_set():
                 continue
-            raise PurgeUnfinishedError(f"the purge up to {order.oldest.name} was not committed within {_PATIENCE:g} s")
+            raise PurgeUnfinishedError(f"the purge up to {plan.oldest.name} was not committed within {_PATIENCE:g} s")
 
     def _run(self) -> None:
         trouble, asked = "", time.monotonic()

@@ -86,7 +86,7 @@ class Purger:
         return None if file is None or (last is not None and file.start_index > last) else file.start_index
 
     @healing
-    def order(self, index: int) -> PurgePlan:
+    def plan_at(self, index: int) -> PurgePlan:
         """Plan a purge up to the binlog file that begins at entry `index`. Raises StoreError if there is none."""
         state, file = self._log.state, None
         catalogue, newest = self._catalogue(state)
@@ -94,7 +94,7 @@ class Purger:
             file = catalogue.starting_from(index, state.oldest_file, newest)
         if file is None or file.start_index != index:
             raise StoreError(f"no binlog file begins at entry {index}")
-        return self._order(state, file)
+        return self._plan(state, file)
 
     @healing
     def to_file(self, name: str, replicas: Iterable[int] = ()) -> PurgePlan | NothingGoes | None:
@@ -150,7 +150,7 @@ class Purger:
             readers = sum(behind is None or floor + 1 < behind.start_index for floor in floors)
         held = wanted - file_id
         if file_id > state.oldest_file:
-            return self._order(state, catalogue.get(file_id), held, readers)
+            return self._plan(state, catalogue.get(file_id), held, readers)
         return NothingGoes(catalogue.get(state.oldest_file), wanted - state.oldest_file, readers) if held else None
 
     def _catalogue(self, state: LogState) -> tuple[CatalogueReader, int]:
@@ -159,5 +159,5 @@ class Purger:
         catalogue = CatalogueReader(self._log.directory)
         return catalogue, state.file_id if settled else min(state.file_id, catalogue.last_id)
 
-    def _order(self, state: LogState, file: FileInfo, held: int = 0, readers: int = 0) -> PurgePlan:
+    def _plan(self, state: LogState, file: FileInfo, held: int = 0, readers: int = 0) -> PurgePlan:
         return PurgePlan(file, self._log.purge_entry(file.id), file.id - state.oldest_file, held, readers)

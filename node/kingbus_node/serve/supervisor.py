@@ -123,7 +123,7 @@ class Supervisor:
         self._send_latency = LatencyHistogram()
         self._lock = threading.Lock()
         self._poke = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-        self._orders: deque[Callable[[], object]] = deque()
+        self._calls: deque[Callable[[], object]] = deque()
         self._accepting = False
         self._accept_again = 0.0
         self._look_again = 0.0
@@ -225,7 +225,7 @@ class Supervisor:
         with self._lock:
             found = self._table.worker_of(connection_id) is not None
         if found:
-            self._order(lambda: self._kill_connection(connection_id, None))
+            self._call_soon(lambda: self._kill_connection(connection_id, None))
         return found
 
     def stop(self, seconds: float = 10.0) -> None:
@@ -245,7 +245,7 @@ class Supervisor:
                     if worker.control is not None:
                         self._send(worker, {"op": "stop"})
 
-        self._order(begin)
+        self._call_soon(begin)
         self._thread.join()
         self._selector.close()
         if self._listener is not None:
@@ -255,9 +255,9 @@ class Supervisor:
         for fd in (*fds, self._poke, *(worker.progress.fd for worker in self._workers)):
             os.close(fd)
 
-    def _order(self, order: Callable[[], object]) -> None:
+    def _call_soon(self, call: Callable[[], object]) -> None:
         """Run a function on the supervisor's thread."""
-        self._orders.append(order)
+        self._calls.append(call)
         with contextlib.suppress(BlockingIOError):
             os.eventfd_write(self._poke, 1)
 
@@ -346,8 +346,8 @@ class Supervisor:
 
     def _obey(self) -> None:
         os.eventfd_read(self._poke)
-        while self._orders:
-            self._orders.popleft()()
+        while self._calls:
+            self._calls.popleft()()
 
     def _stopped(self, deadline: float) -> bool:
         """Return whether all workers have exited. After the deadline, kill the remaining ones."""
@@ -513,8 +513,8 @@ class Supervisor:
                     self._table.note(worker.slot, message)
                     others = self._table.same_replica(uuid, server_id, number)
                 for slot in others - {worker.slot}:  # the worker has already evicted its own duplicates
-                    order: Message = {"op": "evict", "uuid": uuid, "server_id": server_id, "besides": number}
-                    self._send(self._workers[slot], order)
+                    evict: Message = {"op": "evict", "uuid": uuid, "server_id": server_id, "besides": number}
+                    self._send(self._workers[slot], evict)
             case _:
                 with self._lock:
                     self._table.note(worker.slot, message)
@@ -523,7 +523,7 @@ class Supervisor:
         answer = self._answer(what, message)
         with self._wake_lock:  # excludes `stop`, as in `wake`
             if self._wake_fds:
-                self._order(lambda: self._send(worker, {"op": "answer", "n": number_of(message, "n"), **answer}))
+                self._call_soon(lambda: self._send(worker, {"op": "answer", "n": number_of(message, "n"), **answer}))
 
     def _purge_for(self, message: Message) -> Message:
         to, before = message.get("to"), message.get("before")

@@ -3,7 +3,7 @@
 Below the minimum, retention gets a grace period to purge what it kept for replicas, and then reading from the source
 stops. It stops at once below half the minimum, or when a write fails for lack of space. It resumes at 125% of the
 minimum, to avoid flapping. The remaining space is for commands: a purge needs a leader and a short log entry. Those
-stop only below a few MiB (`_FOR_ORDERS`) or after a failed write. A failed write counts as a full disk for a second,
+stop only below a few MiB (`_COMMAND_RESERVE`) or after a failed write. A failed write counts as a full disk for a second,
 because that is the only way in which a quota shows.
 """
 
@@ -18,7 +18,7 @@ from typing import Final
 GRACE: Final = 3.0
 _BELIEVED: Final = 1.0
 _LOOK: Final = 0.05
-_FOR_ORDERS: Final = 8 << 20  # free bytes that commands need; fewer if the minimum is small
+_COMMAND_RESERVE: Final = 8 << 20  # free bytes that commands need; fewer if the minimum is small
 
 
 class DiskSpace:
@@ -66,7 +66,7 @@ class DiskSpace:
         looked, full, used_up = self._looked
         if now - looked >= _LOOK:
             free = self.free_bytes()
-            full, used_up = self._judge(now, free, full), free < min(self.min_free_bytes // 8, _FOR_ORDERS)
+            full, used_up = self._judge(now, free, full), free < min(self.min_free_bytes // 8, _COMMAND_RESERVE)
             self._looked = (now, full, used_up)
         return full, used_up
 

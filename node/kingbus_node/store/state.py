@@ -254,8 +254,8 @@ class LogState:
                 self.metadata[key] = value
 
     def _fold_purge(self, header: Header, meta: Meta) -> None:
-        order = _json_of(header, meta)
-        first, file_id = order.get("first_index"), order.get("file_id")
+        purge = _json_of(header, meta)
+        first, file_id = purge.get("first_index"), purge.get("file_id")
         if not isinstance(first, int) or not isinstance(file_id, int) or self.flavor is None:
             raise InvalidEntryError(
                 f"entry {header.index}: a PURGE needs the numbers first_index and file_id, and a flavor"
@@ -264,7 +264,7 @@ class LogState:
             raise InvalidEntryError(
                 f"entry {header.index} purges up to entry {first} of file {file_id}, which is past the end of the log"
             )
-        purged = _restore(header, self.flavor, order.get("purged"))
+        purged = _restore(header, self.flavor, purge.get("purged"))
         for gap in accepted_purged(self.flavor, self.metadata).values():
             purged = _union(purged, gap)
         if file_id > self.oldest_file:  # a purge that a later one has overtaken changes nothing

@@ -24,7 +24,7 @@ _NODES = "-nodes."
 """A substring of every pod's address, in any namespace: the end of the headless Service's name."""
 
 _LOOK = aiohttp.ClientTimeout(total=3)
-_ORDER = aiohttp.ClientTimeout(total=60)
+_COMMAND_TIMEOUT = aiohttp.ClientTimeout(total=60)
 _MOST = 2 << 20
 """Maximum response size in bytes, enough for thousands of replicas. A tenant's image could send anything."""
 _PARTS = 60_000
@@ -110,10 +110,10 @@ class HttpNodes:
     async def init(
         self, target: Target, cluster: str, disk: str, voters: int, archive: FromArchive | None = None
     ) -> list[str]:
-        order: Json = {"cluster_id": cluster, "disk": disk, "voters": voters}
+        body: Json = {"cluster_id": cluster, "disk": disk, "voters": voters}
         if archive is not None:
-            order |= {"from_archive": True, "archive": archive.name}
-        answer = await self._call(target, "POST", "/v1/init", order)
+            body |= {"from_archive": True, "archive": archive.name}
+        answer = await self._call(target, "POST", "/v1/init", body)
         if dig(answer, "fetching"):
             raise NodeError(f"{target.host} is still reading the archive")
         warnings = dig(answer, "warnings")
@@ -147,7 +147,7 @@ class HttpNodes:
         path: str,
         body: Json | None = None,
         *,
-        timeout: aiohttp.ClientTimeout = _ORDER,
+        timeout: aiohttp.ClientTimeout = _COMMAND_TIMEOUT,
     ) -> object:
         assert self._session is not None, "use the client as a context manager"
         address = f"[{target.ip}]" if ":" in target.ip else target.ip

@@ -39,9 +39,9 @@ def birth(desired: Desired, observed: Observed) -> Iterator[Step]:
         # second cluster.
         spec = desired.cluster.spec
         archive = None if spec.bootstrap is None else spec.bootstrap.archive
-        order = BeginCluster(pod.name, claim.cluster, claim.chosen, spec.replicas, archive)
+        action = BeginCluster(pod.name, claim.cluster, claim.chosen, spec.replicas, archive)
         how = "" if archive is None else " from the archive"
-        yield Step(f"bootstrapping cluster {claim.cluster} on pod {pod.name}{how}", order)
+        yield Step(f"bootstrapping cluster {claim.cluster} on pod {pod.name}{how}", action)
 
 
 def marks(observed: Observed) -> Iterator[Action]:

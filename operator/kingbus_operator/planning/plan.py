@@ -558,8 +558,8 @@ def _growing(desired: Desired, observed: Observed, view: Quorum) -> Iterator[Ste
     """Add responding pods as members. A single voter gets two at once, because they become voters only together."""
     wanted = desired.cluster.spec.replicas
     if view.node.awaited_voters > wanted:
-        order = BeginCluster(view.leader, own_cluster(observed), view.node.disk, wanted)
-        yield Step(f"changing the initial number of voters from {view.node.awaited_voters} to {wanted}", order)
+        action = BeginCluster(view.leader, own_cluster(observed), view.node.disk, wanted)
+        yield Step(f"changing the initial number of voters from {view.node.awaited_voters} to {wanted}", action)
     if len(view.joining) >= (2 if len(view.voters) == 1 else 1):
         return
     names, members = Names(desired.cluster.name, desired.cluster.namespace), view.names | strangers(observed).keys()

@@ -45,10 +45,10 @@ def why_not_now(desired: Desired, observed: Observed) -> str | None:
         why = "for other clusters to finish updating"
     else:
         return None
-    order = (
+    command = (
         f"kubectl annotate --overwrite {PLURAL} {cluster.name} -n {cluster.namespace} {APPROVED_ANNOTATION}={release}"
     )
-    return f"the update to {release} is waiting {why}; to start it now, run `{order}`"
+    return f"the update to {release} is waiting {why}; to start it now, run `{command}`"
 
 
 def as_before(manifest: Json, observed: Observed, cluster: str) -> Json:

@@ -24,20 +24,20 @@ def _shown(table: str, values: dict[str, object]) -> list[str | None]:
 
 
 def main() -> None:
-    order = json.load(sys.stdin)
-    mysql = order["flavor"] == "mysql"
+    config = json.load(sys.stdin)
+    mysql = config["flavor"] == "mysql"
     where: dict[str, object]
-    if not order["by_gtid"]:
-        where = {"log_file": order["file"], "log_pos": order["position"]}
+    if not config["by_gtid"]:
+        where = {"log_file": config["file"], "log_pos": config["position"]}
     else:
-        where = {"auto_position": order["gtids"]}
-    settings = {name: order[name] for name in ("host", "port", "user", "password")}
-    if order["tls"]:
+        where = {"auto_position": config["gtids"]}
+    settings = {name: config[name] for name in ("host", "port", "user", "password")}
+    if config["tls"]:
         settings["ssl"] = {"check_hostname": False}
         settings["ssl_verify_cert"] = False
     stream = BinLogStreamReader(
         connection_settings=settings,
-        server_id=order["server_id"],
+        server_id=config["server_id"],
         blocking=True,
         is_mariadb=not mysql,
         slave_heartbeat=1,
@@ -61,7 +61,7 @@ def main() -> None:
                     op = op or ("delete" if isinstance(event, DeleteRowsEvent) else "insert")
                     shown = _shown(event.table, row[key])
                     say({"table": event.table, "op": op, "row": shown})
-                    if event.table == "rows_" and op == "insert" and shown[2] == order["until"]:
+                    if event.table == "rows_" and op == "insert" and shown[2] == config["until"]:
                         say({"end": True})
                         return
 

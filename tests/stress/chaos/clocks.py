@@ -31,7 +31,7 @@ def stepping(node: NodeProcess, patience: float) -> Iterator[None]:
     def step() -> None:
         wrong.write_text(str(next(steps)))
         with suppress(OSError):  # it leads already, or is not ready yet
-            node.order("POST", "/v1/leader/transfer", {"to": node.name})
+            node.command("POST", "/v1/leader/transfer", {"to": node.name})
 
     node.kill()
     node.place = replace(place, command=(*place.command, "env", f"PYTHONPATH={path}", f"CLOCK_IS_WRONG_BY={wrong}"))

@@ -334,7 +334,7 @@ def _leadership_moves(scene: Scene) -> Iterator[None]:
         leader = scene.stage.ensemble.cluster.leader(scene.stage.ensemble.cluster.running)
         if leader is not None:
             with suppress(OSError):  # refused or unreachable: try again next time
-                leader.order("POST", "/v1/leader/transfer", {})
+                leader.command("POST", "/v1/leader/transfer", {})
 
     with repeating(move, 1.0):
         yield
@@ -354,7 +354,7 @@ def _member_replaced(scene: Scene) -> Iterator[None]:
         if (node.raft_address in {one["address"] for one in members(leader)}) is member:
             return True
         with suppress(OSError):
-            leader.order(method, path, body)
+            leader.command(method, path, body)
         return False
 
     def replaced() -> None:
@@ -371,7 +371,7 @@ def _member_replaced(scene: Scene) -> Iterator[None]:
         )  # fmt: skip
 
     with suppress(OSError):
-        scene.followers[-1].order("DELETE", f"/v1/members/{node.name}")
+        scene.followers[-1].command("DELETE", f"/v1/members/{node.name}")
     yield
     scene.afterwards.append(replaced)
 

@@ -18,7 +18,7 @@ from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.managed import APPLICATION
 from kingbus_node.demo.waiting import wait_until
-from support.failover.testbed import Refusal, Stage, asked, order
+from support.failover.testbed import Refusal, Stage, asked, send_command
 from support.servers.raw import dumping, file_command, read_packet
 
 Fault = Callable[[Stage, Server, random.Random], None]
@@ -153,7 +153,7 @@ def _meanwhile(
 
     def begin() -> None:
         with suppress(Refusal, OSError):
-            order(other, "POST", "/v1/source/promote", {"to": target})
+            send_command(other, "POST", "/v1/source/promote", {"to": target})
 
     ordering = threading.Thread(target=begin, daemon=True)
     ordering.start()
@@ -162,7 +162,7 @@ def _meanwhile(
     try:
         stage.cluster.wait_leader(among=[node for node in stage.cluster.running if node is not leader])
         if not source.running:
-            wait_until(lambda: asked_of(stage, leader) or _order(stage, other), 60, "a source", interval=0.2)
+            wait_until(lambda: asked_of(stage, leader) or _try_promote(stage, other), 60, "a source", interval=0.2)
     finally:
         mend(leader)
     ordering.join(60)
@@ -180,9 +180,9 @@ def asked_of(stage: Stage, but: NodeProcess) -> bool:
     )
 
 
-def _order(_stage: Stage, node: NodeProcess) -> bool:
+def _try_promote(_stage: Stage, node: NodeProcess) -> bool:
     try:
-        order(node, "POST", "/v1/source/promote", {})
+        send_command(node, "POST", "/v1/source/promote", {})
     except (Refusal, OSError):
         return False
     return True
@@ -191,7 +191,7 @@ def _order(_stage: Stage, node: NodeProcess) -> bool:
 def candidate_killed_meanwhile(stage: Stage, source: Server, dice: random.Random) -> None:
     """Kill the candidate during its promotion."""
     candidate = next(server for server in stage.servers if server is not source)
-    ordering = threading.Thread(target=lambda: _order_to(stage, candidate), daemon=True)
+    ordering = threading.Thread(target=lambda: _try_promote_to(stage, candidate), daemon=True)
     ordering.start()
     time.sleep(dice.uniform(0, 0.3))
     candidate.kill()
@@ -200,7 +200,7 @@ def candidate_killed_meanwhile(stage: Stage, source: Server, dice: random.Random
     stage.wait_source()
 
 
-def _order_to(stage: Stage, server: Server) -> None:
+def _try_promote_to(stage: Stage, server: Server) -> None:
     with suppress(Refusal, OSError):
         stage.promote(server)
 

@@ -127,7 +127,7 @@ class Stage:
         said = "no node runs"
         for node in self.cluster.running:
             try:
-                return order(node, "GET", "/v1/source/primary")
+                return send_command(node, "GET", "/v1/source/primary")
             except (OSError, Refusal) as error:
                 said = str(error)
         return {"refused": said}
@@ -147,7 +147,7 @@ class Stage:
         """Request a promotion. Raises ``Refusal`` or ``OSError``."""
         to = None if server is None else self.name(server)
         node = self.cluster.running[0]
-        return order(node, "POST", "/v1/source/promote", {"to": to, **options})
+        return send_command(node, "POST", "/v1/source/promote", {"to": to, **options})
 
     def restart_with(self, **settings: object) -> None:
         """Restart all nodes with these additional `source` settings."""
@@ -184,7 +184,7 @@ class Stage:
     def readmitted(self, server: Server) -> bool:
         """Ask the cluster to make it a replica. Return False if that should be retried. Raises ``Refusal``."""
         try:
-            order(self.cluster.running[0], "POST", "/v1/source/readmit", {"server": self.name(server)})
+            send_command(self.cluster.running[0], "POST", "/v1/source/readmit", {"server": self.name(server)})
         except Refusal as refusal:
             if (
                 "a promotion is" in str(refusal)
@@ -211,7 +211,9 @@ def asked(node: NodeProcess, path: str) -> int | None:
     return node.answers(path)
 
 
-def order(node: NodeProcess, method: str, path: str, body: Mapping[str, object] | None = None) -> dict[str, object]:
+def send_command(
+    node: NodeProcess, method: str, path: str, body: Mapping[str, object] | None = None
+) -> dict[str, object]:
     """Return a node's response. Raises ``Refusal``, or ``OSError`` if it does not respond."""
     status, told = node.ask(method, path, body)
     if not status:

@@ -43,7 +43,7 @@ class FakeNodes:
     refuse_switch: str | None = None
     needed: str | None = None
     """A pod that the leader refuses to remove, for a reason that its status does not show."""
-    orders: list[str] = field(default_factory=list)
+    commands: list[str] = field(default_factory=list)
 
     def __post_init__(self) -> None:
         self.rafts = Rafts(lambda: {} if self.parted else self.running)
@@ -101,19 +101,19 @@ class FakeNodes:
 
     async def set_source(self, target: Target, changes: Json) -> None:
         assert _pod_of(target) == self.raft.leader
-        self.orders.append(f"set {sorted(changes)}")
+        self.commands.append(f"set {sorted(changes)}")
         self.settings |= changes
 
     async def switch_source(self, target: Target, endpoints: tuple[str, ...]) -> None:
         assert _pod_of(target) == self.raft.leader
-        self.orders.append("switch")
+        self.commands.append("switch")
         if self.refuse_switch is not None:
             raise NodeError("the new source lacks transactions", refused=True, missing=self.refuse_switch)
         self.endpoints = endpoints
 
     @contextmanager
     def _ordered(self, what: str) -> Iterator[None]:
-        self.orders.append(what)
+        self.commands.append(what)
         try:
             yield
         except RefusedError as error:

@@ -35,7 +35,7 @@ def _literal(value: UserValue) -> str:
     return f"'{value.decode()}'" if isinstance(value, bytes) else str(value)
 
 
-def in_order(event: bytes) -> bytes:
+def sort_gtid_list(event: bytes) -> bytes:
     """Normalise an artificial GTID_LIST: sort its domains and servers, and drop the checksum.
 
     MariaDB's order depends on its hash tables. Only the last GTID of each domain keeps its place, because it matters.

@@ -34,7 +34,7 @@ def switched(chain: Chain, replica: Server) -> Chain:
     """Promote `replica` once it has caught up, switch the node to it, and return the new chain. Stop writes first."""
     wait_caught_up(chain.source, replica)
     promote(replica)
-    chain.node.order("POST", "/v1/source/switch", {"endpoints": [f"127.0.0.1:{replica.port}"]})
+    chain.node.command("POST", "/v1/source/switch", {"endpoints": [f"127.0.0.1:{replica.port}"]})
     return Chain(chain.pool, chain.workload.at(replica), chain.node)
 
 

@@ -91,18 +91,18 @@ class Router:
             wait = -1.0 if not self._flying else max(0.0, self._flying[0][0] - time.monotonic())
             for ready, _ in poll.poll(wait):
                 if ready == 0:
-                    order = sys.stdin.readline()
-                    if not order:
+                    command = sys.stdin.readline()
+                    if not command:
                         return
-                    self._obey(json.loads(order))
+                    self._obey(json.loads(command))
                 else:
                     self._take(ready)
             self._deliver()
 
-    def _obey(self, order: dict[str, object]) -> None:
-        fields = order["line"]
+    def _obey(self, command: dict[str, object]) -> None:
+        fields = command["line"]
         assert isinstance(fields, dict)
-        self._ways[str(order["from"]), str(order["to"])].line = Line(**fields)
+        self._ways[str(command["from"]), str(command["to"])].line = Line(**fields)
         print("ok", flush=True)
 
     def _take(self, device: int) -> None:

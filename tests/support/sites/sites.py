@@ -68,11 +68,11 @@ class Sites:
         """Set the properties of the link between two sites, by default in both directions."""
         for one, other in ((source, target), (target, source))[: 1 + both]:
             self._lines[one, other] = line
-            self._order(one, other, line)
+            self._configure(one, other, line)
 
     def cut(self, source: str, target: str) -> None:
         """Silently drop all packets from `source` to `target`."""
-        self._order(source, target, Line(cut=True))
+        self._configure(source, target, Line(cut=True))
 
     def part(self, *groups: Iterable[str]) -> None:
         """Drop all packets between the groups."""
@@ -87,16 +87,16 @@ class Sites:
     def heal(self) -> None:
         """Undo all cuts, and restore the properties set with `line`."""
         for pair in self._pairs():
-            self._order(*pair, self._lines.get(pair, Line()))
+            self._configure(*pair, self._lines.get(pair, Line()))
 
     def _pairs(self) -> list[tuple[str, str]]:
         return [(one, other) for one in self._names for other in self._names if one != other]
 
-    def _order(self, source: str, target: str, line: Line) -> None:
-        order = {"from": source, "to": target, "line": asdict(line)}
+    def _configure(self, source: str, target: str, line: Line) -> None:
+        command = {"from": source, "to": target, "line": asdict(line)}
         with self._lock:
             assert self._router.stdin is not None
-            self._router.stdin.write(json.dumps(order) + "\n")
+            self._router.stdin.write(json.dumps(command) + "\n")
             self._router.stdin.flush()
             self._hear("ok")
 

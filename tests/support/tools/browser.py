@@ -37,10 +37,10 @@ class Page:
     def call(self, method: str, **parameters: object) -> Mapping[str, object]:
         """Send a DevTools command and return its result. Raises AssertionError if it fails."""
         self._number += 1
-        order: dict[str, object] = {"id": self._number, "method": method, "params": parameters}
+        command: dict[str, object] = {"id": self._number, "method": method, "params": parameters}
         if self._session is not None:
-            order["sessionId"] = self._session
-        os.write(self._to, json.dumps(order).encode() + b"\0")
+            command["sessionId"] = self._session
+        os.write(self._to, json.dumps(command).encode() + b"\0")
         while (said := self._next()).get("id") != self._number:
             pass  # events
         assert "error" not in said, said
@@ -99,15 +99,15 @@ def browser(log: Path) -> Iterator[Page]:
     root = ensure()
     for folder in ("proc", "dev", "tmp"):
         (root / folder).mkdir(exist_ok=True)
-    (orders, to), (answers, back) = os.pipe(), os.pipe()
-    script = f"exec 3<&{orders} 4>&{back}; {_START}"
+    (commands, to), (answers, back) = os.pipe(), os.pipe()
+    script = f"exec 3<&{commands} 4>&{back}; {_START}"
     options = ("--no-sandbox", "--disable-gpu", "--remote-debugging-pipe", "--user-data-dir=/tmp/user")
     with log.open("wb") as told:
         process = subprocess.Popen(
             ["unshare", "--mount", "--pid", "--fork", "--kill-child", "bash", "-c", script, root, _PROGRAM, *options],
-            stdin=subprocess.DEVNULL, stdout=told, stderr=told, pass_fds=(orders, back), env={"LANG": "C.UTF-8"},
+            stdin=subprocess.DEVNULL, stdout=told, stderr=told, pass_fds=(commands, back), env={"LANG": "C.UTF-8"},
         )  # fmt: skip
-    os.close(orders)
+    os.close(commands)
     os.close(back)
     try:
         with os.fdopen(answers, "rb") as told_back:

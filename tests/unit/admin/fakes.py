@@ -116,11 +116,11 @@ class FakeNode:
     def report_corruption(self, damages: Sequence[Mapping[str, Json]]) -> None:
         self.damages += [str(damage["file"]) for damage in damages]
 
-    def begin_from_archive(self, order: Birth) -> BootstrapResult:
-        self.births.append(order)
+    def begin_from_archive(self, request: Birth) -> BootstrapResult:
+        self.births.append(request)
         if len(self.births) == 1:
             return BootstrapResult("", "7", fetching=True)
-        return BootstrapResult(order.cluster_id or "a-new-one", "7", warnings=["the archive reaches up to noon"])
+        return BootstrapResult(request.cluster_id or "a-new-one", "7", warnings=["the archive reaches up to noon"])
 
     def mend(self, segment: str) -> Mended:
         if segment not in self.mendable:

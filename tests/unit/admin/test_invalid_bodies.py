@@ -31,9 +31,9 @@ from kingbus_node.util.errors import Declined
         (bodies.Switch, {"endpoints": "db"}, "endpoints: expected a list"),
         (bodies.SourceChanges, {"tls": "required"}, "tls: expected an object with keys"),
         (bodies.SourceChanges, {"retry": {"max": []}}, "retry.max: expected seconds, or a duration such as 100ms"),
-        (bodies.PurgeOrder, {"before": "soon", "now": 1}, "before: expected a number; now: unknown key"),
+        (bodies.PurgeRequest, {"before": "soon", "now": 1}, "before: expected a number; now: unknown key"),
         (
-            bodies.MendOrder,
+            bodies.RepairRequest,
             {"segment": "../x"},
             "segment: expected the name of a segment file, such as 00000000000000000001.log",
         ),

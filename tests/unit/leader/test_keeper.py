@@ -312,7 +312,7 @@ def test_what_was_looked_up_once_is_known_until_its_segment_is_gone(node: Node) 
     again = purger.survey()
     assert [one.file_start for one in first] == [one.file_start for one in again]
     assert [one.first_index for one in first] == list_segments(node.directory)
-    order = purger.order(next(one.file_start for one in first[3:] if one.file_start))
+    order = purger.plan_at(next(one.file_start for one in first[3:] if one.file_start))
     write(node.log, order.entry)
     left = purger.survey()
     assert [one.first_index for one in left] == list_segments(node.directory)

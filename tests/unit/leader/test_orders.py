@@ -14,7 +14,7 @@ import pytest
 from unit.leader.played import FakeLeaderTerm
 from unit.source.harness import MemoryLog
 
-from kingbus_node.admin.commands import Orders
+from kingbus_node.admin.commands import AdminCommands
 from kingbus_node.binlog.constants import ChecksumAlgorithm, Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.cluster.forwarding import LeaderlessError
@@ -173,11 +173,11 @@ class Keeper:
 
 @dataclass
 class Bench:
-    """An `Orders` with its fake collaborators."""
+    """An `AdminCommands` with its fake collaborators."""
 
     cluster: Cluster
     work: Work
-    orders: Orders
+    orders: AdminCommands
     readers: ConnectionTable
     asked: list[SourceSettings] = field(default_factory=list)
     answers: list[Survey | Exception] = field(default_factory=list)
@@ -222,7 +222,7 @@ def bench(monkeypatch: pytest.MonkeyPatch) -> Bench:
     parts: tuple[Any, Any] = cluster, work
     switching = Switching(config(), log, *parts, readers.reports)
     keeper: Any = Keeper()
-    orders = Orders(config(), log, *parts, keeper, switching, Failover(config(), log, *parts, switching))
+    orders = AdminCommands(config(), log, *parts, keeper, switching, Failover(config(), log, *parts, switching))
     made = Bench(cluster, work, orders, readers, answers=[FOUND])
     monkeypatch.setattr(module, "survey", made.survey)
     monkeypatch.setattr(module, "reused", lambda *_: "")

@@ -29,7 +29,7 @@ def test_a_file_that_finds_no_room_in_the_catalogue_stands_in_no_purges_way(
         seen = purger.survey()
         cut = seen[2].file_start
         assert cut is not None
-        assert purger.order(cut).oldest.start_index == cut
+        assert purger.plan_at(cut).oldest.start_index == cut
         for order in (purger.to_file("binlog.000007"), purger.before(2e9), purger.before(2e9, [cut])):
             assert isinstance(order, PurgePlan)
             assert order.oldest.id <= 7

@@ -35,7 +35,7 @@ MADE = renewed(None, "orders.shop", host_names(NAMES, "cluster.local"), datetime
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """A look has as much time as an order: nobody is silent because the machine stood still for a moment."""
-    monkeypatch.setattr(module, "_POLL_TIMEOUT", module._ORDER)
+    monkeypatch.setattr(module, "_POLL_TIMEOUT", module._COMMAND_TIMEOUT)
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from urllib.parse import quote
 import click
 
 from kingbus_node.cli.binlogs.find import find
-from kingbus_node.cli.client import ORDER_SECONDS, AdminClient, asks_a_node
+from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, asks_a_node
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.output import Format, Report, as_json, field, items, output_option, show, size, tell, text, utc
 from kingbus_node.cli.replicas import add_replicas
@@ -123,30 +123,30 @@ def purge(
     """
     if (to is None) == (before is None):
         raise click.UsageError("give one of --to and --before")
-    order: dict[str, object] = {"to": to, "before": None if before is None else _time(before)}
+    body: dict[str, object] = {"to": to, "before": None if before is None else _time(before)}
     asks = not yes and _is_asked()
     if before is not None:
-        click.echo(f"Files that ended before {utc(order['before'])}:", err=True)  # reveals a wrong time zone
+        click.echo(f"Files that ended before {utc(body['before'])}:", err=True)  # reveals a wrong time zone
     if keep_archived:
-        show(_free_disk(client, {**order, "dry_run": dry_run}), form, partial(_freed, dry_run=dry_run))
+        show(_free_disk(client, {**body, "dry_run": dry_run}), form, partial(_freed, dry_run=dry_run))
         return
     if dry_run or asks:
-        plan = client.send("POST", "/v1/binlogs/purge", {**order, "dry_run": True}, ORDER_SECONDS)
+        plan = client.send("POST", "/v1/binlogs/purge", {**body, "dry_run": True}, COMMAND_TIMEOUT)
         if dry_run or not field(plan, "files"):
             show(plan, form, _plan)
             return
         click.echo(_plan(plan).plain, err=True)
         click.confirm("Purge them?", abort=True, err=True)
-        order = {"to": field(plan, "oldest")}  # only what was confirmed, even if a replica has disconnected since
-    done = client.send("POST", "/v1/binlogs/purge", order, ORDER_SECONDS)
+        body = {"to": field(plan, "oldest")}  # only what was confirmed, even if a replica has disconnected since
+    done = client.send("POST", "/v1/binlogs/purge", body, COMMAND_TIMEOUT)
     show(done, form, _purged)
     if not asks and (field(done, "cut_off") or field(done, "silent")):
         click.echo(_cut_off(Report(), done).plain, err=True)
 
 
-def _free_disk(client: AdminClient, order: dict[str, object]) -> object:
+def _free_disk(client: AdminClient, body: dict[str, object]) -> object:
     try:
-        return client.send("POST", "/v1/binlogs/purge", {**order, "keep_archived": True}, ORDER_SECONDS)
+        return client.send("POST", "/v1/binlogs/purge", {**body, "keep_archived": True}, COMMAND_TIMEOUT)
     except click.ClickException as error:
         if "keep_archived: unknown key" not in error.message:
             raise

@@ -8,7 +8,7 @@ from urllib.parse import quote, urlsplit
 
 import click
 
-from kingbus_node.cli.client import ORDER_SECONDS, AdminClient, asks_a_node
+from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, asks_a_node
 from kingbus_node.cli.output import Format, Report, field, output_option, show, text, utc, visible
 from kingbus_node.cli.times import moment
 
@@ -44,7 +44,7 @@ def find(client: AdminClient, form: Format, when: str | None, until: str | None,
         if end <= since:
             raise click.BadParameter(f"{utc(end)} is not after {utc(since)}", param_hint="--until")
     asked = f"gtid={quote(gtid or '', safe='')}" if since is None else f"time={since}"
-    answer = client.get(f"/v1/binlogs/find?{asked}", ORDER_SECONDS)
+    answer = client.get(f"/v1/binlogs/find?{asked}", COMMAND_TIMEOUT)
     first = field(answer, "time")
     if end is not None and isinstance(first, int) and first >= end:
         next_one = f"the next one is {text(field(answer, 'gtid'))}, at {utc(first)}"

@@ -69,11 +69,11 @@ class ClusterProcess:
             first, *others = self.nodes
             wait_until(first.is_alive, timeout, f"{first!r} to respond", found=first.log_tail)
             if not first.alone and not first.status(local=True)["cluster_id"]:
-                first.order("POST", "/v1/init", {"voters": len(self.nodes)})
+                first.command("POST", "/v1/init", {"voters": len(self.nodes)})
                 self.wait_leader(timeout)
                 for node in others:
                     wait_until(node.is_alive, timeout, f"{node!r} to respond", found=node.log_tail)
-                    first.order("POST", "/v1/members", {"address": node.raft_address})
+                    first.command("POST", "/v1/members", {"address": node.raft_address})
             if ready:
                 self.wait_ready(timeout)
             else:

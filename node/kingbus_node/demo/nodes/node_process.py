@@ -245,7 +245,7 @@ class NodeProcess:
             raise NodeFailed(f"{self!r}: /v1/status is not an object")
         return value
 
-    def order(self, method: str, path: str, body: Mapping[str, object] | None = None) -> None:
+    def command(self, method: str, path: str, body: Mapping[str, object] | None = None) -> None:
         """Send a command to the admin API. Raises OSError if the node rejects it or does not respond."""
         data = None if body is None else json.dumps(body).encode()
         with urllib.request.urlopen(self._request(path, method, data), timeout=60):

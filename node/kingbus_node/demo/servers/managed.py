@@ -116,7 +116,7 @@ class Managed:
         """Wait until the source can fail without losing an acknowledged commit."""
         wait_until(lambda: self._state() == "protected", _PATIENCE, "the source to be protected", interval=0.1)
 
-    def order(self, path: str, body: Mapping[str, object]) -> tuple[int, Mapping[str, object]]:
+    def post(self, path: str, body: Mapping[str, object]) -> tuple[int, Mapping[str, object]]:
         """POST a command to a running node, and return the response's status and body."""
         status, told = self.cluster.running[0].ask("POST", path, body)
         return status, told if isinstance(told, dict) else {}

@@ -128,14 +128,14 @@ class SqlSession(SessionState):
             case KillOutcome.ENDED:
                 return
 
-    def _purge(self, order: PurgeLogs) -> Ok:
+    def _purge(self, statement: PurgeLogs) -> Ok:
         self.check_privilege("PURGE")
         before: float | None = None
-        if order.before is not None:
-            before = moment(evaluate(self, order.before), order.interval, self.time_zone())
+        if statement.before is not None:
+            before = moment(evaluate(self, statement.before), statement.interval, self.time_zone())
             if before is None:
                 raise error(ErrorCode.WRONG_ARGUMENTS, "Incorrect arguments to PURGE LOGS BEFORE")
-        done = self.neighbours.purge(order.to_file, before)
+        done = self.neighbours.purge(statement.to_file, before)
         if done is None or not done.held or self.view.mariadb:  # MariaDB keeps files in use without a warning
             return Ok()
         message = (
