@@ -48,7 +48,7 @@ from kingbus_node.retention.disk_budget import Room
 from kingbus_node.retention.known_replicas import KnownReplicas
 from kingbus_node.retention.leader_start import LeaderStart
 from kingbus_node.serve.passthrough.route import Route, UnavailableError, current_route
-from kingbus_node.serve.read_lease import Fence
+from kingbus_node.serve.read_lease import ReadLease
 from kingbus_node.serve.settings import ServeOptions
 from kingbus_node.serve.supervisor import Supervisor
 from kingbus_node.serve.tls import TlsError
@@ -162,7 +162,7 @@ class Node:
         self._cluster: Cluster
         self._bootstrap: Bootstrap | None = None
         self._existing: ExistingArchives | None = None
-        self._fence: Fence
+        self._lease: ReadLease
         self._leader: LeaderWork
         self._archiving: Archiving | None = None
 
@@ -195,8 +195,8 @@ class Node:
         self._undo.callback(reader.close)
         self._cluster = cluster = self._join()
         self._undo.callback(cluster.close)
-        self._fence = Fence(cluster, self._log, config.raft.isolation, barred=lambda: cluster.barred)
-        self._undo.callback(self._fence.stop)
+        self._lease = ReadLease(cluster, self._log, config.raft.isolation, barred=lambda: cluster.barred)
+        self._undo.callback(self._lease.stop)
         on_ack = self._metrics.observe_ack
         self._leader = LeaderWork(
             config, self._log, lambda: cluster.cluster_id, cluster.lend, on_ack, lambda: cluster.in_touch
@@ -245,7 +245,7 @@ class Node:
             reader=reader,
             binlog_index=binlog_index,
             cluster=cluster,
-            lease=self._fence,
+            lease=self._lease,
             ingest=self._leader,
             failover=failover,
             retention=retention,
@@ -275,7 +275,7 @@ class Node:
         self._serve()
         self._metrics.attach(self.backend)
         admin.start()
-        self._fence.start()
+        self._lease.start()
         self._leader.start()
         cluster.add_term_listener(self._leader.lead)
         failover.start()
@@ -343,7 +343,7 @@ class Node:
 
     def _query_route(self) -> Route:
         """Return where pass-through sessions connect. A node without quorum contact may have missed a promotion."""
-        if (reason := self._fence.reason()) is not None:
+        if (reason := self._lease.reason()) is not None:
             raise UnavailableError(reason)
         return current_route(self._config, self._log.state.metadata, writable=self._primary() is not None)
 

@@ -12,7 +12,7 @@ import pytest
 from support.clusters.lab import Lab, Node, until
 
 from kingbus_node.cluster.transport.links import Link
-from kingbus_node.serve.read_lease import Fence
+from kingbus_node.serve.read_lease import ReadLease
 
 ISOLATION = 3.0
 ROUND_TRIP = 0.3
@@ -30,10 +30,10 @@ class Lease:
 
 
 @contextmanager
-def fenced(node: Node) -> Iterator[tuple[Fence, Lease]]:
+def fenced(node: Node) -> Iterator[tuple[ReadLease, Lease]]:
     """A node that replicas are served from."""
     lease = Lease()
-    fence = Fence(node.cluster, lease, ISOLATION)
+    fence = ReadLease(node.cluster, lease, ISOLATION)
     fence.start()
     try:
         until(lambda: fence.reason() is None, "the node to be level with a quorum")

@@ -19,7 +19,7 @@ from kingbus_node.raft.messages import Append, AppendReply, Entry, Kind, Message
 from kingbus_node.raft.progress import Mode, Progress
 from kingbus_node.raft.settings import Settings
 from kingbus_node.raft.storage import Storage
-from kingbus_node.serve.read_lease import Fence
+from kingbus_node.serve.read_lease import ReadLease
 from kingbus_node.store.durable import HardState
 
 from .disk import Disk
@@ -426,14 +426,14 @@ class SitOutWhenRemoved(Raft):
         return super()._may_stand() and self.configuration.is_voter(self.address)
 
 
-class ServeWhenInTouch(Fence):
+class ServeWhenInTouch(ReadLease):
     """A node serves as soon as it has quorum contact, even if it has not caught up."""
 
     def look(self) -> None:
         self._caught_up_at = max(self._caught_up_at, self._consensus.contact)
 
 
-class CountFromNow(Fence):
+class CountFromNow(ReadLease):
     """The read lease starts when a quorum contact is noticed, not when it happened."""
 
     def look(self) -> None:
@@ -548,8 +548,8 @@ MUTATIONS: dict[str, Mutation] = {
         7,
         ("honest answers",),
     ),
-    "serve-while-behind": Mutation(Rules(fence_class=ServeWhenInTouch), 3, ("late, never wrong",)),
-    "count-from-now": Mutation(Rules(fence_class=CountFromNow), 40, ("late, never wrong",)),
+    "serve-while-behind": Mutation(Rules(lease_class=ServeWhenInTouch), 3, ("late, never wrong",)),
+    "count-from-now": Mutation(Rules(lease_class=CountFromNow), 40, ("late, never wrong",)),
     "trust-new-leaders": Mutation(_leadership(BelieveNewLeaders), 47, ("late, never wrong",)),
     "stale-sole-voter": Mutation(_raft(AloneInThePast), "slow-copy", ("late, never wrong",)),
     "serve-before-commit": Mutation(_raft(ServeWhatIsKnown), 5, ("late, never wrong",)),

@@ -21,7 +21,7 @@ from kingbus_node.raft.leadership import Leadership
 from kingbus_node.raft.messages import Append, Message
 from kingbus_node.raft.settings import Settings
 from kingbus_node.raft.storage import Identity
-from kingbus_node.serve.read_lease import Fence
+from kingbus_node.serve.read_lease import ReadLease
 
 from .checks import Ledger, ViolationError
 from .disk import Disk, Text
@@ -48,7 +48,7 @@ class Rules:
     raft_class: type[Raft] = Raft
     disk_class: type[Disk] = Disk
     reader_class: type[Reader] = Reader
-    fence_class: type[Fence] = Fence
+    lease_class: type[ReadLease] = ReadLease
     tracker_class: type[LeaderTermTracker] = LeaderTermTracker
 
 
@@ -254,24 +254,24 @@ class World:
         self._after_step(node)
         self._tell(node)
         isolation = ISOLATION * self.settings.election_timeout
-        self._guard(node, self.rules.fence_class(node, node, isolation, lambda: self.clock(node)), isolation)
+        self._guard(node, self.rules.lease_class(node, node, isolation, lambda: self.clock(node)), isolation)
         for other in sorted(self.disks):
             if other != address:
                 self._dial_later(address, other)
 
-    def _guard(self, node: Node, fence: Fence, isolation: float) -> None:
+    def _guard(self, node: Node, lease: ReadLease, isolation: float) -> None:
         """Check the read lease: a serving node has everything that was committed `isolation` seconds ago."""
         if not node.alive:
             return
         if node.paused_until <= self.now:
-            fence.look()
+            lease.look()
         expected = bisect_left(self._committed_at, self.now - isolation)
-        if fence.reason() is None and node.raft.readable_index < expected and not node.disk.beside:
+        if lease.reason() is None and node.raft.readable_index < expected and not node.disk.beside:
             raise ViolationError(
                 f"late, never wrong: {node.address} serves up to entry {node.raft.readable_index}, and {expected} was "
                 f"committed more than {isolation:g} s ago"
             )
-        self.after(isolation / 12, lambda: self._guard(node, fence, isolation))
+        self.after(isolation / 12, lambda: self._guard(node, lease, isolation))
 
     def kill(self, address: str, *, power: bool) -> None:
         """Kill the process (`kill -9`), or with `power` cut the machine's power."""

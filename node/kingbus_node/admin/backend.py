@@ -41,7 +41,7 @@ from kingbus_node.failover.state import is_primary
 from kingbus_node.ingest.manager import LeaderWork
 from kingbus_node.retention.controller import NO_ARCHIVE, RetentionKeeper
 from kingbus_node.retention.known_replicas import KnownReplicas
-from kingbus_node.serve.read_lease import Fence
+from kingbus_node.serve.read_lease import ReadLease
 from kingbus_node.serve.supervisor import Supervisor
 from kingbus_node.serve.users import UsersFileCheck, replication_user
 from kingbus_node.source.settings import ignored
@@ -72,7 +72,7 @@ class NodeBackend:
     reader: LogReader
     binlog_index: binlog_search.Contents
     cluster: Cluster
-    lease: Fence
+    lease: ReadLease
     ingest: LeaderWork
     failover: Failover
     retention: RetentionKeeper

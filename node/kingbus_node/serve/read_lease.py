@@ -57,7 +57,7 @@ class Lease(Protocol):
         """Publish the start of the lease to the serve processes."""
 
 
-class Fence:
+class ReadLease:
     """A thread that renews the read lease several times per lease period. Start and stop it once.
 
     :param isolation: the length of the lease in seconds

@@ -251,7 +251,7 @@ class Reconciler:
                 continue
             if refused is not None and not (alone or isinstance(action, SwitchSource)):
                 continue  # a source switch is too urgent to wait for other problems
-            self._fence()
+            self._require_lease()
             try:
                 note = await actor.act(action)
             except NodeError as error:
@@ -308,7 +308,7 @@ class Reconciler:
         wanted = status(desired, observed, made, present, now.strftime(_TIME))
         stale = memory.status_written is None or now - memory.status_written > _CALM
         if wanted != present and (stale or restless(wanted) != restless(present)):
-            self._fence()
+            self._require_lease()
             metadata = body["metadata"]
             assert isinstance(metadata, dict)
             try:
@@ -335,7 +335,7 @@ class Reconciler:
                 return
             log.warning("could not create an Event (%s): %s: %s", error, note.reason, note.message)
 
-    def _fence(self) -> None:
+    def _require_lease(self) -> None:
         if not self._may_act():
             raise Fenced
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from kingbus_node.serve.read_lease import Fence
+from kingbus_node.serve.read_lease import ReadLease
 
 ISOLATION = 3.0
 
@@ -21,10 +21,10 @@ class Node:
     commit_index: int = 5
     known_commit_index: int = 5
     leases: list[int] = field(default_factory=list)
-    fence: Fence = field(init=False)
+    fence: ReadLease = field(init=False)
 
     def __post_init__(self) -> None:
-        self.fence = Fence(self, self, ISOLATION, lambda: self.now)
+        self.fence = ReadLease(self, self, ISOLATION, lambda: self.now)
 
     @property
     def waiting_for(self) -> str | None:
@@ -104,7 +104,7 @@ def test_a_node_that_comes_back_is_not_level_by_what_it_knew_before(node: Node) 
 
 def test_who_is_barred_does_not_serve_from_that_moment_on(node: Node) -> None:
     why: list[str] = []
-    node.fence = Fence(node, node, ISOLATION, lambda: node.now, barred=lambda: why[0] if why else None)
+    node.fence = ReadLease(node, node, ISOLATION, lambda: node.now, barred=lambda: why[0] if why else None)
     assert node.serves(at=100.0, contact=100.0)
     why.append("this disk is of another cluster")
     leases = list(node.leases)

@@ -13,7 +13,7 @@ from simulation.world import Node, World
 
 from kingbus_node.raft.core import Role
 from kingbus_node.raft.messages import Append
-from kingbus_node.serve.read_lease import Fence
+from kingbus_node.serve.read_lease import ReadLease
 
 SEEDS = range(10)
 
@@ -104,7 +104,9 @@ class Served:
     closed: int = 0
 
     def __post_init__(self) -> None:
-        self.fence = Fence(self, self, 3 * self.world.settings.election_timeout, lambda: self.world.clock(self.node))
+        self.fence = ReadLease(
+            self, self, 3 * self.world.settings.election_timeout, lambda: self.world.clock(self.node)
+        )
         self._look()
 
     def _look(self) -> None:
