@@ -185,7 +185,7 @@ class Node:
         if self._archive is not None:
             self._archive.start()
             self._undo.callback(self._archive.stop)
-            self._log.look_elsewhere(self._archive)
+            self._log.set_remote(self._archive)
         reader = LogReader(
             directory, heal=lambda damage: self._mended(damage.segment or 0, _MEND_SECONDS), elsewhere=self._archive
         )

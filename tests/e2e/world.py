@@ -414,14 +414,14 @@ class Stage:
         # Count pods that were ever ready, because a probe may time out on a busy machine.
         been_ready: set[str] = set()
 
-        def look() -> None:
+        def poll() -> None:
             pods = {str(dig(pod, "metadata", "uid")): pod for pod in self.pods()}
             been_ready.update(uid for uid, pod in pods.items() if _is_ready(pod))
             staying = {uid for uid, pod in pods.items() if dig(pod, "metadata", "deletionTimestamp") is None}
             count.fewest = min(count.fewest, len(staying & been_ready))
 
-        look()
-        with repeating(look, 0.3):
+        poll()
+        with repeating(poll, 0.3):
             yield count
 
     @contextmanager
@@ -429,7 +429,7 @@ class Stage:
         """Run transactions in the background. Assert that no replica stops with an error, and that all converge."""
         watch = Watch(self.replicas)
         before = executed(self.source)
-        with self.workload.in_background(), repeating(watch.look, 0.1):
+        with self.workload.in_background(), repeating(watch.poll, 0.1):
             yield watch
         assert executed(self.source) != before, "there was no load"
         assert watch.errors == [], "a replica stopped"
@@ -456,7 +456,7 @@ class Watch:
     replicas: list[Server]
     errors: list[str] = field(default_factory=list)
 
-    def look(self) -> None:
+    def poll(self) -> None:
         for replica in self.replicas:
             now = status(replica)
             if now is None or now.broken:

@@ -42,13 +42,13 @@ def test_a_server_is_closed_and_opened_whatever_its_sessions_begin_with(
     server = pool.server(SOURCE[flavor])
     server.sql(*accounts(server.binaries), f"SET GLOBAL {default}")
     with closing(connect(server.port, user=APPLICATION, password="")) as client, managed(server, tmp_path) as ours:
-        assert ours.look().access_mode is AccessMode.OPEN
+        assert ours.poll().access_mode is AccessMode.OPEN
         ours.refuse_writes()
         ours.shut()
         with pytest.raises(pymysql.err.OperationalError):
             client.cursor().execute("SELECT 1")
         ours.open()
-        assert ours.look().access_mode is AccessMode.OPEN
+        assert ours.poll().access_mode is AccessMode.OPEN
 
 
 def test_a_mariadb_whose_table_of_events_is_damaged_is_closed_and_opened(pool: Pool, tmp_path: Path) -> None:
@@ -59,9 +59,9 @@ def test_a_mariadb_whose_table_of_events_is_damaged_is_closed_and_opened(pool: P
     server.start()
     with managed(server, tmp_path) as ours:
         ours.refuse_writes()
-        assert ours.look().access_mode is AccessMode.READABLE
+        assert ours.poll().access_mode is AccessMode.READABLE
         ours.open(events=True)
-        assert ours.look().access_mode is AccessMode.OPEN
+        assert ours.poll().access_mode is AccessMode.OPEN
 
 
 @pytest.mark.parametrize(("release", "admitted"), [("mariadb-10.11", True), ("mariadb-11.8", False)])
@@ -114,9 +114,9 @@ def test_the_documented_grants_suffice_and_stop_no_replica_of_another_version(
     for server, privilege in ((source, source_release), (replica, replica_release)):
         privilege = "SET_USER_ID" if privilege == MYSQL_8_0 else "SET_ANY_DEFINER"
         with managed(server, tmp_path) as ours:
-            assert f"GRANT {privilege} ON *.* is missing" in str(ours.look().unfit)
+            assert f"GRANT {privilege} ON *.* is missing" in str(ours.poll().unfit)
             server.sql(*(one.replace("SET_ANY_DEFINER", privilege) for one in on_each_server))
         with managed(server, tmp_path) as ours:
-            assert ours.look().unfit == ()
+            assert ours.poll().unfit == ()
     source.sql("CREATE DATABASE afterwards")
     wait_caught_up(source, replica)

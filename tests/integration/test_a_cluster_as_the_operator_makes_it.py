@@ -125,7 +125,7 @@ class Deployed:
         return asyncio.run(main())
 
     def look(self, pod: str) -> NodeView:
-        return self.ask(lambda nodes, target: nodes.look(target), pod)
+        return self.ask(lambda nodes, target: nodes.poll(target), pod)
 
     def leader(self) -> str | None:
         """The pod that says that it leads and is ready."""
@@ -272,7 +272,7 @@ def test_the_operators_client_sees_one_leader_that_reads_from_the_source(deploye
 
     wait_until(lambda: _or_none(seen) == wanted, 60, f"{leader} to tell {wanted}", found=lambda: str(_or_none(seen)))
     with pytest.raises(NodeError):
-        deployed.ask(lambda nodes, target: nodes.look(target), leader, token="another")
+        deployed.ask(lambda nodes, target: nodes.poll(target), leader, token="another")
 
 
 def test_a_shell_in_the_pod_needs_no_options(deployed: Deployed) -> None:

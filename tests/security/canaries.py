@@ -49,7 +49,7 @@ class Canaries:
     def __init__(self) -> None:
         self.secrets: dict[str, dict[str, bytes]] = {}
         self.found: set[str] = set()
-        self.looked_at = 0
+        self.scanned_bytes = 0
 
     def password(self, name: str) -> str:
         """Create and register a password."""
@@ -57,16 +57,16 @@ class Canaries:
         self.secrets[name] = password_forms(password)
         return password
 
-    def look(self, where: str, data: bytes) -> None:
+    def scan(self, where: str, data: bytes) -> None:
         """Record the secrets that occur in `data`."""
-        self.looked_at += len(data)
+        self.scanned_bytes += len(data)
         for name, forms in self.secrets.items():
-            self.found |= {f"{name} ({form}) in {where}" for form, look in forms.items() if look in data}
+            self.found |= {f"{name} ({form}) in {where}" for form, pattern in forms.items() if pattern in data}
 
-    def look_into(self, file: Path) -> None:
+    def scan_file(self, file: Path) -> None:
         """Record the secrets that occur in a file of any size."""
         with file.open("rb") as content:
             before = b""
             while piece := content.read(_PIECE):
-                self.look(str(file), before + piece)
+                self.scan(str(file), before + piece)
                 before = piece[-LONGEST:]

@@ -72,7 +72,7 @@ def look_everywhere(canaries: Canaries, node: NodeProcess, password: str) -> Non
     """At all that a node says, is and writes, but for the files that it was given."""
     for pid in (node.pid, *children(node.pid)):
         for name in ("cmdline", "environ"):
-            canaries.look(f"{name} of {node.name}", Path(f"/proc/{pid}/{name}").read_bytes())
+            canaries.scan(f"{name} of {node.name}", Path(f"/proc/{pid}/{name}").read_bytes())
     url = f"http://{HOST}:{node.admin_port}"
     names = [file["name"] for file in requests.get(f"{url}/v1/binlogs", headers=_allowed(), timeout=60).json()]
     for path, operations in requests.get(f"{url}/openapi.json", timeout=60).json()["paths"].items():
@@ -80,14 +80,14 @@ def look_everywhere(canaries: Canaries, node: NodeProcess, password: str) -> Non
             for headers in ({}, _allowed()):
                 place = path.format(name=names[-1], server=f"{HOST}:{node.port}")
                 answer = requests.get(url + place, headers=headers, timeout=60)
-                canaries.look(f"{path} of {node.name}", answer.content + repr(answer.headers).encode())
+                canaries.scan(f"{path} of {node.name}", answer.content + repr(answer.headers).encode())
     with connect(node.port, user=USER, password=password) as connection, connection.cursor() as cursor:
         for statement in ASKED:
             cursor.execute(statement)
-            canaries.look(f"{statement} at {node.name}", repr(cursor.fetchall()).encode())
+            canaries.scan(f"{statement} at {node.name}", repr(cursor.fetchall()).encode())
     for file in node.folder.rglob("*"):
         if file.is_file() and file.name != "token":
-            canaries.look_into(file)
+            canaries.scan_file(file)
 
 
 def _allowed() -> dict[str, str]:
@@ -164,7 +164,7 @@ def live_and_look(pool: Pool, flavor: Flavor, tmp_path: Path) -> None:
     for node in cluster.nodes:
         look_everywhere(canaries, node, mine)
     assert not canaries.found
-    assert canaries.looked_at > 100_000
-    canaries.look_into(users_file)
-    canaries.look_into(password_file)
+    assert canaries.scanned_bytes > 100_000
+    canaries.scan_file(users_file)
+    canaries.scan_file(password_file)
     assert len(canaries.found) == 2, "so this test can fail"

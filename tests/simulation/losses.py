@@ -48,7 +48,7 @@ class Losses:
         if image is not None and self._is_old(image):
             self._went_back[address] = image, self._world.ledger.length
         self._world.disks[address].replace(image)
-        self.look(address)
+        self.refresh(address)
 
     def may_give_up(self, address: str) -> bool:
         """Return whether the node may discard its disk. It must never discard one that no fault has touched."""
@@ -122,7 +122,7 @@ class Losses:
         last = {other: disk.configuration.get(address) for other, disk in self._world.disks.items() if other != address}
         return {other for other, member in last.items() if member is not None and member.incarnation == number}
 
-    def look(self, address: str) -> None:
+    def refresh(self, address: str) -> None:
         """Check after a step whether a rollback has become harmless: the disk has a new incarnation, no configuration
         refers to it, or a leader has sent it everything that was committed.
         """

@@ -397,12 +397,12 @@ class ReadAtOnce(Reader):
 class ReadOn(Reader):
     """A reader continues when its node loses leadership and regains it."""
 
-    def look(self) -> None:
+    def poll(self) -> None:
         if self.node.alive and self.source.running and self.node.terms.current is None:
-            self.source.world.after(0.01, self.look)
+            self.source.world.after(0.01, self.poll)
         else:
             self.leader_term = self.node.terms.current or self.leader_term
-            super().look()
+            super().poll()
 
 
 class BelieveTheIndex(LeaderTerm):
@@ -429,16 +429,16 @@ class SitOutWhenRemoved(Raft):
 class ServeWhenInTouch(ReadLease):
     """A node serves as soon as it has quorum contact, even if it has not caught up."""
 
-    def look(self) -> None:
+    def renew(self) -> None:
         self._caught_up_at = max(self._caught_up_at, self._consensus.contact)
 
 
 class CountFromNow(ReadLease):
     """The read lease starts when a quorum contact is noticed, not when it happened."""
 
-    def look(self) -> None:
+    def renew(self) -> None:
         before = self._caught_up_at
-        super().look()
+        super().renew()
         if self._caught_up_at > before:
             self._caught_up_at = self._clock()
 

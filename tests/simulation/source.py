@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
     from .world import Node, World
 
-_LOOK_AGAIN = 0.01
+_POLL_SECONDS = 0.01
 
 
 def part(number: int, at: int, parts: int, written: int) -> bytes:
@@ -78,7 +78,7 @@ class Source:
 
     def read(self, leader: Node) -> None:
         """Start a reader for a new leader."""
-        self.world.rules.reader_class(self, leader, leader.terms.leader_term()).look()
+        self.world.rules.reader_class(self, leader, leader.terms.leader_term()).poll()
 
     def written(self) -> int:
         """Return a number that no other entry has."""
@@ -95,15 +95,15 @@ class Reader:
         self.leader_term = leader_term
         self._next: tuple[int, int] | None = None  # a transaction, and the part that comes next
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Take one step if possible, and schedule the next."""
         if not self.source.running or not self.node.alive or self._over():
             return
-        pause = _LOOK_AGAIN
+        pause = _POLL_SECONDS
         if self.node.paused_until <= self.source.world.now and self._may_begin():
             self._step()
             pause = self.source.dice.expovariate(1 / self.source.pace)
-        self.source.world.after(pause, self.look)
+        self.source.world.after(pause, self.poll)
 
     def _over(self) -> bool:
         """Rule 2: stop when the leader term ends, even if this node leads again."""

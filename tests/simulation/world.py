@@ -264,7 +264,7 @@ class World:
         if not node.alive:
             return
         if node.paused_until <= self.now:
-            lease.look()
+            lease.renew()
         expected = bisect_left(self._committed_at, self.now - isolation)
         if lease.reason() is None and node.raft.readable_index < expected and not node.disk.beside:
             raise ViolationError(
@@ -449,7 +449,7 @@ class World:
         raft = node.raft
         node.terms.refresh()
         node.terms.tell()
-        self.losses.look(node.address)
+        self.losses.refresh(node.address)
         self._greet_anew(node)
         for peer, message in raft.messages(self.clock(node)):
             self.network.send(node.address, peer, message, self.now, self._arrived)

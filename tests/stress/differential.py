@@ -56,7 +56,7 @@ from kingbus_node.demo.servers.instance import Server, text
 from kingbus_node.demo.servers.replication import Upstream, executed, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
-Look = Callable[[Dump], object]
+Projection = Callable[[Dump], object]
 """A function that extracts the part of a response that must be equal."""
 
 _UNTIL_REACHED = 0x10
@@ -311,12 +311,12 @@ class Story:
 
     # Requests
 
-    def _compare(self, requests: int, look: Look, *, positions: bool = True) -> None:
+    def _compare(self, requests: int, project: Projection, *, positions: bool = True) -> None:
         binlog = Binlog.of(self._source.port)
         made = self._by_gtid(binlog) if not positions else self._any(binlog)
         for _ in range(requests):
             request = next(made)
-            self._ask(request, request, look)
+            self._ask(request, request, project)
 
     def _any(self, binlog: Binlog) -> Iterator[Request]:
         by_gtid, by_position = self._by_gtid(binlog), mysql_by_position if self._mysql else mariadb_by_position
@@ -347,12 +347,12 @@ class Story:
             renamed = Request(request.command.replace(name.encode(), served.encode()), request.variables)
             self._ask(request, renamed, but_names)
 
-    def _ask(self, theirs: Request, ours: Request, look: Look) -> None:
+    def _ask(self, theirs: Request, ours: Request, project: Projection) -> None:
         node, source = self._chain.node, self._source
         self.asked += 1
         native = dump(source.port, theirs.command, theirs.statements())
         answer = dump(node.port, ours.command, ours.statements())
-        if look(native) == look(answer) or (look is not every_byte and self._is_retention(native, answer)):
+        if project(native) == project(answer) or (project is not every_byte and self._is_retention(native, answer)):
             return
         if _goes_on(theirs, native, answer):
             return

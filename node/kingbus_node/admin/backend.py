@@ -243,7 +243,7 @@ class NodeBackend:
         self.metrics.note_corruption(len(damages))
         for damage in damages:
             logger.error("%s is corrupt at byte %s: %s", damage["file"], damage["offset"], damage["problem"])
-            self.cluster.mender.look(int(Path(str(damage["file"])).stem), known=True)
+            self.cluster.mender.report(int(Path(str(damage["file"])).stem), known=True)
 
     def begin_from_archive(self, request: Birth, wait: float | None = None) -> BootstrapResult:
         if self.bootstrapper is None:

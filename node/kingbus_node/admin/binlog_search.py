@@ -90,7 +90,7 @@ class Contents:
                     head = _head(reader, file)
                     if following is not None and after is None:
                         after = _head(reader, following)
-                    told = _look(reader, state, file, head, following, after)
+                    told = _summarize(reader, state, file, head, following, after)
                 except PurgedError:
                     break  # this file and all older ones have just been purged
                 except StoreError as error:
@@ -147,7 +147,7 @@ def _precedes_gap(state: LogState, file: FileInfo) -> bool:
     return state.flavor is not None and file.id + 1 in accepted_purged(state.flavor, state.metadata)
 
 
-def _look(
+def _summarize(
     reader: LogReader,
     state: LogState,
     file: FileInfo,

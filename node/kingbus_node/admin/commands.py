@@ -36,7 +36,7 @@ from kingbus_node.util.tokens import TokenError, TokenFile
 
 _COMMAND_TIMEOUT: Final = 180.0
 """Timeout for a forwarded command. Some commands wait for a member to catch up."""
-_LOOK_SECONDS: Final = 3.0
+_QUERY_TIMEOUT: Final = 3.0
 _CLIENT_SECONDS: Final = 10.0  # how long a SQL client waits for a leader to be elected
 _FIRST_WORD: Final = 5.0
 _GLANCE: Final = 0.05
@@ -82,7 +82,7 @@ class AdminCommands:
             "purge": self._purge,
             "free_disk": self._free_disk,
         }
-        self._look_by_leader = ByLeader(cluster, "look", _LOOK_SECONDS, queries, self._proof)
+        self._forward_query = ByLeader(cluster, "look", _QUERY_TIMEOUT, queries, self._proof)
         self._purge_by_leader = ByLeader(cluster, "sql-purge", _COMMAND_TIMEOUT, {"purge": self._purge})
         self._by_leader = ByLeader(cluster, "order", _COMMAND_TIMEOUT, commands, self._proof)
 
@@ -98,7 +98,7 @@ class AdminCommands:
     # -- callable on any node
 
     def source(self) -> SourceDetails:
-        return self._look_by_leader(self._source)
+        return self._forward_query(self._source)
 
     def set_source(self, changes: Mapping[str, Json]) -> SourceDetails:
         """Change source settings. If the cluster is connected to the source, it reconnects."""
@@ -118,7 +118,7 @@ class AdminCommands:
         return self._by_leader(self._switch_source, changes, force, accept_purged, begin_anew)
 
     def primary(self) -> Primary:
-        return self._look_by_leader(self._primary)
+        return self._forward_query(self._primary)
 
     def promote(self, to: str | None, *, lossy: bool, rehearse: bool) -> Promoted:
         """Promote `to`, or else the first promotable candidate. `lossy` accepts the possible loss of transactions."""

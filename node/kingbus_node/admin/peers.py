@@ -25,7 +25,7 @@ logger = logging.getLogger(__name__)
 
 HOP: Final = "Kingbus-Forwarded-By"  # the header with the name of the node that asks for a client
 
-_LOOK_SECONDS: Final = 1.5  # per peer, so that a hung node does not block the others' responses
+_TIMEOUT: Final = 1.5  # per peer, so that a hung node does not block the others' responses
 _LEADERS: Final = ("source", "members", "protected", "archive", "losing")
 """The status fields that are taken from the leader."""
 _LATELY: Final = 86400.0
@@ -51,17 +51,17 @@ class Peers:
     ) -> tuple[Mapping[str, tuple[int, object]], Sequence[str]]:
         """Ask all other nodes with the credentials of `request`. Return each status and body, and who was silent."""
         others = [member for member in members if member.name != self._node]
-        answers = await asyncio.gather(*(self._look(request, member, method, path) for member in others))
+        answers = await asyncio.gather(*(self._request(request, member, method, path) for member in others))
         told = {m.name: answer for m, answer in zip(others, answers, strict=True) if answer is not None}
         return told, [member.name for member in others if member.name not in told]
 
-    async def _look(self, request: web.Request, member: Member, method: str, path: str) -> tuple[int, object] | None:
+    async def _request(self, request: web.Request, member: Member, method: str, path: str) -> tuple[int, object] | None:
         if member.admin is None:
             return None
         url, headers = member.admin.rstrip("/") + path, {HOP: self._node}
         if "Authorization" in request.headers:
             headers["Authorization"] = request.headers["Authorization"]
-        limit = aiohttp.ClientTimeout(total=_LOOK_SECONDS)
+        limit = aiohttp.ClientTimeout(total=_TIMEOUT)
         try:  # no redirects: the token must not be sent anywhere else
             call = self._session.request(method, url, headers=headers, allow_redirects=False, timeout=limit)
             async with call as answer:

@@ -63,9 +63,9 @@ class QueryHandlers:
             HTTPStatus.SERVICE_UNAVAILABLE, "; ".join(reasons), title="Not ready", ready=False, reasons=reasons
         )
 
-    async def _probe(self, look: Callable[[], _T]) -> _T:
+    async def _probe(self, check: Callable[[], _T]) -> _T:
         """Run a health check in the probe threads, so that it does not queue behind requests that wait for peers."""
-        return await asyncio.get_running_loop().run_in_executor(self._probe_threads, look)
+        return await asyncio.get_running_loop().run_in_executor(self._probe_threads, check)
 
     async def metrics(self, _request: web.Request) -> web.Response:
         """Serve the metrics. Scrapes need no token, so waiting ones share one collection that starts after them."""

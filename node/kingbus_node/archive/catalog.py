@@ -76,7 +76,7 @@ class Parcels:
         if number < 0:
             return None
         try:
-            about = self._seen(number, index)
+            about = self._cached(number, index)
             if about is None or about.last < index:
                 first = self._names[number].up_to(index)
                 about = None if first is None else self.read(name_of(self.parts[number].name, first))
@@ -192,7 +192,7 @@ class Parcels:
                 self._known.popitem(last=False)
         return about
 
-    def _seen(self, number: int, index: int) -> About | None:
+    def _cached(self, number: int, index: int) -> About | None:
         """Return a part's last object that starts at or before entry `index`, if no listing is needed to find it."""
         part = self.parts[number].name
         if firsts := self._names[number].known_from(index):

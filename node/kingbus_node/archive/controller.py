@@ -77,7 +77,7 @@ class Archiving:
         self.recoverable: float | None = None
         """On the leader: the time (Unix seconds) up to which all of the source's commits are archived."""
         self._patience = CHECK * interval
-        self._look_for_lost = time.monotonic() + self._patience
+        self._next_check = time.monotonic() + self._patience
         self._lost: set[int] = set()  # entries that were missing at the last check
         self._skipped: int | None = None  # the last skip that was reported as a gap
         self._missed: int | None = None  # an entry that a reader on any node could not find
@@ -88,7 +88,7 @@ class Archiving:
         self._stopping = threading.Event()
         self._threads = [
             threading.Thread(target=self._run, args=(work,), name=name, daemon=True)
-            for name, work in (("archiving", self._look), ("archive-survey", self._survey))
+            for name, work in (("archiving", self._reconcile), ("archive-survey", self._survey))
         ]
         rpc.answer(cluster, _MISSING, self._hear)
         rpc.answer(cluster, _LISTED, self._listed)
@@ -138,7 +138,7 @@ class Archiving:
                     logger.info("archive maintenance failed and will be retried: %s", error)
                 trouble = str(error)
 
-    def _look(self) -> None:
+    def _reconcile(self) -> None:
         leads = self._cluster.is_leader
         if not leads or self._archive.state.stored is not None:
             self._known = time.monotonic()
@@ -160,7 +160,7 @@ class Archiving:
             self.note_hole(self.hole or "binlogs were purged before they were archived")
             self._skipped = told.skipped
         if (damaged := self._archive.state.damaged) is not None:
-            self._cluster.mender.look(damaged)
+            self._cluster.mender.report(damaged)
 
     def _update_recoverable(self) -> None:
         """Update `recoverable`. An entry's arrival time is no guide: the cluster may have been hours behind."""
@@ -189,8 +189,8 @@ class Archiving:
         if files := unlisted(self._log.directory, state, self._files_before):
             self._log.add_files(files)
             logger.info("binlogs %s to %s are only in the archive", files[0].name, files[-1].name)
-        elif time.monotonic() >= self._look_for_lost:
-            self._look_for_lost = time.monotonic() + self._patience
+        elif time.monotonic() >= self._next_check:
+            self._next_check = time.monotonic() + self._patience
             missed = None
             with contextlib.suppress(LaterError):  # corruption is reported by the reader that hits it
                 missed = self._missed_here()

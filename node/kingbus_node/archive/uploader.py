@@ -34,7 +34,7 @@ logger = logging.getLogger(__name__)
 MOST: Final = 16 << 20  # the most bytes of entries in one object, unless a single entry is larger
 CHECK: Final = 60  # interval between checks for deleted objects, in multiples of ``archive.interval``
 _PATIENCE: Final = 30.0
-_LOOK: Final = 0.05
+_SAMPLE_INTERVAL: Final = 0.05
 _NOTED: Final = 1 << 17
 """The most samples to keep while nothing is uploaded, about two hours' worth. Then every other one is dropped."""
 
@@ -76,7 +76,7 @@ class Moments:
         with self._lock:
             return self._noted[0][1] / 1000 if self._noted and self._noted[0][1] else None
 
-    def look(self) -> int:
+    def sample(self) -> int:
         """Take a sample, and return the last visible entry."""
         with self._lock:
             visible = self._watermark.visible_index
@@ -88,10 +88,10 @@ class Moments:
                     self._noted = deque(islice(self._noted, 0, None, 2))
             return visible
 
-    def look_always(self) -> None:
+    def sample_forever(self) -> None:
         while True:
-            time.sleep(_LOOK)
-            self.look()
+            time.sleep(_SAMPLE_INTERVAL)
+            self.sample()
 
 
 @dataclass(slots=True)
@@ -134,7 +134,7 @@ class Writer:
             return False
         self._state = state
         self._moments.forget(state.index)
-        visible = self._moments.look()
+        visible = self._moments.sample()
         is_due = visible > state.index and self._is_due(state, visible)
         if (is_due or time.monotonic() - self._checked > CHECK * self._interval) and not self._is_as_left():
             self._state = None

@@ -39,7 +39,7 @@ from kingbus_node.util.control import ControlClosedError, ControlSocket, Message
 logger = logging.getLogger("kingbus_node.archive.worker")
 
 FOLDER: Final = "archived"  # the cache of downloaded objects, inside the log's directory
-_LOOK: Final = 0.1
+_IDLE_PAUSE: Final = 0.1
 _TOLD: Final = 1.0
 _RETRY: Final = 10.0
 """Longest pause in seconds after an object store error, and so the longest that status lags behind a recovery."""
@@ -103,7 +103,7 @@ class Archivist:
     def run(self) -> int:
         for number in (signal.SIGINT, signal.SIGTERM):  # the core gets them too, and then closes the control socket
             signal.signal(number, signal.SIG_IGN)
-        threading.Thread(target=self._moments.look_always, name="moments", daemon=True).start()
+        threading.Thread(target=self._moments.sample_forever, name="moments", daemon=True).start()
         threading.Thread(target=self._write_always, name="write", daemon=True).start()
         threading.Thread(target=self._tell_always, name="tell", daemon=True).start()
         threading.Thread(target=self._survey_always, name="survey", daemon=True).start()
@@ -203,7 +203,7 @@ class Archivist:
                     logger.info("archiving binlogs to %s, as archive %s", parcels.bucket.url, part)
                     interval = self._task.settings.interval
                     writer = Writer(self._task.log, self._watermark, parcels, self._moments, interval)
-                pause = 0.0 if writer.step() else _LOOK
+                pause = 0.0 if writer.step() else _IDLE_PAUSE
                 turn.stored, turn.skipped = writer.stored, writer.skipped
                 if writer.stored is not None:
                     if turn.trouble:

@@ -138,8 +138,8 @@ class AdminClient:
     def _request(
         self, method: str, path: str, body: Mapping[str, object] | None = None, seconds: float | None = None
     ) -> bytes:
-        looks = contextlib.nullcontext() if seconds is None else waiting(f"waiting for {self.url}")
-        with looks, self._open(method, path, body, seconds) as response:
+        spinner = contextlib.nullcontext() if seconds is None else waiting(f"waiting for {self.url}")
+        with spinner, self._open(method, path, body, seconds) as response:
             try:
                 answer: bytes = response.read()
             except (OSError, http.client.HTTPException) as error:

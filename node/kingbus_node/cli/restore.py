@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from kingbus_node.restore.server import Restore
     from kingbus_node.serve.connections import ReplicaReport
 
-_LOOK: Final = 1.0
+_POLL_INTERVAL: Final = 1.0
 _PORT: Final = 3307
 
 
@@ -124,8 +124,8 @@ def restore(
                 click.echo(f"The restore ends at {recovery.state.executed}. Load the backup, then run on the server:\n")
                 click.echo(f"{statements}\nPress Ctrl-C when all servers have finished.")
                 followed = _Followed(recovery)
-                while not ending.wait(_LOOK):
-                    followed.look()
+                while not ending.wait(_POLL_INTERVAL):
+                    followed.poll()
     except (ConfigError, StoreError, UsersError, TlsError, OSError, ValueError) as error:
         if isinstance(error, OSError) and error.errno in (errno.EADDRINUSE, errno.EADDRNOTAVAIL):
             raise click.ClickException(f"cannot listen on {listen}: {error.strerror}. Change --listen") from error
@@ -148,7 +148,7 @@ class _Followed:
         self._told: dict[str, str] = {}
         self._begun: dict[str, int] = {}  # the log index at which each server was first seen
 
-    def look(self) -> None:
+    def poll(self) -> None:
         self._tell("the archive", self._restore.trouble)
         for one in self._restore.readers():
             self._tell(f"{one.host} (server_id {one.server_id})", self._of(one), one.identity)

@@ -115,9 +115,9 @@ class Cluster:
         self._membership = Membership(self._loop, self._terms, self._roster, self._transport, listens=listens)
         self._bootstrap = Bootstrapper(self._loop, journal, self._terms, self._membership, self.listens_at)
         self.mender = Mender(log, journal, self._loop, self._terms, self._roster, self.open_stream, on_damage)
-        journal.on_damage = self.mender.look
+        journal.on_damage = self.mender.report
         log.heal = self.mender.on_read_error
-        self._segments = SegmentServer(log, options.copy_rate, self.mender.look)
+        self._segments = SegmentServer(log, options.copy_rate, self.mender.report)
         self._transport.serve_streams(STREAM, self._segments.serve)
         self._loop.start(self._transport)
         self.mender.start()

@@ -38,7 +38,7 @@ from kingbus_node.store.errors import InvalidEntryError, StoreError
 
 MAJORITY_SECONDS: Final = 3.0
 """Seconds to retry a membership change that would lose the quorum: a new leader may not have heard from all voters."""
-_LOOK_SECONDS: Final = 0.2
+_RETRY_SECONDS: Final = 0.2
 _SENT_AT_ONCE: Final = 64 << 10
 """A lone proposal of up to this many bytes is sent to the followers from the proposer's thread."""
 
@@ -282,7 +282,7 @@ class LeaderTerm:
     def _await_change(self, version: int, deadline: float, refusal: ChangeRefusedError) -> None:
         """Wait until a refused change is worth retrying. Raise an error at `deadline`."""
         left = deadline - time.monotonic()
-        if left > 0 and (self._terms.wait_for_change(version, min(left, _LOOK_SECONDS)) or left > _LOOK_SECONDS):
+        if left > 0 and (self._terms.wait_for_change(version, min(left, _RETRY_SECONDS)) or left > _RETRY_SECONDS):
             return
         if isinstance(refusal, MajorityError):
             raise refusal

@@ -82,12 +82,12 @@ class Throttle:
 
 
 class SegmentServer:
-    """The sending side of a copy or repair. `rate` limits each copy. `look` gets suspect entries; it must not block."""
+    """The sending side of a copy or repair. `rate` limits each copy. `on_suspect` gets suspect entries; it must not block."""
 
-    def __init__(self, log: Log, rate: int, look: Callable[[int], None] = lambda _entry: None) -> None:
+    def __init__(self, log: Log, rate: int, on_suspect: Callable[[int], None] = lambda _entry: None) -> None:
         self._log = log
         self._rate = rate
-        self._look = look
+        self._on_suspect = on_suspect
         self._stopping = threading.Event()
 
     def close(self) -> None:
@@ -130,7 +130,7 @@ class SegmentServer:
                 send_json(connection, self._log.state_at(index).to_json())
             case {"op": "look", "entry": int(entry)}:
                 logger.warning("a peer received a corrupt copy of entry %d from this node", entry)
-                self._look(entry)
+                self._on_suspect(entry)
             case _:
                 raise ProtocolError(f"invalid segment request {str(request)[:100]!r}")
 

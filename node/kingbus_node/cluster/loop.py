@@ -166,8 +166,8 @@ class Loop:
         self._committed = log.commit_index  # the last index passed to `Journal.commit`
         self._told_index = log.commit_index  # the last index passed to the observer
         self._sync_begun: float | None = None
-        self._looked = time.monotonic()
-        self._next_beat = self._next_check = self._looked
+        self._last_poll = time.monotonic()
+        self._next_beat = self._next_check = self._last_poll
         self._beat_interval = min(1.0, options.election_timeout / _BEATS)
         self._peers_of: object = None
         self._told_term = (0, False)  # (term, is leader) as last reported to listeners
@@ -316,7 +316,7 @@ class Loop:
             link, error = self._broken.popleft()
             if self.links.get(link.address) is link:
                 self._drop(link, error)
-        self._review_due = must_sync or self._looked < self._next_review
+        self._review_due = must_sync or self._last_poll < self._next_review
         if not self._review_due:
             with self.lock:
                 self._follow_membership()
@@ -324,7 +324,7 @@ class Loop:
             self._observer.tell()
             self._log.flush_mark()
             if not may_sync:  # the round after a sync
-                self._next_review = self._looked + _REVIEW_SECONDS
+                self._next_review = self._last_poll + _REVIEW_SECONDS
         return must_sync
 
     def _tell_of_terms(self) -> None:
@@ -359,11 +359,11 @@ class Loop:
 
     def _excuse(self, now: float) -> None:
         """Do not count a pause of this process or its host toward peer timeouts."""
-        pause = now - self._looked
+        pause = now - self._last_poll
         if pause > self._beat_interval * 4:
             for link in self.links.values():
                 link.heard += pause
-        self._looked = now
+        self._last_poll = now
 
     # Receiving
 

@@ -112,7 +112,7 @@ class Mender:
         with self._changed:
             return sum(case.damaged for case in self._cases.values())
 
-    def look(self, entry: int, *, known: bool = False) -> None:
+    def report(self, entry: int, *, known: bool = False) -> None:
         """Report the segment that holds `entry`, or `FILES`, as suspect, or as `known` corrupt. Does not block."""
         try:
             first = self._first_of(entry)
@@ -123,8 +123,8 @@ class Mender:
             self._changed.notify_all()
 
     def mended(self, entry: int, seconds: float) -> bool:
-        """Like `look`, but wait until the segment is intact. Return False if the repair fails or times out."""
-        self.look(entry)
+        """Like `report`, but wait until the segment is intact. Return False if the repair fails or times out."""
+        self.report(entry)
         try:
             first = self._first_of(entry)
         except PurgedError:
@@ -181,7 +181,7 @@ class Mender:
 
     def on_read_error(self, damage: CorruptLogError) -> bool:
         """Schedule a repair, as `Log.heal`. Returns False: the reader that hit the corruption retries by itself."""
-        self.look(damage.segment or 0)
+        self.report(damage.segment or 0)
         return False
 
     def notify_peer(self, address: str, entry: int) -> None:

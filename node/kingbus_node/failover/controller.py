@@ -31,7 +31,7 @@ from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.config.schema import Config, SourceSettings
 from kingbus_node.failover.dry_run import planned_steps
-from kingbus_node.failover.monitor import Seen
+from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.promotion import Progress, Promoting, blocked
 from kingbus_node.failover.protection import (
     COMMITS_WAIT,
@@ -118,12 +118,12 @@ class Failover:
         state, source = self._servers.state, self._servers.source()
         wanted = Promotion.of(state.metadata)
         doing = None if wanted is None else self._progress(wanted.number).now or "starting"
-        look = self._servers.look(source)
+        status = self._servers.status(source)
         is_named = is_primary(self._servers.config, state.metadata, str(source))
-        is_away = self._servers.seen.get(source, Seen()).failed
+        is_away = self._servers.polls.get(source, LastPoll()).failed
         return Primary(
             server=str(source),
-            open=None if is_away else is_named and (look is None or look.access_mode is AccessMode.OPEN),
+            open=None if is_away else is_named and (status is None or status.access_mode is AccessMode.OPEN),
             protected=self.protection(),
             candidates=self._servers.candidates(),
             promotion=None if wanted is None else f"promoting {wanted.to} to replace {wanted.former}: {doing}",
@@ -131,15 +131,15 @@ class Failover:
         )
 
     def protection(self) -> Protection:
-        seen = self._servers.seen
-        if not self._servers.looks:
+        polls = self._servers.polls
+        if not self._servers.is_polled:
             return Protection("off")
-        if not seen:
+        if not polls:
             return Protection("unprotected", [NOT_YET])
         source = self._servers.source()
-        reasons = [*self._intake_troubles(), *troubles(source, seen, self._servers.candidates(), self._servers.state)]
+        reasons = [*self._intake_troubles(), *troubles(source, polls, self._servers.candidates(), self._servers.state)]
         if self._servers.is_protected():
-            if seen.get(source, Seen()).failed:
+            if polls.get(source, LastPoll()).failed:
                 reasons.append(WAS_PROTECTED)
         elif not reasons:
             reasons = ["the cluster does not acknowledge all of the source's transactions yet"]
@@ -153,14 +153,14 @@ class Failover:
         if (now.commit_wait_seconds or 0.0) >= STALLED:
             yield COMMITS_WAIT
         stopped = is_stopped(self._servers.state.metadata)
-        if (stopped or now.error is not None) and self._servers.look(source) is not None:
+        if (stopped or now.error is not None) and self._servers.status(source) is not None:
             advice = "run `kingbus source start`" if stopped else "`kingbus source show` says why"
             yield f"the cluster does not read from {source}, so it cannot acknowledge commits: {advice}"
 
     def promote(self, to: str | None, *, lossy: bool) -> Promoted:
         """Promote a server and wait for the result. A repeated command joins or reports the earlier promotion."""
         leader_term = self._cluster.leader_term()
-        self._servers.await_looks()
+        self._servers.await_polls()
         wanted = self._running(to, lossy=lossy)
         if wanted is None:
             if (finished := self._finished(to)) is not None:
@@ -196,7 +196,7 @@ class Failover:
         target = Address.parse(wanted.to)
         if to is not None and self._servers.known(to) != target:
             return None
-        return None if self._servers.seen.get(target, Seen()).failed else wanted
+        return None if self._servers.polls.get(target, LastPoll()).failed else wanted
 
     def _finished(self, to: str | None) -> Promoted | None:
         """Return the last promotion if this command repeats it, and its server is a working source."""
@@ -215,11 +215,11 @@ class Failover:
 
     def _takes_writes(self, source: Address) -> bool:
         """Ask the source now: the last poll may be from just before it failed."""
-        if self._servers.seen.get(source, Seen()).failed:
+        if self._servers.polls.get(source, LastPoll()).failed:
             return False
         try:
             with self._servers.connect(source) as server:
-                return server.look().access_mode is AccessMode.OPEN and self._work.status().error is None
+                return server.poll().access_mode is AccessMode.OPEN and self._work.status().error is None
         except SourceError:
             return False
 
@@ -229,7 +229,7 @@ class Failover:
         target, former = self._chosen(to, tries=True), self._servers.source()
         steps = planned_steps(self._servers, target, former, self._work.status().lag_seconds)
         warnings = [self._servers.loss(former)]
-        if self._servers.look(former) is not None:
+        if self._servers.status(former) is not None:
             with contextlib.suppress(SourceError), self._servers.connect(former) as server:
                 warnings.append((sessions := server.long_writes()) and blocked(former, sessions))
         return Promoted(str(target), str(former), steps, warnings=list(filter(None, warnings)))
@@ -252,7 +252,7 @@ class Failover:
             self._servers.note(leader_term, {KEY_SKIPPED: lack or None})
 
     def _chosen(self, to: str | None, *, tries: bool = False) -> Address:
-        if not (self._servers.manages or (tries and self._servers.looks)):
+        if not (self._servers.manages or (tries and self._servers.is_polled)):
             raise Declined(
                 HTTPStatus.CONFLICT, "cannot promote a server: source.failover.mode is off (see docs/failover.md)"
             )
@@ -304,7 +304,7 @@ class Failover:
 
     def _run(self) -> None:
         while (leader_term := self._next_term()) is not None:
-            if not self._servers.looks:  # without polling, the stored state of the servers would go stale
+            if not self._servers.is_polled:  # without polling, the stored state of the servers would go stale
                 known = (KEY_PROTECTED, KEY_WRITABLE, KEY_PROMOTION)
                 while not self._is_over(leader_term) and any(key in self._servers.state.metadata for key in known):
                     self._tried(self._forget, leader_term)
@@ -366,7 +366,7 @@ class Failover:
     def _forget(self, leader_term: LeaderTerm) -> None:
         """Delete the metadata about access modes and promotions, because Kingbus no longer manages the servers."""
         known: dict[str, Json] = {KEY_WRITABLE: None, KEY_PROMOTION: None}
-        self._servers.note(leader_term, known if self._servers.looks else {**known, KEY_PROTECTED: None})
+        self._servers.note(leader_term, known if self._servers.is_polled else {**known, KEY_PROTECTED: None})
 
     def _carry_out(self, leader_term: LeaderTerm) -> None:
         wanted = Promotion.of(self._servers.state.metadata)

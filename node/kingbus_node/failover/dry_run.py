@@ -6,10 +6,10 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from kingbus_node.failover.monitor import Seen
+from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.server.base import ManagedServer, Script
 from kingbus_node.failover.server.connect import SERVERS
-from kingbus_node.failover.server.status import Look, Upstream
+from kingbus_node.failover.server.status import ServerStatus, Upstream
 from kingbus_node.failover.state import Step
 from kingbus_node.failover.topology import Servers
 from kingbus_node.util.addresses import Address
@@ -23,13 +23,13 @@ def planned_steps(servers: Servers, target: Address, former: Address, lag: float
     """
     begun = time.monotonic()
     with servers.connect(target) as server:
-        candidate = server.look()
+        candidate = server.poll()
         checking = Step(f"check {target}", round(time.monotonic() - begun, 3), str(target))
         begun, executed = time.monotonic(), servers.state.executed
         applied = executed is None or server.await_applied(executed, _APPLY_SECONDS)
         apply_seconds = round(time.monotonic() - begun, 3) if applied else None
-    seen = servers.seen.get(former, Seen())
-    source = seen.look or candidate
+    poll = servers.polls.get(former, LastPoll())
+    source = poll.status or candidate
 
     def rejoin(server: ManagedServer) -> None:
         server.shut()
@@ -53,11 +53,11 @@ def planned_steps(servers: Servers, target: Address, former: Address, lag: float
         Step(f"make {new} writable", None, new, _statements(candidate, lambda one: one.open())),
     ]
     joining = Step(f"fence {old} and make it a replica of the cluster", None, old, _statements(source, rejoin))
-    return [checking, *promoting] if seen.failed else [checking, *closing, *promoting, joining]
+    return [checking, *promoting] if poll.failed else [checking, *closing, *promoting, joining]
 
 
-def _statements(look: Look, action: Callable[[ManagedServer], object]) -> list[str]:
+def _statements(status: ServerStatus, action: Callable[[ManagedServer], object]) -> list[str]:
     """Return the statements that `action` would send to a server like this one."""
     script = Script()
-    action(SERVERS[look.flavor](script, old_plugin=look.old_plugin))
+    action(SERVERS[status.flavor](script, old_plugin=status.old_plugin))
     return script.lines

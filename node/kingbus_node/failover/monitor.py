@@ -13,7 +13,7 @@ from typing import Final
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.failover.server.base import ManagedServer
 from kingbus_node.failover.server.connect import connect_admin
-from kingbus_node.failover.server.status import Look
+from kingbus_node.failover.server.status import ServerStatus
 from kingbus_node.source.connection import Line, QueryError
 from kingbus_node.source.errors import SourceError
 from kingbus_node.util.addresses import Address
@@ -29,15 +29,15 @@ _NOT_YET: Final = "has not been polled yet"
 
 
 @dataclass(frozen=True, slots=True)
-class Seen:
-    look: Look | None = None
+class LastPoll:
+    status: ServerStatus | None = None
     error: str | None = _NOT_YET  # why polling has failed since then
     at: float = 0.0  # when the poll began, as `time.monotonic`
 
     @property
-    def present(self) -> Look | None:
+    def present(self) -> ServerStatus | None:
         """The server's status, if the last poll succeeded and is not stale."""
-        return self.look if self.error is None and self.silent_for < _FRESH else None
+        return self.status if self.error is None and self.silent_for < _FRESH else None
 
     @property
     def failed(self) -> bool:
@@ -49,13 +49,13 @@ class Seen:
         return time.monotonic() - self.at
 
 
-MayChange = Callable[[Address, Look], bool]
+MayChange = Callable[[Address, ServerStatus], bool]
 """Returns whether Kingbus may change a server: make it start fenced, and raise its max_connections."""
 
 
 class _Watch:
     def __init__(self, endpoint: Address, settings: SourceSettings, uuid: str, may_change: MayChange) -> None:
-        self.seen = Seen(at=time.monotonic())
+        self.last_poll = LastPoll(at=time.monotonic())
         self._may_change = may_change
         self._endpoint = endpoint
         self._settings = settings
@@ -85,17 +85,17 @@ class _Watch:
                 begun = time.monotonic()
                 if begun - checked > _SELDOM:
                     refused, checked = _refused(server, self._endpoint, self._settings), begun
-                look = server.look()
+                status = server.poll()
                 if filters is None:
-                    filters = self._filters(look)
+                    filters = self._filters(status)
                 if filters:
-                    look = replace(look, lapses=(*look.lapses, *filters), unfit=(*look.unfit, *filters))
+                    status = replace(status, lapses=(*status.lapses, *filters), unfit=(*status.unfit, *filters))
                 if refused:
-                    look = replace(look, unfit=(*look.unfit, refused))
-                if look.begins_closed is False and self._may_change(self._endpoint, look):
+                    status = replace(status, unfit=(*status.unfit, refused))
+                if status.begins_closed is False and self._may_change(self._endpoint, status):
                     with contextlib.suppress(QueryError):  # the poll's result reports missing privileges
                         server.begin_closed()
-                if look.crowded and self._may_change(self._endpoint, look):
+                if status.crowded and self._may_change(self._endpoint, status):
                     logger.warning(
                         "%s is out of connections while commits wait for semi-sync; raising max_connections",
                         self._endpoint,
@@ -110,26 +110,26 @@ class _Watch:
                 logger.exception("unexpected error while polling %s", self._endpoint)
                 self._fail(str(error))
             else:
-                self.seen = Seen(look, None, begun)
+                self.last_poll = LastPoll(status, None, begun)
             if not self._closed:
                 self._closing.wait(_INTERVAL)
         if server is not None:
             server.close()
         self._line.hang_up()
 
-    def _filters(self, look: Look) -> tuple[str, ...] | None:
+    def _filters(self, status: ServerStatus) -> tuple[str, ...] | None:
         """Return the binlog filters, or None to retry later. The query may hang, so it gets its own connection."""
-        if look.waits and look.executed == (self.seen.look or look).executed:
+        if status.waits and status.executed == (self.last_poll.status or status).executed:
             return None
         with contextlib.suppress(SourceError), connect_admin(self._endpoint, self._settings, self._uuid) as own:
             return own.binlog_filters()
         return None
 
     def _fail(self, error: str) -> None:
-        seen = self.seen
-        if error != seen.error and not self._closed:
+        poll = self.last_poll
+        if error != poll.error and not self._closed:
             logger.info("cannot poll %s: %s", self._endpoint, error)
-        self.seen = replace(seen, error=error)
+        self.last_poll = replace(poll, error=error)
 
 
 def _refused(server: ManagedServer, endpoint: Address, settings: SourceSettings) -> str | None:
@@ -147,8 +147,8 @@ class Watching:
         self._watches = {one: _Watch(one, settings, uuid, may_change) for one in settings.servers}
 
     @property
-    def seen(self) -> Mapping[Address, Seen]:
-        return {endpoint: watch.seen for endpoint, watch in self._watches.items()}
+    def polls(self) -> Mapping[Address, LastPoll]:
+        return {endpoint: watch.last_poll for endpoint, watch in self._watches.items()}
 
     def close(self) -> None:
         for watch in self._watches.values():

@@ -97,8 +97,8 @@ class Promoting:
             self._switching.turn.take(f"{target} is being promoted to replace {source}"),
             self._servers.changing(target) as server,
         ):
-            look = server.look()
-            if look.upstream is not None and not look.upstream.runs:  # a previous leader may have stopped it
+            status = server.poll()
+            if status.upstream is not None and not status.upstream.runs:  # a previous leader may have stopped it
                 server.demand_nothing(self._servers.until())
                 server.resume_replication(self._servers.until())
             progress.planned = self._end(leader_term, wanted, source, server, progress)
@@ -114,8 +114,8 @@ class Promoting:
         """Stop writes on the source for a switchover, and wait until the log has them all. `server` is the candidate.
         Return False, for a failover, if the source is unreachable or has transactions that did not reach the log.
         """
-        seen = self._servers.seen.get(source)
-        if seen is not None and not seen.failed:  # do not wait again for an unreachable source
+        poll = self._servers.polls.get(source)
+        if poll is not None and not poll.failed:  # do not wait again for an unreachable source
             try:
                 with self._servers.changing(source) as former:
                     with progress.step(f"wait for {wanted.to} to catch up"):
@@ -145,23 +145,23 @@ class Promoting:
             leader_term.check()
             if Promotion.of(self._servers.state.metadata) != wanted:
                 raise Declined(HTTPStatus.CONFLICT, "a later promotion request has superseded this one")
-            look = server.look()
-            if look.upstream is None or look.upstream.trouble:
-                why = "is no longer a replica" if look.upstream is None else look.upstream.trouble
-                lacks = f" lacks {lacking}, and" if (lacking := look.lacking(held)) else ":"
+            status = server.poll()
+            if status.upstream is None or status.upstream.trouble:
+                why = "is no longer a replica" if status.upstream is None else status.upstream.trouble
+                lacks = f" lacks {lacking}, and" if (lacking := status.lacking(held)) else ":"
                 raise Declined(HTTPStatus.CONFLICT, f"{wanted.to}{lacks} {why}")
-            back = None if gone is None else self._servers.look(gone)
+            back = None if gone is None else self._servers.status(gone)
             if back is not None and not back.lost(held):
                 patience = _READY
             if patience is not None and time.monotonic() - begun > patience:
-                text = f"{wanted.to} is too far behind for a switchover: it lacks {look.lacking(held)}"
+                text = f"{wanted.to} is too far behind for a switchover: it lacks {status.lacking(held)}"
                 raise Declined(HTTPStatus.CONFLICT, f"{text}. Let it catch up and try again")
 
     def _close(
         self, leader_term: LeaderTerm, wanted: Promotion, source: Address, former: ManagedServer, progress: Progress
     ) -> bool:
         """Make the source read-only and wait for its last transactions. Return whether they all reached the log."""
-        if (now := former.look()).access_mode is AccessMode.OPEN:  # otherwise it is already fenced or read-only
+        if (now := former.poll()).access_mode is AccessMode.OPEN:  # otherwise it is already fenced or read-only
             if self._servers.reads(source):  # otherwise its commits hang until the promotion
                 _await_long_writes(source, former)
             self._servers.note(leader_term, {KEY_WRITABLE: {"server": str(source), "closing": True}, **events_of(now)})
@@ -169,13 +169,13 @@ class Promoting:
         try:
             with progress.step(f"make {source} read-only", str(source)):
                 former.refuse_writes(self._servers.until())
-            final = former.look()
+            final = former.poll()
         except QueryError as error:
             if error.code != LOCKED or self._servers.reads(source):
                 why = former.read_only_blockers() if error.code == LOCKED else f"an error: {error}"
                 raise Declined(HTTPStatus.CONFLICT, blocked(source, why)) from error
             former.shut(self._servers.until())
-            final = former.look()
+            final = former.poll()
         opened = self._servers.state.metadata.get(KEY_WRITABLE)
         if isinstance(opened, dict) and opened.get("closing"):
             self._servers.note(leader_term, {KEY_WRITABLE: False})
@@ -192,16 +192,16 @@ class Promoting:
         return False
 
     def _take(self, leader_term: LeaderTerm, target: Address, server: ManagedServer, progress: Progress) -> None:
-        look = server.look()
-        own, lost = self._servers.own(look), why_not_replica(look, self._servers.state)
+        status = server.poll()
+        own, lost = self._servers.own(status), why_not_replica(status, self._servers.state)
         reasons = [
-            *look.unfit,
-            *look.readers,
-            *filter(None, [look.backup, lost, own and f"has errant transactions: {own}"]),
+            *status.unfit,
+            *status.readers,
+            *filter(None, [status.backup, lost, own and f"has errant transactions: {own}"]),
         ]
         if reasons:
             raise Declined(HTTPStatus.CONFLICT, f"{target} {'; '.join(reasons)}")
-        upstream = look.upstream or self._servers.upstream()
+        upstream = status.upstream or self._servers.upstream()
         stored: Json = None if upstream is None else [upstream.host, upstream.port, upstream.user, upstream.tls]
         protected = self._servers.protected_with(target)  # safe, because it has taken no writes yet
         named: list[Json] = [*dict.fromkeys([*listed(self._servers.state, KEY_NEXT_SOURCES), str(target)])]
@@ -222,14 +222,14 @@ class Promoting:
     ) -> None:
         """Make the recorded source writable, once the cluster acknowledges its commits."""
         with self._servers.changing(target) as server:
-            look = server.look()
-            if look.upstream is not None:
+            status = server.poll()
+            if status.upstream is not None:
                 server.end_replication(self._servers.until())
             server.demand_acknowledgements(self._servers.until())
             with progress.step("wait for the cluster to connect with semi-sync"):
                 self._await_acknowledged(leader_term, target, server)
-            safe = {} if look.readers else {KEY_PROTECTED: self._servers.protected_with(target)}
-            self._servers.note(leader_term, {**safe, **self._servers.known_by(look), KEY_NEXT_SOURCES: None})
+            safe = {} if status.readers else {KEY_PROTECTED: self._servers.protected_with(target)}
+            self._servers.note(leader_term, {**safe, **self._servers.known_by(status), KEY_NEXT_SOURCES: None})
             with progress.step(f"make {target} writable", str(target)):
                 server.open(self._servers.until(), events=self._servers.state.metadata.get(KEY_EVENT_SCHEDULER) is True)
             progress.opened = time.monotonic()
@@ -251,7 +251,7 @@ class Promoting:
 
     def _await_acknowledged(self, leader_term: LeaderTerm, target: Address, server: ManagedServer) -> None:
         ends, asked = time.monotonic() + _ACKNOWLEDGED, False
-        while not self._servers.reads(target) or self._servers.own(server.look()):
+        while not self._servers.reads(target) or self._servers.own(server.poll()):
             leader_term.check()
             now = self._work.status()
             if now.state is SourceState.CONNECTED and not now.semi_sync and not asked:

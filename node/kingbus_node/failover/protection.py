@@ -12,8 +12,8 @@ from typing import Final, Literal
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet
-from kingbus_node.failover.monitor import Seen
-from kingbus_node.failover.server.status import BEGINS_CLOSED, AccessMode, Look, Upstream
+from kingbus_node.failover.monitor import LastPoll
+from kingbus_node.failover.server.status import BEGINS_CLOSED, AccessMode, ServerStatus, Upstream
 from kingbus_node.source.metadata import never_logged
 from kingbus_node.store.state import KEY_CLUSTER_UUID, LogState
 from kingbus_node.util.addresses import Address
@@ -33,11 +33,11 @@ WRITABLE: Final = "is writable, but is not the source: SET GLOBAL read_only = ON
 """Writes to a candidate would be errant transactions, which block its promotion."""
 
 KEY_SERVER_IDS: Final = "server_ids"
-"""For the server_id of each past or present source: its `Look.identity` and address."""
+"""For the server_id of each past or present source: its `ServerStatus.identity` and address."""
 KEY_STARTS_FENCED: Final = "begin_closed"
 """Servers that were seen to start fenced, before their access mode was changed."""
 KEY_BOOTS: Final = "unproven_boots"
-"""For each server with a `Look.unproven_boot`: that time, and whether it then ignored its persisted settings."""
+"""For each server with a `ServerStatus.unproven_boot`: that time, and whether it then ignored its persisted settings."""
 KEY_SKIPPED: Final = "lack"
 """MariaDB servers that have run with the source's server_id, and so have permanently skipped its transactions."""
 
@@ -69,48 +69,48 @@ class Candidate:
 
 
 def troubles_of_candidate(
-    endpoint: Address, seen: Seen, state: LogState, behind: ExecutedSet | None, server_id: int
+    endpoint: Address, poll: LastPoll, state: LogState, behind: ExecutedSet | None, server_id: int
 ) -> Iterator[str]:
     """Yield why a server cannot be promoted. `behind`: the log's earlier GTIDs. `server_id`: as replicas see it."""
-    look = seen.present
-    if look is None:
-        yield f"cannot be polled: {seen.error}" if seen.failed else seen.error or "is not responding"
+    status = poll.present
+    if status is None:
+        yield f"cannot be polled: {poll.error}" if poll.failed else poll.error or "is not responding"
         return
-    yield from filter(None, (*look.unfit, *look.readers, look.backup))
-    if opens := why_open(endpoint, look, state):
+    yield from filter(None, (*status.unfit, *status.readers, status.backup))
+    if opens := why_open(endpoint, status, state):
         yield opens
     if str(endpoint) in listed(state, KEY_SKIPPED):
         yield (
             "has run with the source's server_id, and so has skipped the source's transactions: rebuild it, then run "
             f"`kingbus source rejoin {endpoint}`"
         )
-    if lost := why_not_replica(look, state):
+    if lost := why_not_replica(status, state):
         yield lost
         return
-    if look.upstream is not None or (state.executed is not None and look.lacking(state.executed)):
-        yield from _replication(look, state, server_id)
-    if look.access_mode is AccessMode.OPEN:
+    if status.upstream is not None or (state.executed is not None and status.lacking(state.executed)):
+        yield from _replication(status, state, server_id)
+    if status.access_mode is AccessMode.OPEN:
         yield WRITABLE
     ours = state.executed
     if ours is None:
         return
-    if own := look.own(ours, never_logged(state)):
+    if own := status.own(ours, never_logged(state)):
         yield f"has errant transactions: {own}"
-    elif behind and look.lacking(behind):
+    elif behind and status.lacking(behind):
         yield "is behind the cluster by more than 10 s"
 
 
-def why_not_replica(look: Look, state: LogState) -> str | None:
+def why_not_replica(status: ServerStatus, state: LogState) -> str | None:
     """Return why a server cannot be a replica, if so. A replica silently skips events with its own server_id."""
     sources = state.metadata.get(KEY_SERVER_IDS)
-    known = sources.get(look.server_id) if isinstance(sources, dict) else None
+    known = sources.get(status.server_id) if isinstance(sources, dict) else None
     former = known[0] if isinstance(known, list) else None
-    if former is not None and former != look.identity:
+    if former is not None and former != status.identity:
         return (
-            f"has the same server_id {look.server_id} as a former source ({former}), and would silently skip that "
+            f"has the same server_id {status.server_id} as a former source ({former}), and would silently skip that "
             "server's transactions. Give it another server_id and rebuild it"
         )
-    if state.executed is not None and (lost := look.forgotten(state.executed)):
+    if state.executed is not None and (lost := status.forgotten(state.executed)):
         return (
             f"has lost transactions that it wrote itself, and would skip them as a replica: {lost}. Give it another "
             "server_id and rebuild it"
@@ -118,30 +118,30 @@ def why_not_replica(look: Look, state: LogState) -> str | None:
     return None
 
 
-def why_open(endpoint: Address, look: Look, state: LogState) -> str | None:
+def why_open(endpoint: Address, status: ServerStatus, state: LogState) -> str | None:
     """Return why a server might restart unfenced after a crash, and show clients unacknowledged commits."""
-    if ignores_persisted_settings(endpoint, look, state):
+    if ignores_persisted_settings(endpoint, status, state):
         return "restarted writable, because it ignores mysqld-auto.cnf: restart it without --no-defaults"
-    if look.begins_closed or (look.begins_closed is None and str(endpoint) in listed(state, KEY_STARTS_FENCED)):
+    if status.begins_closed or (status.begins_closed is None and str(endpoint) in listed(state, KEY_STARTS_FENCED)):
         return None
-    verb = "may" if look.begins_closed is None else "would"
-    return f"{verb} start unfenced after a crash: {BEGINS_CLOSED[look.flavor]}"
+    verb = "may" if status.begins_closed is None else "would"
+    return f"{verb} start unfenced after a crash: {BEGINS_CLOSED[status.flavor]}"
 
 
-def ignores_persisted_settings(endpoint: Address, look: Look, state: LogState) -> bool:
+def ignores_persisted_settings(endpoint: Address, status: ServerStatus, state: LogState) -> bool:
     """Return whether a MySQL has come up unfenced from a restart, although its persisted settings fence it."""
     boots = state.metadata.get(KEY_BOOTS)
     match boots.get(str(endpoint)) if isinstance(boots, dict) else None:
-        case [int(boot), bool(ignored)] if look.unproven_boot is not None and look.begins_closed:
-            if is_same_boot(boot, look.unproven_boot) or look.touched:
+        case [int(boot), bool(ignored)] if status.unproven_boot is not None and status.begins_closed:
+            if is_same_boot(boot, status.unproven_boot) or status.touched:
                 return ignored
-            return look.access_mode is not AccessMode.CLOSED
+            return status.access_mode is not AccessMode.CLOSED
         case _:
             return False
 
 
 def is_same_boot(one: int, other: int) -> bool:
-    """Return whether two values of `Look.unproven_boot` are equal within their rounding and the time of a poll."""
+    """Return whether two values of `ServerStatus.unproven_boot` are equal within their rounding and the time of a poll."""
     return abs(one - other) <= 2
 
 
@@ -150,8 +150,8 @@ def listed(state: LogState, name: str) -> list[str]:
     return [str(one) for one in value] if isinstance(value, list) else []
 
 
-def _replication(look: Look, state: LogState, server_id: int) -> Iterator[str]:
-    upstream = look.upstream
+def _replication(status: ServerStatus, state: LogState, server_id: int) -> Iterator[str]:
+    upstream = status.upstream
     if upstream is None:
         yield "does not replicate from this cluster: make it a replica with `kingbus source rejoin`"
         return
@@ -168,20 +168,20 @@ def is_ours(upstream: Upstream, state: LogState, server_id: int) -> bool:
     return upstream.uuid in ("", state.metadata.get(KEY_CLUSTER_UUID))
 
 
-def troubles_of_source(source: Address, seen: Seen, state: LogState) -> Iterator[str]:
+def troubles_of_source(source: Address, poll: LastPoll, state: LogState) -> Iterator[str]:
     """Yield why clients may see commits that exist only on the source, and the source's other problems."""
-    look = seen.present
-    if look is None:
-        yield f"cannot poll {source} with the admin account: {seen.error or 'it responds too slowly'}"
+    status = poll.present
+    if status is None:
+        yield f"cannot poll {source} with the admin account: {poll.error or 'it responds too slowly'}"
         return
-    for trouble in filter(None, dict.fromkeys((*look.lapses, *look.unfit, why_open(source, look, state)))):
+    for trouble in filter(None, dict.fromkeys((*status.lapses, *status.unfit, why_open(source, status, state)))):
         yield f"{source} {trouble}"
 
 
 def troubles(
-    source: Address, servers: Mapping[Address, Seen], candidates: Sequence[Candidate], state: LogState
+    source: Address, servers: Mapping[Address, LastPoll], candidates: Sequence[Candidate], state: LogState
 ) -> Iterator[str]:
-    yield from troubles_of_source(source, servers.get(source, Seen()), state)
+    yield from troubles_of_source(source, servers.get(source, LastPoll()), state)
     if not candidates:
         yield "no candidate can be promoted: add one to source.failover.candidates"
     elif not any(one.able for one in candidates):

@@ -19,7 +19,7 @@ from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.failover.promotion import Progress, Promoting
 from kingbus_node.failover.protection import KEY_SKIPPED, listed, why_open
-from kingbus_node.failover.server.status import AccessMode, Look
+from kingbus_node.failover.server.status import AccessMode, ServerStatus
 from kingbus_node.failover.state import KEY_NEXT_SOURCES, Promotion, events_of
 from kingbus_node.failover.topology import Servers
 from kingbus_node.ingest.manager import LeaderWork
@@ -64,27 +64,27 @@ class Minding:
     def mind_source(self, leader_term: LeaderTerm) -> None:
         """Reconcile the source. After a restart it is fenced: make it writable once the log has caught up with it."""
         source = self._servers.source()
-        look = self._servers.look(source)
-        if look is None:
+        status = self._servers.status(source)
+        if status is None:
             return
-        self._servers.note_beginning(leader_term, source, look)
+        self._servers.note_beginning(leader_term, source, status)
         opened = self._servers.state.metadata.get(KEY_WRITABLE)
         if opened is False and is_stopped(self._servers.state.metadata):
             text = f"applications are not routed to {source} while replication from it is stopped"
             raise Declined(HTTPStatus.CONFLICT, f"{text}. If it is still the source, run `kingbus source start`")
         is_known = opened == {"server": str(source)}  # and not marked as closing by a switchover
-        if lost := self._lost_by(source, look):
-            if look.access_mode is not AccessMode.CLOSED:
+        if lost := self._lost_by(source, status):
+            if status.access_mode is not AccessMode.CLOSED:
                 self._servers.note(leader_term, {KEY_WRITABLE: False})
                 with self._servers.changing(source) as connection:
                     connection.shut(self._servers.until())
                     connection.stop_writes(self._servers.until())
             text = f"{source} has lost transactions that it sent to the cluster (restored from a backup?): {lost}"
             raise Declined(HTTPStatus.CONFLICT, f"{text}. It is fenced: run `kingbus source promote`")
-        if look.access_mode is AccessMode.OPEN:
-            known: dict[str, Json] = {KEY_WRITABLE: {"server": str(source)}, **self._servers.known_by(look)}
-            self._servers.note(leader_term, known | events_of(look))
-            if not look.demands and self._work.status().state is SourceState.CONNECTED:
+        if status.access_mode is AccessMode.OPEN:
+            known: dict[str, Json] = {KEY_WRITABLE: {"server": str(source)}, **self._servers.known_by(status)}
+            self._servers.note(leader_term, known | events_of(status))
+            if not status.demands and self._work.status().state is SourceState.CONNECTED:
                 logger.info("enabling semi-sync on %s: its commits will wait for this cluster", source)
                 others: list[Json] = [one for one in self._servers.protected() if one != str(source)]
                 unprotected: dict[str, Json] = {KEY_PROTECTED: others or None}
@@ -92,11 +92,11 @@ class Minding:
                 with self._servers.changing(source) as connection:
                     connection.demand_acknowledgements(self._servers.until())
                 self._work.resume()  # reconnect as a semi-sync replica
-        elif look.upstream is not None and str(source) not in listed(self._servers.state, KEY_NEXT_SOURCES):
+        elif status.upstream is not None and str(source) not in listed(self._servers.state, KEY_NEXT_SOURCES):
             raise Declined(
                 HTTPStatus.CONFLICT, f"not making the source {source} writable, because it is configured as a replica"
             )
-        elif is_known and look.touched:
+        elif is_known and status.touched:
             raise Declined(
                 HTTPStatus.CONFLICT, f"{source} was fenced or made read-only outside Kingbus: undo that, or restart it"
             )
@@ -104,21 +104,21 @@ class Minding:
             logger.info("%s is not writable; making it writable once the cluster has all its transactions", source)
             self._promoting.open(leader_term, source, Progress())
 
-    def _lost_by(self, source: Address, look: Look) -> str:
+    def _lost_by(self, source: Address, status: ServerStatus) -> str:
         """Return the GTIDs that were in the log before the source's last poll but are missing on it, as text."""
-        seen = self._servers.seen.get(source)
-        held = None if seen is None else self._servers.held_before(seen.at)
+        poll = self._servers.polls.get(source)
+        held = None if poll is None else self._servers.held_before(poll.at)
         accepted = accepted_missing(self._servers.state.metadata)
         if held is None or accepted:  # an administrator has accepted the missing transactions
             return ""
-        return look.lost(held)
+        return status.lost(held)
 
     def mind_others(self, leader_term: LeaderTerm) -> None:
         """Keep the other servers read-only, and fence former sources that are not consistent replicas."""
         source, troubles = self._servers.source(), []
-        for endpoint, seen in self._servers.seen.items():
-            look = seen.present
-            if endpoint != source and look is not None and not self._fits(endpoint, look):
+        for endpoint, poll in self._servers.polls.items():
+            status = poll.present
+            if endpoint != source and status is not None and not self._fits(endpoint, status):
                 try:
                     self._mind_other(leader_term, endpoint)
                 except SourceError as error:  # continue with the remaining servers
@@ -128,19 +128,19 @@ class Minding:
 
     def _mind_other(self, leader_term: LeaderTerm, endpoint: Address) -> None:
         with self._servers.changing(endpoint) as server:
-            look = server.look()
-            self._servers.note_beginning(leader_term, endpoint, look)
+            status = server.poll()
+            self._servers.note_beginning(leader_term, endpoint, status)
             time.sleep(_SENT)  # a replica may have a transaction that is about to commit here
             leader_term.check()
-            if self._fits(endpoint, look):
+            if self._fits(endpoint, status):
                 return
-            if self._is_left_over(endpoint, look):
+            if self._is_left_over(endpoint, status):
                 logger.info("restoring %s as a replica after an unfinished promotion", endpoint)
                 server.demand_nothing(self._servers.until())
                 if str(endpoint) in self._servers.protected():
                     server.resume_replication(self._servers.until())
-            if self._servers.needs_fencing(endpoint, look):
-                if look.access_mode is not AccessMode.CLOSED or endpoint in self._full:
+            if self._servers.needs_fencing(endpoint, status):
+                if status.access_mode is not AccessMode.CLOSED or endpoint in self._full:
                     logger.warning("fencing %s: it is neither the source nor a replica of the cluster", endpoint)
                     self._full.add(endpoint)
                     server.shut(self._servers.until())
@@ -151,42 +151,42 @@ class Minding:
             server.refuse_writes(self._servers.until())
             server.let_read(self._servers.until())
 
-    def _fits(self, endpoint: Address, look: Look) -> bool:
+    def _fits(self, endpoint: Address, status: ServerStatus) -> bool:
         if endpoint in self._full:
             return False
-        if look.identity == known_identity(self._servers.state):
+        if status.identity == known_identity(self._servers.state):
             return True  # it may be the source under another name
-        if self._servers.needs_fencing(endpoint, look):
-            return look.access_mode is AccessMode.CLOSED and not look.events and (look.read_only or look.waits)
-        if look.upstream is None or not self._servers.may_change(endpoint, look):
+        if self._servers.needs_fencing(endpoint, status):
+            return status.access_mode is AccessMode.CLOSED and not status.events and (status.read_only or status.waits)
+        if status.upstream is None or not self._servers.may_change(endpoint, status):
             return True
-        if self._is_left_over(endpoint, look):
+        if self._is_left_over(endpoint, status):
             return False
-        waits = self._servers.is_detached(look) or bool(look.upstream.trouble)
-        return look.access_mode is AccessMode.READABLE or (look.access_mode is AccessMode.CLOSED and waits)
+        waits = self._servers.is_detached(status) or bool(status.upstream.trouble)
+        return status.access_mode is AccessMode.READABLE or (status.access_mode is AccessMode.CLOSED and waits)
 
-    def _is_left_over(self, endpoint: Address, look: Look) -> bool:
+    def _is_left_over(self, endpoint: Address, status: ServerStatus) -> bool:
         """Return whether a replica is left over from an unfinished promotion, rather than stopped by hand."""
-        if look.upstream is None:
+        if status.upstream is None:
             return False
-        return look.semi_sync or (not look.upstream.runs and str(endpoint) in self._servers.protected())
+        return status.semi_sync or (not status.upstream.runs and str(endpoint) in self._servers.protected())
 
     def note_servers(self, leader_term: LeaderTerm) -> None:
         """Save in the cluster metadata the observations that later polls could not repeat."""
         source, state = self._servers.source(), self._servers.state
         lack = listed(state, KEY_SKIPPED)
-        written = self._servers.look(source)
-        for endpoint, seen in self._servers.seen.items():
-            look = seen.present
-            if look is None:
+        written = self._servers.status(source)
+        for endpoint, poll in self._servers.polls.items():
+            status = poll.present
+            if status is None:
                 continue
-            self._servers.note_beginning(leader_term, endpoint, look)
+            self._servers.note_beginning(leader_term, endpoint, status)
             if (
-                look.flavor is Flavor.MARIADB
+                status.flavor is Flavor.MARIADB
                 and endpoint != source
-                and look.upstream is not None
+                and status.upstream is not None
                 and written is not None
-                and look.server_id == written.server_id
+                and status.server_id == written.server_id
                 and str(endpoint) not in lack
             ):
                 lack.append(str(endpoint))
@@ -195,31 +195,35 @@ class Minding:
 
     def note_protection(self, leader_term: LeaderTerm) -> None:
         source = self._servers.source()
-        look = self._servers.look(source)
+        status = self._servers.status(source)
         known = self._servers.protected()
-        if look is None:
+        if status is None:
             return  # keep the state from when it was last reachable
         former, told = self._unacknowledged
-        self._unacknowledged = str(source), look.unacknowledged
-        has_lapsed = former == str(source) and look.unacknowledged > told  # between two polls
+        self._unacknowledged = str(source), status.unacknowledged
+        has_lapsed = former == str(source) and status.unacknowledged > told  # between two polls
         sure = str(source) in known and not has_lapsed
-        opens = why_open(source, look, self._servers.state)
-        safe = not look.lapses and not opens and (sure or (self._servers.reads(source) and not self._servers.own(look)))
+        opens = why_open(source, status, self._servers.state)
+        safe = (
+            not status.lapses
+            and not opens
+            and (sure or (self._servers.reads(source) and not self._servers.own(status)))
+        )
         kept = [one for one in known if one != str(source) and self._is_stopped(Address.parse(one))]
         self._servers.note(leader_term, {KEY_PROTECTED: [*([str(source)] if safe else []), *kept] or None})
 
     def _is_stopped(self, endpoint: Address) -> bool:
         """Return whether a candidate's replication may still be stopped by an unfinished promotion."""
-        look = self._servers.look(endpoint)
-        return look is None or (look.upstream is not None and not look.upstream.runs)
+        status = self._servers.status(endpoint)
+        return status is None or (status.upstream is not None and not status.upstream.runs)
 
     def mind_loss(self, leader_term: LeaderTerm) -> None:
         """Start an automatic failover if neither the nodes nor the best candidate can reach the source."""
         source, failover = self._servers.source(), self._servers.config.source.failover
-        seen = self._servers.seen.get(source)
-        if seen is None or seen.silent_for < failover.after or self._work.status().state is SourceState.CONNECTED:
+        poll = self._servers.polls.get(source)
+        if poll is None or poll.silent_for < failover.after or self._work.status().state is SourceState.CONNECTED:
             return
-        gone = f"{source} has been unreachable for {seen.silent_for:.0f} s"
+        gone = f"{source} has been unreachable for {poll.silent_for:.0f} s"
         if self._servers.state.flavor is not Flavor.MYSQL:
             raise Declined(HTTPStatus.CONFLICT, f"{gone}. Automatic failover needs MySQL: run `kingbus source promote`")
         if not self._servers.is_protected():
@@ -249,10 +253,10 @@ class Minding:
         held = self._servers.state.executed
 
         def lacks(endpoint: Address) -> int:
-            look = self._servers.look(endpoint)
-            if look is None or not isinstance(held, GtidSet) or not isinstance(look.executed, GtidSet):
+            status = self._servers.status(endpoint)
+            if status is None or not isinstance(held, GtidSet) or not isinstance(status.executed, GtidSet):
                 return 0
-            return (held - look.executed).count
+            return (held - status.executed).count
 
         return min(able, key=lacks, default=None)
 
@@ -280,7 +284,7 @@ class Minding:
             return None
         try:
             with self._servers.connect(endpoint) as server:
-                return server.look().identity == known_identity(self._servers.state)
+                return server.poll().identity == known_identity(self._servers.state)
         except Refused as error:
             return str(error)
         except SourceError:

@@ -7,7 +7,7 @@ from http import HTTPStatus
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.failover.protection import why_not_replica
 from kingbus_node.failover.server.base import LOCKED, ManagedServer
-from kingbus_node.failover.server.status import Look, Upstream
+from kingbus_node.failover.server.status import ServerStatus, Upstream
 from kingbus_node.failover.topology import Servers
 from kingbus_node.serve.users import clear_password
 from kingbus_node.source.connection import QueryError
@@ -21,38 +21,38 @@ def rejoin(servers: Servers, leader_term: LeaderTerm, endpoint: Address, server:
     An old source is fenced first. Any other server keeps its clients, and is changed only after all checks passed.
     """
     leader_term.check()
-    look = server.look()
-    servers.note_beginning(leader_term, endpoint, look)
-    if look.identity == known_identity(servers.state):
+    status = server.poll()
+    servers.note_beginning(leader_term, endpoint, status)
+    if status.identity == known_identity(servers.state):
         raise _refusal(f"{endpoint} is the source under another name, or has a copy of its data directory")
-    if servers.needs_fencing(endpoint, look):
+    if servers.needs_fencing(endpoint, status):
         server.shut(servers.until())
-        look = server.look()
-    _check_history(servers, endpoint, look)
-    if look.backup:
-        raise _refusal(f"{endpoint} {look.backup}")
-    upstream = None if servers.replicates_here(look) else _upstream(servers, endpoint)
+        status = server.poll()
+    _check_history(servers, endpoint, status)
+    if status.backup:
+        raise _refusal(f"{endpoint} {status.backup}")
+    upstream = None if servers.replicates_here(status) else _upstream(servers, endpoint)
     try:
         server.refuse_writes(servers.until())
     except QueryError as error:
         if error.code != LOCKED:
             raise
-        if look.waits:
+        if status.waits:
             text = f"commits on {endpoint} are still waiting for a semi-sync acknowledgement: restart it and try again"
         else:
             text = f"{endpoint} cannot be made read-only because of {server.read_only_blockers()}. End that first"
         raise _refusal(text) from error
-    if look.semi_sync:
+    if status.semi_sync:
         server.demand_nothing(servers.until())
     if upstream is not None:
         server.replicate(*upstream, servers.until())
     server.let_read(servers.until())
 
 
-def _check_history(servers: Servers, endpoint: Address, look: Look) -> None:
-    if lost := why_not_replica(look, servers.state):
+def _check_history(servers: Servers, endpoint: Address, status: ServerStatus) -> None:
+    if lost := why_not_replica(status, servers.state):
         raise _refusal(f"{endpoint} {lost}")
-    if errant := servers.own(look):
+    if errant := servers.own(status):
         raise Declined(
             HTTPStatus.CONFLICT,
             f"{endpoint} has errant transactions: {errant}. If it was a protected source, no client saw "

@@ -8,7 +8,7 @@ from typing import Final
 
 from kingbus_node.config.schema import Config
 from kingbus_node.failover.protection import Candidate, Protection
-from kingbus_node.failover.server.status import Look
+from kingbus_node.failover.server.status import ServerStatus
 from kingbus_node.source import settings
 from kingbus_node.store.entry import Json
 from kingbus_node.store.state import KEY_PROMOTION, KEY_WRITABLE
@@ -99,7 +99,7 @@ class Primary:
     warnings: Sequence[str] = ()
 
 
-def events_of(source: Look) -> dict[str, Json]:
+def events_of(source: ServerStatus) -> dict[str, Json]:
     resting: dict[str, Json] = {} if source.resting is None else {KEY_DISABLED_EVENTS: [*source.resting] or None}
     return {KEY_EVENT_SCHEDULER: source.events or None, **resting}
 

@@ -13,7 +13,7 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.config.schema import Config, SourceSettings
-from kingbus_node.failover.monitor import Seen, Watching
+from kingbus_node.failover.monitor import LastPoll, Watching
 from kingbus_node.failover.protection import (
     KEY_BOOTS,
     KEY_SERVER_IDS,
@@ -27,7 +27,7 @@ from kingbus_node.failover.protection import (
 )
 from kingbus_node.failover.server.base import ManagedServer
 from kingbus_node.failover.server.connect import connect_admin
-from kingbus_node.failover.server.status import FILTERED, Look, Upstream
+from kingbus_node.failover.server.status import FILTERED, ServerStatus, Upstream
 from kingbus_node.failover.state import KEY_UPSTREAM, Promotion
 from kingbus_node.ingest.manager import LeaderWork
 from kingbus_node.raft.errors import DeadlineError
@@ -41,7 +41,7 @@ from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import Declined
 
 _GLANCE: Final = 0.005
-_LOOKS: Final = 3.0
+_POLL_WAIT: Final = 3.0
 _MARK: Final = 2.0
 _BEHIND: Final = 10.0
 WRITTEN: Final = 10.0
@@ -70,14 +70,14 @@ class Servers:
         return self.config.source.failover.mode != "off"
 
     @property
-    def looks(self) -> bool:
+    def is_polled(self) -> bool:
         return self.manages or self.config.source.failover.admin_user_file is not None
 
     @property
-    def seen(self) -> Mapping[Address, Seen]:
+    def polls(self) -> Mapping[Address, LastPoll]:
         """The last poll of each server; empty while this node is not polling."""
         watching = self._watching
-        return {} if watching is None else watching.seen
+        return {} if watching is None else watching.polls
 
     @contextlib.contextmanager
     def watched(self) -> Iterator[SourceSettings]:
@@ -116,8 +116,8 @@ class Servers:
         finally:
             self._acted[endpoint] = time.monotonic()
 
-    def _is_old(self, endpoint: Address, seen: Seen) -> bool:
-        return seen.at < self._acted.get(endpoint, 0.0)
+    def _is_old(self, endpoint: Address, poll: LastPoll) -> bool:
+        return poll.at < self._acted.get(endpoint, 0.0)
 
     def known(self, name: str) -> Address:
         """Return the address of the managed server with this name. Raises Declined if there is none."""
@@ -134,23 +134,23 @@ class Servers:
             )
         return endpoint
 
-    def look(self, endpoint: Address) -> Look | None:
+    def status(self, endpoint: Address) -> ServerStatus | None:
         """Return a server's status, if it has been polled recently and since it was last changed."""
-        seen = self.seen.get(endpoint)
-        return None if seen is None or self._is_old(endpoint, seen) else seen.present
+        poll = self.polls.get(endpoint)
+        return None if poll is None or self._is_old(endpoint, poll) else poll.present
 
-    def own(self, look: Look) -> str:
+    def own(self, status: ServerStatus) -> str:
         """Return the server's errant transactions: those that are not in the log, as text."""
         state = self.state
-        return "" if state.executed is None else look.own(state.executed, never_logged(state))
+        return "" if state.executed is None else status.own(state.executed, never_logged(state))
 
     def reads(self, source: Address) -> bool:
         now = self._work.status()
         return now.state is SourceState.CONNECTED and now.endpoint == source and now.semi_sync
 
-    def may_change(self, endpoint: Address, look: Look) -> bool:
+    def may_change(self, endpoint: Address, status: ServerStatus) -> bool:
         """Return whether Kingbus may change a server. One that is listed by mistake may belong to another topology."""
-        return self.manages and (endpoint == self.source() or self._is_here(look.upstream))
+        return self.manages and (endpoint == self.source() or self._is_here(status.upstream))
 
     def _is_here(self, upstream: Upstream | None) -> bool:
         """Return whether a replica has connected to its source, and that source is this cluster."""
@@ -158,27 +158,27 @@ class Servers:
             return False
         return is_ours(upstream, self.state, self.config.serve.server_id)
 
-    def was_source(self, endpoint: Address, look: Look) -> bool:
+    def was_source(self, endpoint: Address, status: ServerStatus) -> bool:
         """Return whether this server was once the source. Another server at the same address does not count."""
         known = self.state.metadata.get(KEY_SERVER_IDS)
-        return isinstance(known, dict) and [look.identity, str(endpoint)] in known.values()
+        return isinstance(known, dict) and [status.identity, str(endpoint)] in known.values()
 
-    def note_beginning(self, leader_term: LeaderTerm, endpoint: Address, look: Look) -> None:
+    def note_beginning(self, leader_term: LeaderTerm, endpoint: Address, status: ServerStatus) -> None:
         """Update `KEY_STARTS_FENCED`. Call this before changing the access mode, which hides the setting on MariaDB."""
         with self._noting:
             known = set(listed(self.state, KEY_STARTS_FENCED))
-            if look.begins_closed not in (None, str(endpoint) in known):
+            if status.begins_closed not in (None, str(endpoint) in known):
                 self.note(leader_term, {KEY_STARTS_FENCED: [*sorted(known ^ {str(endpoint)})] or None})
-            self._note_boot(leader_term, endpoint, look)
+            self._note_boot(leader_term, endpoint, status)
 
-    def _note_boot(self, leader_term: LeaderTerm, endpoint: Address, look: Look) -> None:
+    def _note_boot(self, leader_term: LeaderTerm, endpoint: Address, status: ServerStatus) -> None:
         stored = self.state.metadata.get(KEY_BOOTS)
         boots = dict(stored) if isinstance(stored, dict) else {}
         known = boots.pop(str(endpoint), None)
-        if look.unproven_boot is not None and look.begins_closed:
-            if isinstance(known, list) and isinstance(known[0], int) and is_same_boot(known[0], look.unproven_boot):
+        if status.unproven_boot is not None and status.begins_closed:
+            if isinstance(known, list) and isinstance(known[0], int) and is_same_boot(known[0], status.unproven_boot):
                 return
-            boots[str(endpoint)] = [look.unproven_boot, ignores_persisted_settings(endpoint, look, self.state)]
+            boots[str(endpoint)] = [status.unproven_boot, ignores_persisted_settings(endpoint, status, self.state)]
         elif known is None:
             return
         self.note(leader_term, {KEY_BOOTS: boots or None})
@@ -187,65 +187,67 @@ class Servers:
         return [
             f"{endpoint} takes no setting from an option file. If it runs with --no-defaults, it will be writable "
             "after a crash: restart it without that option"
-            for endpoint, seen in self.seen.items()
-            if seen.present is not None and seen.present.unproven_boot is not None
+            for endpoint, poll in self.polls.items()
+            if poll.present is not None and poll.present.unproven_boot is not None
         ]
 
-    def is_detached(self, look: Look) -> bool:
-        return look.upstream is None or bool(self.own(look))
+    def is_detached(self, status: ServerStatus) -> bool:
+        return status.upstream is None or bool(self.own(status))
 
-    def needs_fencing(self, endpoint: Address, look: Look) -> bool:
+    def needs_fencing(self, endpoint: Address, status: ServerStatus) -> bool:
         """Return whether a server is an old source that has not become a consistent replica."""
-        return self.is_detached(look) and self.was_source(endpoint, look)
+        return self.is_detached(status) and self.was_source(endpoint, status)
 
-    def replicates_here(self, look: Look) -> bool:
-        return look.upstream is not None and self._is_here(look.upstream) and not look.upstream.trouble
+    def replicates_here(self, status: ServerStatus) -> bool:
+        return status.upstream is not None and self._is_here(status.upstream) and not status.upstream.trouble
 
     def note_upstream(self, leader_term: LeaderTerm) -> None:
         """Record how candidates reach this cluster, so that one that loses its replication settings can rejoin."""
-        looks = [seen.present for seen in self.seen.values()]
-        working = [look.upstream for look in looks if look is not None and self.replicates_here(look)]
+        statuses = [poll.present for poll in self.polls.values()]
+        working = [status.upstream for status in statuses if status is not None and self.replicates_here(status)]
         found: list[Json] = [[one.host, one.port, one.user, one.tls] for one in working if one is not None]
         if found and self.state.metadata.get(KEY_UPSTREAM) not in found:
             self.note(leader_term, {KEY_UPSTREAM: found[0]})
 
-    def known_by(self, look: Look) -> dict[str, Json]:
-        """Return `KEY_SERVER_IDS` with the current source added. `look` is a poll of the source."""
+    def known_by(self, status: ServerStatus) -> dict[str, Json]:
+        """Return `KEY_SERVER_IDS` with the current source added. `status` is a poll of the source."""
         known = self.state.metadata.get(KEY_SERVER_IDS)
-        found: Json = [look.identity, str(self.source())]
-        return {KEY_SERVER_IDS: (known if isinstance(known, dict) else {}) | {look.server_id: found}}
+        found: Json = [status.identity, str(self.source())]
+        return {KEY_SERVER_IDS: (known if isinstance(known, dict) else {}) | {status.server_id: found}}
 
     def upstream(self) -> Upstream | None:
         """Return the address and account with which replicas connect to this cluster, if known."""
         match self.state.metadata.get(KEY_UPSTREAM):
             case [str(host), int(port), str(user), bool(tls)]:
                 return Upstream(host, port, user, tls=tls)
-        looks = [seen.present for seen in self.seen.values()]
-        return next((look.upstream for look in looks if look is not None and self._is_here(look.upstream)), None)
+        statuses = [poll.present for poll in self.polls.values()]
+        return next(
+            (status.upstream for status in statuses if status is not None and self._is_here(status.upstream)), None
+        )
 
     def candidates(self) -> list[Candidate]:
-        seen, source, state = self.seen, self.source(), self.state
+        polls, source, state = self.polls, self.source(), self.state
         old = self.held_before(time.monotonic() - _BEHIND)
         found = []
-        identities = [one.look.identity for one in seen.values() if one.look is not None]
-        for endpoint, one in seen.items():
+        identities = [one.status.identity for one in polls.values() if one.status is not None]
+        for endpoint, one in polls.items():
             if endpoint != source:
                 reasons = list(troubles_of_candidate(endpoint, one, state, old, self.config.serve.server_id))
                 if one.present is not None and self._is_old(endpoint, one):
                     reasons = ["has not been polled since it was last changed: try again"]
-                same = one.look is not None and identities.count(one.look.identity) > 1
-                if same or (one.look is not None and one.look.identity == known_identity(state)):
+                same = one.status is not None and identities.count(one.status.identity) > 1
+                if same or (one.status is not None and one.status.identity == known_identity(state)):
                     reasons.insert(0, "has the same server_uuid or server_id as another server: was its disk copied?")
                 access_mode = None if one.present is None else one.present.access_mode.value
                 found.append(Candidate(str(endpoint), not reasons, reasons, access_mode))
         return found
 
-    def await_looks(self) -> None:
+    def await_polls(self) -> None:
         """Wait a few seconds at most until every reachable server has been polled since it was last changed."""
-        ends = time.monotonic() + _LOOKS
+        ends = time.monotonic() + _POLL_WAIT
         while time.monotonic() < ends:
-            seen = self.seen.items()  # briefly empty while polling starts with new settings
-            if seen and all(one.failed or (one.error is None and not self._is_old(at, one)) for at, one in seen):
+            polls = self.polls.items()  # briefly empty while polling starts with new settings
+            if polls and all(one.failed or (one.error is None and not self._is_old(at, one)) for at, one in polls):
                 return
             time.sleep(_GLANCE)
 
@@ -260,10 +262,10 @@ class Servers:
 
     def loss(self, source: Address) -> str | None:
         """Describe what replacing this source now could lose; None if no commit that a client saw succeed."""
-        look = self.seen.get(source, Seen()).present
-        if look is not None and any(one.startswith(FILTERED) for one in look.lapses):
+        status = self.polls.get(source, LastPoll()).present
+        if status is not None and any(one.startswith(FILTERED) for one in status.lapses):
             return f"{source} {FILTERED}: the filtered writes are on no other server"
-        if look is not None or self.is_protected():
+        if status is not None or self.is_protected():
             return None  # it is up and will be made read-only first, or all its visible commits are in the log
         return self.lost(source)
 

@@ -54,7 +54,7 @@ logger = logging.getLogger(__name__)
 
 _FIRST_RETRY: Final = 0.1
 _SLOWEST_RETRY: Final = 5.0
-_LOOK: Final = 0.05
+_POLL_INTERVAL: Final = 0.05
 REFUSING: Final = 3.0
 """Seconds of refusals after which a switch to a new source is abandoned."""
 SILENT: Final = 15.0
@@ -150,9 +150,9 @@ class LeaderWork:
         """Reconnect with the source settings of entry `index` once it is committed. Does not block."""
         with self._changed:
             self._due.add(index)
-        self._look_again(leader_term.commit_index)
+        self._reload_committed(leader_term.commit_index)
 
-    def _look_again(self, committed: int) -> None:
+    def _reload_committed(self, committed: int) -> None:
         with self._changed:
             due = {index for index in self._due if index <= committed}
             if due:
@@ -240,7 +240,7 @@ class LeaderWork:
             refused = (refused or now) if status.state is SourceState.REFUSED else None
             if now - begun >= SILENT or (refused is not None and now - refused >= REFUSING):
                 return status.error or f"no events were received from it for {now - begun:.0f} s"
-            time.sleep(_LOOK)  # there is no event to wait on, so poll
+            time.sleep(_POLL_INTERVAL)  # there is no event to wait on, so poll
         return None
 
     def ask_source(self, what: str, seconds: float) -> int | None:
@@ -273,7 +273,7 @@ class LeaderWork:
     def committed(self, index: int) -> None:
         """Report commits up to `index`. Call it in the Raft thread, so that a reader sees only those of its term."""
         if self._due:
-            self._look_again(index)
+            self._reload_committed(index)
         reader, leader_term = self._reader, self._leader_term
         if reader is not None and leader_term is not None and leader_term is self._reading:
             reader.committed(index)

@@ -49,7 +49,7 @@ STUCK: Final = 3.0
 """Seconds without progress after which the wait for the new source ends."""
 MOMENT: Final = 2.0
 """Seconds that a source command may run before other commands are rejected instead of queued."""
-_LOOK: Final = 0.5
+_POLL_INTERVAL: Final = 0.5
 
 
 class Turn:
@@ -232,7 +232,7 @@ class Switching:
                     "while replicas keep them",
                     missing=result.lacking,
                 )
-            time.sleep(_LOOK)  # another server's progress can only be polled
+            time.sleep(_POLL_INTERVAL)  # another server's progress can only be polled
 
     def _refuse_own_replica(self, result: Survey) -> None:
         """Refuse a MariaDB server that seems to replicate from this node. MariaDB does not reveal its source to this

@@ -25,7 +25,7 @@ SOURCE_ANNOTATION: Final = "kingbus.io/source"
 """On the EndpointSlice, ``HOST:PORT=IP``: the server that the address belongs to. Needed during a DNS outage."""
 
 _NO_SUCH_NAME: Final = (socket.EAI_NONAME, socket.EAI_NODATA)  # others, such as EAI_AGAIN, are inconclusive
-_LOOK: Final = 0.25  # seconds between polls of the current source
+_POLL_INTERVAL: Final = 0.25  # seconds between polls of the current source
 _AGAIN: Final = 20  # after this many polls, the EndpointSlice is reread to detect outside changes
 
 
@@ -65,7 +65,7 @@ class SourceService:
 
     def _run(self) -> None:
         written: object = None
-        looks = 0
+        polls = 0
         while True:
             with self._changed:
                 self._changed.wait_for(lambda: self._closed or self._leader_term is not None)
@@ -77,8 +77,8 @@ class SourceService:
                 server = self._where()
                 addresses = resolve(server)
                 now = leader_term, server, addresses
-                looks += 1
-                if now != written or looks % _AGAIN == 0:
+                polls += 1
+                if now != written or polls % _AGAIN == 0:
                     details = {"service": self._name, "where": str(server), "addresses": addresses}
                     if lead_to(self._slices, self._name, server, addresses, leader_term.term):
                         logger.info("the source's Service was updated", extra=details)
@@ -97,7 +97,7 @@ class SourceService:
 
     def _rest(self, leader_term: LeaderTerm) -> None:
         with self._changed:
-            self._changed.wait_for(lambda: self._closed or self._leader_term is not leader_term, _LOOK)
+            self._changed.wait_for(lambda: self._closed or self._leader_term is not leader_term, _POLL_INTERVAL)
 
 
 def resolve(server: Address | None) -> tuple[str, ...] | None:

@@ -474,7 +474,7 @@ class Leadership:
                 self.change(configuration.with_role(member.address, member.role, progress.incarnation))
                 return
             if member.role is MemberRole.JOINING and progress.belongs:
-                progress.look(self._storage.last_index, raft.now, raft.settings.election_timeout)
+                progress.update_keeps_up(self._storage.last_index, raft.now, raft.settings.election_timeout)
                 if progress.keeps_up:
                     fit.append(member)
         together = 2 if len(configuration.voters) == 1 else 1

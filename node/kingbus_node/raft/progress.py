@@ -34,7 +34,7 @@ class Progress:
     :param named: the incarnation that the configuration records; 0 if none
     :param full: the follower reports that it is low on space, or cannot write
     :param tried: when the follower was last sent an entry although it was full
-    :param keeps_up: the follower could be promoted to voter without delaying commits: see ``look``
+    :param keeps_up: the follower could be promoted to voter without delaying commits: see ``update_keeps_up``
     """
 
     address: str
@@ -129,7 +129,7 @@ class Progress:
         self.keeps_up = False
         self._probe(self.next)
 
-    def look(self, last_index: int, now: float, patience: float) -> None:
+    def update_keeps_up(self, last_index: int, now: float, patience: float) -> None:
         """Update `keeps_up` (section 4.2.1).
 
         Replication is measured in rounds. A round ends when the follower has all the entries that the leader had at its

@@ -46,7 +46,7 @@ def parcels_of(settings: ArchiveSettings, name: str | None = None, *, latest: bo
     cold: dict[str, ColdObjectError] = {}
     for folder in bucket.folders() if name is None or latest else [name]:
         try:
-            if (one := _look(Parcels(bucket, keys, [Part(folder, 1)]))) is not None:
+            if (one := _inspect(Parcels(bucket, keys, [Part(folder, 1)]))) is not None:
                 found[folder] = one
         except ColdObjectError as error:
             cold[folder] = error
@@ -68,7 +68,7 @@ def parcels_of(settings: ArchiveSettings, name: str | None = None, *, latest: bo
     return Parcels(bucket, keys, found[name].parts)
 
 
-def _look(parcels: Parcels) -> _Archive | None:
+def _inspect(parcels: Parcels) -> _Archive | None:
     name, newest = parcels.parts[0].name, parcels.newest()
     if newest is None:
         return None

@@ -208,7 +208,7 @@ class Restore:
 
     def _begin(self, log: Log) -> None:
         """Start serving at the oldest source file of this history whose start can be read."""
-        log.look_elsewhere(self._shelf)
+        log.set_remote(self._shelf)
         state = log.state
         first = history_of(state) or 1
 

@@ -64,7 +64,7 @@ class Purger:
         written = now
         for file in reversed(files):
             first = file.first_index
-            start, last_event = known.get(first) or self._look(state, file)
+            start, last_event = known.get(first) or self._inspect(state, file)
             if file.last_index is not None and file.last_index <= settled:
                 self._known[first] = start, last_event
             if first <= state.index or file is files[0]:
@@ -73,7 +73,7 @@ class Purger:
                 found.append(SegmentUse(first, file.size + file.index_size, now - written, start))
         return found[::-1]
 
-    def _look(self, state: LogState, file: SegmentFile) -> tuple[int | None, int]:
+    def _inspect(self, state: LogState, file: SegmentFile) -> tuple[int | None, int]:
         last = file.last_index
         last_event = 0 if last is None else int(self._log.records_from(last, last)[0]["timestamp"])
         return self._file_start(state, file.first_index, last), last_event

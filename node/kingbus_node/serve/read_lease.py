@@ -87,7 +87,7 @@ class ReadLease:
         self._thread = threading.Thread(target=self._run, name="fence", daemon=True)
 
     def start(self) -> None:
-        self.look()
+        self.renew()
         self._thread.start()
 
     def stop(self) -> None:
@@ -116,9 +116,9 @@ class ReadLease:
 
     def _run(self) -> None:
         while not self._stopping.wait(self._step):
-            self.look()
+            self.renew()
 
-    def look(self) -> None:
+    def renew(self) -> None:
         """Renew the lease if this node has caught up as of a newer contact. The thread calls this periodically."""
         consensus = self._consensus
         marks = self._marks

@@ -20,7 +20,7 @@ from kingbus_node.util.adapters import adapter
 
 logger = logging.getLogger(__name__)
 
-_LOOK: Final = 1.0  # seconds; a new replica is saved at the next poll
+_POLL_INTERVAL: Final = 1.0  # seconds; a new replica is saved at the next poll
 _WRITE: Final = 10
 _HEAR: Final = 30
 _LAST_SECONDS: Final = 5.0
@@ -72,14 +72,14 @@ class RememberedFile:
         return [time.time(), adapter(_Reports).dump_python(self._known(), mode="json")]
 
     def _run(self) -> None:
-        looks, known = 0, set[str]()
-        while not self._stopping.wait(_LOOK):
-            looks += 1
+        polls, known = 0, set[str]()
+        while not self._stopping.wait(_POLL_INTERVAL):
+            polls += 1
             here = {one.identity for one in self._replicas.replicas()}
-            if looks % _WRITE == 0 or not here <= known:
+            if polls % _WRITE == 0 or not here <= known:
                 self._write()
             known = here
-            if looks % _HEAR == 0:
+            if polls % _HEAR == 0:
                 self.hear()
         self._write()
 

@@ -58,10 +58,10 @@ _MAX_QUEUED: Final = 10_000
 _FIRST_RESTART: Final = 0.1
 _SLOWEST_RESTART: Final = 10.0
 _HEALTHY_SECONDS: Final = 30.0
-_LOOK_SECONDS: Final = 1.0
-_SILENT_LOOKS: Final = 3  # missed heartbeats after which other workers get the new connections
-_DEAD_LOOKS: Final = 20
-_STARTING_LOOKS: Final = 300  # the limit until a worker is ready: imports are slow when CPU is scarce
+_CHECK_INTERVAL: Final = 1.0
+_SUSPECT_MISSES: Final = 3  # missed heartbeats after which other workers get the new connections
+_KILL_MISSES: Final = 20
+_STARTUP_MISSES: Final = 300  # the limit until a worker is ready: imports are slow when CPU is scarce
 _BURIAL_SECONDS: Final = 1.0
 _FIRST_IDS: Final = range(100_000_000, 1_000_000_000)
 """Connection ids start at a random place. A tool that reconnects to a shared address sends KILL for its old id, which
@@ -126,7 +126,7 @@ class Supervisor:
         self._calls: deque[Callable[[], object]] = deque()
         self._accepting = False
         self._accept_again = 0.0
-        self._look_again = 0.0
+        self._next_check = 0.0
         self._stopping: float | None = None
         self._killed = False
         self._thread = threading.Thread(target=self._run, name="serve-supervisor", daemon=True)
@@ -284,19 +284,19 @@ class Supervisor:
                     self._obey()
                 else:
                     self._attend(key.data, events)
-            self._look()
+            self._check_workers()
             if self._stopping is not None and self._stopped(self._stopping):
                 return
 
-    def _look(self) -> None:
+    def _check_workers(self) -> None:
         """Once a second, kill unresponsive workers and close misrouted queries. `_reap` handles the exit as usual."""
-        if time.monotonic() < self._look_again:
+        if time.monotonic() < self._next_check:
             return
-        self._look_again = time.monotonic() + _LOOK_SECONDS
+        self._next_check = time.monotonic() + _CHECK_INTERVAL
         self._end_misrouted_queries()
         for worker in self._workers:
             worker.silent += 1
-            if worker.process is not None and worker.silent == (_DEAD_LOOKS if worker.ready else _STARTING_LOOKS):
+            if worker.process is not None and worker.silent == (_KILL_MISSES if worker.ready else _STARTUP_MISSES):
                 logger.error("serve process %d is not responding; killing it", worker.process.pid)
                 worker.process.kill()
 
@@ -337,7 +337,7 @@ class Supervisor:
 
     def _timeout(self) -> float:
         now = time.monotonic()
-        times = [self._look_again, *(worker.restart_at for worker in self._workers if worker.process is None)]
+        times = [self._next_check, *(worker.restart_at for worker in self._workers if worker.process is None)]
         if self._stopping is not None:
             times.append(self._stopping if not self._killed else now + 0.05)
         elif self._accept_again > now:
@@ -385,7 +385,7 @@ class Supervisor:
                 for worker in self._workers:  # first process pending logins and disconnects
                     self._attend(worker, selectors.EVENT_READ)
             ready = [worker for worker in self._workers if worker.ready]
-            ready = [worker for worker in ready if worker.silent < _SILENT_LOOKS] or ready
+            ready = [worker for worker in ready if worker.silent < _SUSPECT_MISSES] or ready
             if listener is None or not ready or not self._accepting:
                 return
             try:

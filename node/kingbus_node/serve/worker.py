@@ -76,7 +76,7 @@ _FETCH_SECONDS: Final = 25.0
 """How long a dump waits for archived binlogs. Its replica gets no heartbeat meanwhile, and times out after 60 s."""
 _DRAIN_SECONDS: Final = 8.0
 _DRAIN_STEP_MS: Final = 20
-_LOOK_MS: Final = 1000  # the longest wait of the main loop
+_POLL_MS: Final = 1000  # the longest wait of the main loop
 _MAX_GTID_REPORT: Final = 32 * 1024
 _STACK_BYTES: Final = 1 << 20
 
@@ -114,7 +114,7 @@ class Worker:
         )
         self._dump_settings = _dump_settings(options)
         self._isolation = options.isolation
-        self._look_ms = _LOOK_MS if options.isolation is None else max(10, min(_LOOK_MS, int(options.isolation * 200)))
+        self._poll_ms = _POLL_MS if options.isolation is None else max(10, min(_POLL_MS, int(options.isolation * 200)))
         self._isolated = False
         self._tls = tls_context(options)
         self._registry = Registry(on_add=self._dump_begins, on_remove=self._dump_ends)
@@ -255,7 +255,7 @@ class Worker:
     def _patience(self) -> int:
         """Return the poll timeout in milliseconds, short enough to wake up when the lease expires."""
         left = self._lease()
-        return self._look_ms if left < 0 else int(min(self._look_ms, left * 1000 + 1))
+        return self._poll_ms if left < 0 else int(min(self._poll_ms, left * 1000 + 1))
 
     def _watch_contact(self) -> None:
         """Stop all dumps while the lease is expired. Repeating this catches dumps that were just starting."""

@@ -106,7 +106,7 @@ _WRONG_PASSWORD: Final = (
     ". Check the password in this node's source.password_file. If another node has the correct one, run "
     "`kingbus leader transfer`"
 )
-_FIRST_LOOK: Final = 5.0
+_LAG_GRACE: Final = 5.0
 """Seconds after the start of a dump before a nonzero lag is reported."""
 _UNASKED: Final = 10.0
 """Seconds of transactions without an acknowledgement request, after which the source counts as asynchronous."""
@@ -359,7 +359,7 @@ class SourceReader:
         # counts as the last one only after a period of silence.
         if self._all_here and (self._is_fresh() or now - self._newest_came > self._heartbeat):
             return 0.0
-        if self._tally.transactions == self._before or now - self._begun < _FIRST_LOOK:
+        if self._tally.transactions == self._before or now - self._begun < _LAG_GRACE:
             return None  # the first events may be old even though there is no backlog
         return max(0.0, now + self.clock_offset - self._tally.timestamp)
 

@@ -632,7 +632,7 @@ class Log:
             except OSError as error:
                 raise self._refusal(error, "updating the list of binlog files") from error
 
-    def look_elsewhere(self, elsewhere: Elsewhere) -> None:
+    def set_remote(self, elsewhere: Elsewhere) -> None:
         """Set where `state_at` and `purge_entry` fetch segments that are no longer on this disk."""
         self._segments.elsewhere = elsewhere
 

@@ -211,6 +211,6 @@ def _indexed_end(directory: Path, first_index: int, count: int, *, every: bool) 
         return None
     if not count:
         return 0
-    looked_at = count if every else 1
-    records = read_records(file, count - looked_at, looked_at)
-    return end_of(records) if intact(records, first_index + count - looked_at) else None
+    checked = count if every else 1
+    records = read_records(file, count - checked, checked)
+    return end_of(records) if intact(records, first_index + count - checked) else None

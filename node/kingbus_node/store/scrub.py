@@ -23,7 +23,7 @@ logger = logging.getLogger(__name__)
 FILE: Final = "scrubbed"
 RATE: Final = 32 << 20  # bytes per second: 50 GiB take half an hour
 _TRY_AGAIN: Final = 3600.0
-_LOOK: Final = 60.0  # seconds between checks of the wall clock, which may have been changed
+_POLL_INTERVAL: Final = 60.0  # seconds between checks of the wall clock, which may have been changed
 
 Damages = Sequence[Mapping[str, Json]]
 
@@ -65,7 +65,7 @@ class Scrub:
         wait = 0.0
         while not self._stopping.wait(wait):
             left = self._left()
-            wait = min(left, _LOOK)
+            wait = min(left, _POLL_INTERVAL)
             if left <= 0:
                 wait = 0.0 if self._scrub() else _TRY_AGAIN
 

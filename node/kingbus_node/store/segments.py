@@ -43,7 +43,7 @@ _DATA = int(Kind.DATA)
 _CHUNK = 4096  # index records handled at once
 _KEEP_OPEN = 4
 _CHANGE_SECONDS = 10.0  # timeout for the replacement of the log
-_CHANGE_LOOK = 0.001
+_REPLACE_POLL = 0.001
 
 
 def _never() -> int:
@@ -156,7 +156,7 @@ class Segments:
         while changes % 2:
             if time.monotonic() > deadline:
                 raise BeingReplacedError("the log is being replaced; try again")
-            time.sleep(_CHANGE_LOOK)
+            time.sleep(_REPLACE_POLL)
             changes = self._changes()
         firsts = list_segments(self.directory)
         with self._lock:

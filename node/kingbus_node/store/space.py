@@ -17,7 +17,7 @@ from typing import Final
 
 GRACE: Final = 3.0
 _BELIEVED: Final = 1.0
-_LOOK: Final = 0.05
+_CHECK_INTERVAL: Final = 0.05
 _COMMAND_RESERVE: Final = 8 << 20  # free bytes that commands need; fewer if the minimum is small
 
 
@@ -40,7 +40,7 @@ class DiskSpace:
         self.min_free_bytes = min_free_bytes
         self._grace = grace
         self._clock = clock
-        self._looked = (float("-inf"), False, False)  # the last check: time, low, used up
+        self._last_check = (float("-inf"), False, False)  # the last check: time, low, used up
         self._low_since: float | None = None
         self._refused = refused
 
@@ -52,22 +52,22 @@ class DiskSpace:
     @property
     def low(self) -> bool:
         """Whether reading from the source should stop. Cheap: checks the disk at most 20 times a second."""
-        return self._look()[0]
+        return self._check()[0]
 
     @property
     def used_up(self) -> bool:
         """Whether there is no space even for commands."""
-        return self._look()[1]
+        return self._check()[1]
 
-    def _look(self) -> tuple[bool, bool]:
+    def _check(self) -> tuple[bool, bool]:
         now = self._clock()
         if now - self._refused() < _BELIEVED:
-            self._looked = (now, True, True)
-        looked, full, used_up = self._looked
-        if now - looked >= _LOOK:
+            self._last_check = (now, True, True)
+        checked_at, full, used_up = self._last_check
+        if now - checked_at >= _CHECK_INTERVAL:
             free = self.free_bytes()
             full, used_up = self._judge(now, free, full), free < min(self.min_free_bytes // 8, _COMMAND_RESERVE)
-            self._looked = (now, full, used_up)
+            self._last_check = (now, full, used_up)
         return full, used_up
 
     def _judge(self, now: float, free: int, was_full: bool) -> bool:

@@ -29,7 +29,7 @@ class Address:
         With `default_port` the port is optional. Pass it for user input, but not for stored or peer data.
         """
         match = _ADDRESS.fullmatch(text.strip())
-        if match is not None and _can_be_looked_up(match["host"] or ""):
+        if match is not None and _is_valid_host(match["host"] or ""):
             host = match["ipv6"] or match["host"]
             if match["port"] is not None and int(match["port"]) <= 65535:
                 return cls(host, int(match["port"]))
@@ -68,7 +68,7 @@ def is_ip_address(text: str) -> bool:
     return True
 
 
-def _can_be_looked_up(host: str) -> bool:
+def _is_valid_host(host: str) -> bool:
     """Return whether ``socket.getaddrinfo`` takes the name. An empty or overlong label raises no OSError there."""
     try:
         host.encode("idna")

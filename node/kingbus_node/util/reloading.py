@@ -59,7 +59,7 @@ class Followed(Generic[_T]):
         self._log = log
         self._interval = interval
         self._lock = threading.Lock()
-        self._seen = stamp(files)
+        self._stamp = stamp(files)
         self._checked = time.monotonic()
         self._trouble = ""
         self._made = load()
@@ -70,12 +70,12 @@ class Followed(Generic[_T]):
             now = time.monotonic()
             if now - self._checked >= self._interval:
                 self._checked = now
-                self._look()
+                self._reload_if_changed()
             return self._made
 
-    def _look(self) -> None:
+    def _reload_if_changed(self) -> None:
         found = stamp(self._files)
-        if found == self._seen:
+        if found == self._stamp:
             return
         try:
             self._made = self._load()
@@ -85,4 +85,4 @@ class Followed(Generic[_T]):
             self._trouble = str(problem)
         else:
             self._log.info("reloaded %s from %s", self._what, self._files[0])
-            self._seen, self._trouble = found, ""
+            self._stamp, self._trouble = found, ""

@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from types import FrameType
 from typing import Final
 
-_LOOK: Final = 0.05
+_POLL_INTERVAL: Final = 0.05
 
 
 class Ending:
@@ -29,7 +29,7 @@ class Ending:
         """Wait up to `seconds` for a shutdown signal, and return whether one has arrived."""
         ends = time.monotonic() + seconds
         while not self._told and (left := ends - time.monotonic()) > 0:
-            time.sleep(min(left, _LOOK))
+            time.sleep(min(left, _POLL_INTERVAL))
         return self._told
 
     def receive(self, number: int, _frame: FrameType | None) -> None:

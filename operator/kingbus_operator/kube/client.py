@@ -156,8 +156,8 @@ class Api:
         self, kind: str, namespace: str, name: str, uid: str, version: str | None = None, *, at_once: bool = False
     ) -> None:
         """Delete the object with this uid, unless gone or changed since `version`. `at_once` skips the grace period."""
-        seen: Json = {"uid": uid} if version is None else {"uid": uid, "resourceVersion": version}
-        body: Json = {"kind": "DeleteOptions", "apiVersion": "v1", "preconditions": seen}
+        preconditions: Json = {"uid": uid} if version is None else {"uid": uid, "resourceVersion": version}
+        body: Json = {"kind": "DeleteOptions", "apiVersion": "v1", "preconditions": preconditions}
         if at_once:
             body["gracePeriodSeconds"] = 0
         try:

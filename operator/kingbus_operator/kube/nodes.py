@@ -23,7 +23,7 @@ from kingbus_operator.planning.observed import ArchiveView, MemberView, NodeView
 _NODES = "-nodes."
 """A substring of every pod's address, in any namespace: the end of the headless Service's name."""
 
-_LOOK = aiohttp.ClientTimeout(total=3)
+_POLL_TIMEOUT = aiohttp.ClientTimeout(total=3)
 _COMMAND_TIMEOUT = aiohttp.ClientTimeout(total=60)
 _MOST = 2 << 20
 """Maximum response size in bytes, enough for thousands of replicas. A tenant's image could send anything."""
@@ -57,7 +57,7 @@ class NodeError(Exception):
 class Nodes(Protocol):
     """The operator's requests to nodes. Every method raises ``NodeError``."""
 
-    async def look(self, target: Target) -> NodeView:
+    async def poll(self, target: Target) -> NodeView:
         """Return the node's status."""
 
     async def init(
@@ -94,7 +94,7 @@ class HttpNodes:
         if self._session is not None:
             await self._session.close()
 
-    async def look(self, target: Target) -> NodeView:
+    async def poll(self, target: Target) -> NodeView:
         status = await self._ask(target, "/v1/status")
         settings: Mapping[str, object] = {}
         if status.get("role") == "leader" and status.get("quorum"):
@@ -135,7 +135,7 @@ class HttpNodes:
         await self._call(target, "POST", "/v1/source/switch", {"endpoints": list(endpoints)})
 
     async def _ask(self, target: Target, path: str) -> Mapping[str, object]:
-        answer = await self._call(target, "GET", path, timeout=_LOOK)
+        answer = await self._call(target, "GET", path, timeout=_POLL_TIMEOUT)
         if not isinstance(answer, dict):
             raise NodeError(f"{target.host} returned an invalid status: expected an object")
         return answer

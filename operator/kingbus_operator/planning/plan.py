@@ -136,7 +136,7 @@ def plan(desired: Desired, observed: Observed) -> Plan:
     if observed.statefulset is None and any(_goes(claim, observed) for claim in observed.claims):
         return Plan((), f"waiting for the volumes of a previous {KIND} of this name to be deleted")
     changed = [manifest for manifest in manifests if _differs(manifest, observed)]
-    applied = [Apply(as_seen(manifest, _live(observed, manifest))) for manifest in changed]
+    applied = [Apply(with_precondition(manifest, _live(observed, manifest))) for manifest in changed]
     # Labels first: a Service selects by them.
     actions: list[Action] = [*_labels(observed, view), *applied, *_unwanted(desired, observed, manifests)]
     actions += _leader_service(desired, observed, view)
@@ -239,7 +239,7 @@ def _differs(manifest: Json, observed: Observed) -> bool:
     return differences(manifest, live) not in ({}, observed.rewritten.get(key_of(manifest)))
 
 
-def as_seen(manifest: Json, live: Json | None) -> Json:
+def with_precondition(manifest: Json, live: Json | None) -> Json:
     """Make the apply conditional on the observed resourceVersion, or on the object's absence.
 
     A delayed request from a stopped operator could otherwise remove pods that its successor added, with their volumes,
@@ -307,7 +307,7 @@ def _powerless(desired: Desired, observed: Observed, strangers: list[Json]) -> I
         return
     manifest = stamped({**role(_inputs(desired, observed, 0)), "rules": []})
     if _differs(manifest, observed):
-        yield Apply(as_seen(manifest, live))
+        yield Apply(with_precondition(manifest, live))
 
 
 def _unwanted(desired: Desired, observed: Observed, manifests: list[Json]) -> Iterator[Action]:

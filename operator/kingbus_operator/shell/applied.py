@@ -17,7 +17,7 @@ from kingbus_operator.build.common import MANAGER
 from kingbus_operator.planning.actions import Apply, Problem
 from kingbus_operator.planning.difference import APPLIED_ANNOTATION, Differences, differences
 from kingbus_operator.planning.observed import ObjectKey, Observed, dig, key_of
-from kingbus_operator.planning.plan import Plan, as_seen
+from kingbus_operator.planning.plan import Plan, with_precondition
 from kingbus_operator.planning.status import Note
 
 _TIMES: Final = 4
@@ -71,7 +71,7 @@ class Applied:
         for key in self.rewritten:
             live, (_, times) = observed.objects.get(key), self._times[key]
             if live is not None and now - times[-1] >= _AGAIN:
-                yield Apply(as_seen(self._wanted[key], live))
+                yield Apply(with_precondition(self._wanted[key], live))
 
     def without_contested(self, made: Plan, observed: Observed, now: datetime) -> Plan:
         """Report objects that keep being reverted, and apply them once a minute. A StatefulSet delays its ConfigMap."""

@@ -32,7 +32,7 @@ class Metrics:
         self._phases: dict[tuple[str, str], str] = {}
         self._count()
 
-    def seen(self, namespace: str, name: str, phase: str) -> None:
+    def set_phase(self, namespace: str, name: str, phase: str) -> None:
         self._phases[namespace, name] = phase
         self._count()
 

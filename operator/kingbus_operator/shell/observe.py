@@ -159,7 +159,7 @@ async def _pod(
     if target is None:
         return pod
     try:
-        return replace(pod, node=await nodes.look(target))
+        return replace(pod, node=await nodes.poll(target))
     except NodeError:
         return pod
 

@@ -57,7 +57,7 @@ _OLD_CRD = (
 _TIME = "%Y-%m-%dT%H:%M:%SZ"
 _RETRY_SWITCH = timedelta(seconds=60)
 _STANDSTILL = timedelta(minutes=5)
-_LOOK_ROUND = timedelta(minutes=1)
+_STARTUP_GRACE = timedelta(minutes=1)
 """The time allowed for reconciling every cluster once after this operator becomes active."""
 _TURN = timedelta(minutes=30)
 """How long one cluster's update may hold up the others. Its owner could otherwise block them forever."""
@@ -128,7 +128,7 @@ class Reconciler:
             self._metrics.forget(namespace, name)
             return None  # left to the garbage collector, or to another operator
         try:
-            delay, refused = await self._look_after(Cluster.parse(body), body)
+            delay, refused = await self._reconcile(Cluster.parse(body), body)
         except Exception as error:
             why = _failure(error) or self._long_in_vain(namespace, name, error)
             if why is not None:
@@ -150,7 +150,7 @@ class Reconciler:
             return None
         return f"reconciliation of this cluster has been failing for at least five minutes: {error}"
 
-    async def _look_after(self, cluster: Cluster, body: Json) -> tuple[float, ApiError | None]:
+    async def _reconcile(self, cluster: Cluster, body: Json) -> tuple[float, ApiError | None]:
         """Reconcile a cluster. Return the seconds until the next time, and the API server's rejection, if any."""
         namespace, name = cluster.namespace, cluster.name
         memory = self._memories.setdefault((namespace, name), _Memory())
@@ -194,13 +194,13 @@ class Reconciler:
             for note in told:
                 await self._tell(cluster, note, now)
         phase = await self._write_status(desired, observed, made, body, now)
-        self._metrics.seen(namespace, name, phase)
+        self._metrics.set_phase(namespace, name, phase)
         calm = TROUBLED if made.problems else RESYNC
         return (SOON if made.actions or made.progress is not None else calm), refused
 
     def _others_updated(self, memory: _Memory, now: datetime) -> bool:
         """Return whether other clusters use up the limit on concurrent updates. Stalled updates do not count."""
-        if now - self._since < _LOOK_ROUND:
+        if now - self._since < _STARTUP_GRACE:
             return True  # not every cluster has been observed yet
         busy = 0
         for other in self._memories.values():
@@ -215,7 +215,7 @@ class Reconciler:
         namespace, name = str(metadata["namespace"]), str(metadata["name"])
         present: Json = found if isinstance(found, dict) else {}
         wanted = failing(present, number(metadata.get("generation"), 1), why, now.strftime(_TIME))
-        self._metrics.seen(namespace, name, str(wanted["phase"]))
+        self._metrics.set_phase(namespace, name, str(wanted["phase"]))
         if wanted != present and self._may_act():
             try:
                 await self._apply_status(metadata, wanted)

@@ -131,14 +131,14 @@ class Arrivals:
         )
         with closing(self._replica.connect()) as connection, connection.cursor() as cursor:
 
-            def look() -> None:
+            def poll() -> None:
                 cursor.execute(statement)
                 now = time.monotonic()
                 for client, number in cursor.fetchall():
                     if int(text(number)) > self.newest(int(text(client))):
                         self._seen[int(text(client))].append((int(text(number)), now))
 
-            with repeating(look, self._interval):
+            with repeating(poll, self._interval):
                 yield
 
     def waits(self, record: list[Transaction]) -> list[float]:

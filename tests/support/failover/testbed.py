@@ -57,9 +57,9 @@ class Stage:
         ours = [pool.server(release, options) for _ in range(servers)]
         lines = [pool.proxy(server.port) for server in ours]
         ours[0].sql(*accounts(ours[0].binaries))
-        seen = Behind(lines[0].port, ours[0].public_key)
+        proxied = Behind(lines[0].port, ours[0].public_key)
         settings = failover_settings(folder, ours, [line.port for line in lines], mode)
-        cluster = pool.cluster(seen, nodes, {"source": settings})
+        cluster = pool.cluster(proxied, nodes, {"source": settings})
         ways = Forwarder(lambda: stage.reader()), Forwarder(lambda: stage.primary())
         stage = cls(folder, ours, lines, cluster, *ways, settings)
         for server in ours[1:]:

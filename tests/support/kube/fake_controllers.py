@@ -58,7 +58,7 @@ class FakeNodes:
         """Start a pod with the volume of a claim."""
         self.running[pod] = self.disks.setdefault(claim, Disk(len(self.disks) + 1))
 
-    async def look(self, target: Target) -> NodeView:
+    async def poll(self, target: Target) -> NodeView:
         pod = _pod_of(target)
         assert target.token
         assert "BEGIN CERTIFICATE" in target.ca

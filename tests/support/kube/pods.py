@@ -214,7 +214,7 @@ class Pods:
         token = self.folder / name / "mounts" / "admin" / "token"
         host = f"{name}.{NAME}-nodes.{self.namespace.name}.svc"
         try:
-            ready = (await nodes.look(Target(self.ip(name), host, tls.read_text(), token.read_text()))).ready
+            ready = (await nodes.poll(Target(self.ip(name), host, tls.read_text(), token.read_text()))).ready
         except NodeError:
             ready = False
         if dig(body, "status", "podIP") == self.ip(name) and _is_ready(body) == ready:

@@ -95,12 +95,12 @@ class CuttingProxy:
         """Return a function that applies `admits` to the bytes of one client."""
         passed = False
 
-        def look(seen: bytes) -> int | None:
+        def inspect(seen: bytes) -> int | None:
             nonlocal passed
             passed = passed or self.admits in seen
             return None if passed else -len(seen)
 
-        return look
+        return inspect
 
     def _left_behind(self, seen: bytes) -> int | None:
         """Return how many more bytes may pass after `seen`, the server's latest; None for no limit."""
@@ -114,11 +114,14 @@ class CuttingProxy:
 
 
 def _copy(
-    reader: socket.socket, writer: socket.socket, limit: int | None, look: Callable[[bytes], int | None] | None = None
+    reader: socket.socket,
+    writer: socket.socket,
+    limit: int | None,
+    inspect: Callable[[bytes], int | None] | None = None,
 ) -> bool:
     """Copy until either side closes (False) or `limit` bytes have passed (True).
 
-    `look` sees each chunk, and may return a new limit relative to its end.
+    `inspect` sees each chunk, and may return a new limit relative to its end.
     """
     buffer = memoryview(bytearray(_BLOCK))
     left = limit
@@ -127,7 +130,7 @@ def _copy(
             count = reader.recv_into(buffer, _BLOCK if left is None else min(_BLOCK, left))
             if count == 0:
                 break
-            found = None if look is None else look(bytes(buffer[:count]))
+            found = None if inspect is None else inspect(bytes(buffer[:count]))
             if found is not None:
                 writer.sendall(buffer[: count + min(found, 0)])
                 left = max(found, 0)

@@ -38,7 +38,7 @@ class Node:
         self.now = at
         if contact is not None:
             self.contact = contact
-        self.fence.look()
+        self.fence.renew()
         return self.fence.reason() is None
 
 

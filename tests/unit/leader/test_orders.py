@@ -270,7 +270,7 @@ def test_a_new_source_that_cannot_be_read_after_all_is_not_switched_to(bench: Be
 
 def test_a_new_source_may_catch_up_while_it_is_asked(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "STUCK", 60.0)
-    monkeypatch.setattr(module, "_LOOK", 0.0)
+    monkeypatch.setattr(module, "_POLL_INTERVAL", 0.0)
     bench.answers = [replace(FOUND, lacking=f"{UUID}:8-9"), replace(FOUND, lacking=f"{UUID}:9"), FOUND]
     bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=False)
     assert len(bench.asked) == 3

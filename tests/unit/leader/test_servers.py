@@ -9,8 +9,8 @@ import pytest
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.failover.monitor import Seen
-from kingbus_node.failover.server.status import AccessMode, Look
+from kingbus_node.failover.monitor import LastPoll
+from kingbus_node.failover.server.status import AccessMode, ServerStatus
 from kingbus_node.failover.topology import Servers
 from kingbus_node.source.errors import Disconnected
 from kingbus_node.util.addresses import Address
@@ -20,11 +20,11 @@ SOURCE, OTHER = Address("db1", 3306), Address("db2", 3306)
 
 def test_a_server_that_is_tried_again_and_again_does_not_hide_the_source(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise the metadata would keep calling the source protected, whatever its polls show."""
-    look = Look(Flavor.MYSQL, "9.7.4", "1", "uuid:1", AccessMode.OPEN, GtidSet())
-    monkeypatch.setattr(Servers, "seen", dict.fromkeys((SOURCE, OTHER), Seen(look, None, time.monotonic() - 1)))
+    look = ServerStatus(Flavor.MYSQL, "9.7.4", "1", "uuid:1", AccessMode.OPEN, GtidSet())
+    monkeypatch.setattr(Servers, "polls", dict.fromkeys((SOURCE, OTHER), LastPoll(look, None, time.monotonic() - 1)))
     monkeypatch.setattr(Servers, "connect", Mock(side_effect=Disconnected("it does not answer")))
     servers = Servers(Mock(), Mock(), Mock(), Mock())
     with pytest.raises(Disconnected), servers.changing(OTHER):
         pass
-    assert servers.look(OTHER) is None
-    assert servers.look(SOURCE) is look
+    assert servers.status(OTHER) is None
+    assert servers.status(SOURCE) is look

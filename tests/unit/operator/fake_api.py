@@ -39,7 +39,7 @@ class Objects(Api):
         return [body for (held, name), body in self.held.items() if held == kind and name.startswith(prefix)]
 
 
-def look(held: Mapping[tuple[str, str], Json], cluster: Cluster | None = None) -> Sight:
+def observe_objects(held: Mapping[tuple[str, str], Json], cluster: Cluster | None = None) -> Sight:
     return asyncio.run(observe(Objects(held), HttpNodes(), cluster or desired().cluster, frozenset(), NOW))
 
 

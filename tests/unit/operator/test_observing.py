@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 import pytest
-from unit.operator.fake_api import NOW, look, secret
+from unit.operator.fake_api import NOW, observe_objects, secret
 from unit.operator.world import NAME, desired
 
 from kingbus_operator.api.types import Archive, Json
@@ -19,7 +19,7 @@ def test_a_deleted_secret_of_the_pods_is_made_again_by_the_same_ca() -> None:
     """Who deletes it wants another certificate, not that no replica can verify the cluster any more."""
     hosts = host_names(Names(NAME, "default"), "cluster.local")
     first = renewed(None, "orders.default", hosts, NOW)
-    seen = look({("Secret", f"{NAME}-ca"): secret(first.ca_secret)})
+    seen = observe_objects({("Secret", f"{NAME}-ca"): secret(first.ca_secret)})
 
     again = renewed(seen.certificates, "orders.default", hosts, NOW)
     assert again.ca_secret == first.ca_secret
@@ -30,7 +30,7 @@ def test_a_deleted_secret_of_the_pods_is_made_again_by_the_same_ca() -> None:
 def test_the_source_s_public_key_may_be_in_its_secret() -> None:
     account = {"username": "repl", "password": "pw"}
     for texts, there in ((account, False), ({**account, "publicKey": "-----BEGIN"}, True)):
-        assert look({("Secret", "orders-source"): secret(texts)}).observed.source_key is there
+        assert observe_objects({("Secret", "orders-source"): secret(texts)}).observed.source_key is there
 
 
 def test_the_secrets_of_an_archive_are_looked_at() -> None:
@@ -46,7 +46,7 @@ def test_the_secrets_of_an_archive_are_looked_at() -> None:
     cluster = replace(cluster, spec=cluster.spec.model_copy(update={"archive": archive}))
 
     def problems(held: Mapping[str, Json]) -> set[str]:
-        found = look({("Secret", name): body for name, body in held.items()}, cluster).observed.problems
+        found = observe_objects({("Secret", name): body for name, body in held.items()}, cluster).observed.problems
         return {problem.reason for problem in found if problem.reason.startswith("Archive")}
 
     assert problems({"keys": secret({"key": "x"}), "ca": secret({"tls.crt": "x"})}) == {
@@ -72,7 +72,7 @@ def test_a_claim_tells_whose_volume_it_is() -> None:
         held["PersistentVolumeClaim", claim] = {"metadata": {"name": claim, **metadata}, "status": {"phase": phase}}
     cluster = replace(desired().cluster, created="2026-01-01T00:00:00Z", cluster_id="written")
 
-    seen = look(held, cluster).observed
+    seen = observe_objects(held, cluster).observed
 
     assert seen.cluster_id == "written"
     assert [(claim.bound, claim.lost) for claim in seen.claims] == [(True, True), (True, False), (False, False)]
@@ -100,7 +100,7 @@ def test_a_new_claim_may_have_an_old_volume(spec: Json, young: bool) -> None:
     """What a provisioner makes for a claim is named after the claim's uid."""
     cluster = replace(desired().cluster, created="2026-01-01T00:00:00Z")
     held = {("PersistentVolumeClaim", f"data-{NAME}-0"): claim({}, **spec)}
-    assert [one.young for one in look(held, cluster).observed.claims] == [young]
+    assert [one.young for one in observe_objects(held, cluster).observed.claims] == [young]
 
 
 @pytest.mark.parametrize(
@@ -114,7 +114,7 @@ def test_a_new_claim_may_have_an_old_volume(spec: Json, young: bool) -> None:
 )
 def test_a_claim_of_the_right_name_is_ours_unless_it_says_something_else(metadata: Json, theirs: bool) -> None:
     """The StatefulSet takes it whatever its labels are: people make claims by hand, and other charts leave some."""
-    seen = look({("PersistentVolumeClaim", f"data-{NAME}-0"): claim(metadata)}).observed
+    seen = observe_objects({("PersistentVolumeClaim", f"data-{NAME}-0"): claim(metadata)}).observed
     assert (len(seen.claims), len(seen.others_claims)) == ((0, 1) if theirs else (1, 0))
 
 
@@ -147,6 +147,6 @@ def test_a_volume_of_a_former_binlogcluster_is_known_while_its_statefulset_is_st
         ("StatefulSet", NAME): {"metadata": {"name": NAME, "uid": "set", "ownerReferences": [owner]}},
         ("PersistentVolumeClaim", name): {"metadata": claim},
     }
-    assert [one.left for one in look(held).observed.claims] == [True]
+    assert [one.left for one in observe_objects(held).observed.claims] == [True]
     owner["uid"] = desired().cluster.uid
-    assert [one.left for one in look(held).observed.claims] == [False]
+    assert [one.left for one in observe_objects(held).observed.claims] == [False]

@@ -8,7 +8,7 @@ import pytest
 import yaml
 from support.paths import ROOT
 from unit.operator.builders import inputs, made
-from unit.operator.fake_api import look, secret
+from unit.operator.fake_api import observe_objects, secret
 from unit.operator.world import desired
 
 from kingbus_node.serve.users import load_users
@@ -86,7 +86,9 @@ def test_an_unusable_account_is_reported_and_left_out_of_the_users_file(account,
         "orders-dump": {"password": "x"},
         "orders-cdc": content,
     }
-    observed = look({("Secret", name): secret(data) for name, data in secrets.items() if data}, cluster).observed
+    observed = observe_objects(
+        {("Secret", name): secret(data) for name, data in secrets.items() if data}, cluster
+    ).observed
     assert [problem.reason for problem in observed.problems] == ([reason] if reason else [])
 
     actions = plan(replace(desired(), cluster=cluster), observed).actions
@@ -102,7 +104,7 @@ def test_query_as_waits_until_every_pod_mounts_the_password():
     def disabled(*specs):
         pods = {("Pod", f"orders-{n}"): {"metadata": {"name": f"orders-{n}"}, "spec": s} for n, s in enumerate(specs)}
         held = {("Secret", "orders-cdc"): secret({"password": "x"}), **pods}
-        return look(held, given.cluster).observed.query_as_disabled
+        return observe_objects(held, given.cluster).observed.query_as_disabled
 
     assert disabled(old, new, new) == {"cdc"}
     assert disabled(new, new, new) == set()

@@ -85,7 +85,7 @@ def run(work: Callable[[HttpNodes], Awaitable[None]]) -> None:
 
 def test_a_leader_is_seen_with_its_members_by_the_names_of_their_pods(target: Target) -> None:
     async def story(nodes: HttpNodes) -> None:
-        view = await nodes.look(target)
+        view = await nodes.poll(target)
         assert (view.role, view.term, view.quorum) == ("leader", 3, True)
         assert [(member.name, member.connected) for member in view.members] == [("orders-0", True), ("orders-1", False)]
         assert view.source.state == "connected"
@@ -124,7 +124,7 @@ def test_a_node_that_lies_costs_the_operator_nothing(lie: str, tmp_path: Path) -
             tracemalloc.start()
             try:
                 with pytest.raises(NodeError, match=r"does not respond|returned an invalid status"):
-                    await nodes.look(
+                    await nodes.poll(
                         Target("127.0.0.1", NAMES.host("orders-0"), MADE.tls_secret["ca.crt"], "secret", port)
                     )
                 assert tracemalloc.get_traced_memory()[1] < 32 << 20
@@ -137,12 +137,12 @@ def test_a_node_that_lies_costs_the_operator_nothing(lie: str, tmp_path: Path) -
 def test_a_node_tells_which_disk_it_has_and_to_whom_it_belongs(target: Target, node: FakeNode) -> None:
     async def story(nodes: HttpNodes) -> None:
         node.now = replace(node.now, cluster_id="a-cluster", disk="4711", awaited_voters=3)
-        view = await nodes.look(target)
+        view = await nodes.poll(target)
         assert (view.cluster, view.disk, view.empty, view.awaited_voters) == ("a-cluster", "4711", False, 3)
         node.now = replace(STATUS, cluster_id="", members=[], last_index=0)
-        assert (await nodes.look(target)).empty
+        assert (await nodes.poll(target)).empty
         node.now = replace(node.now, last_index=7)
-        assert not (await nodes.look(target)).empty, "it has a log, whosever it is"
+        assert not (await nodes.poll(target)).empty, "it has a log, whosever it is"
 
     run(story)
     assert not node_view({"role": "follower", "members": []}, {}).empty, "release 0.1.0 does not say"
@@ -195,7 +195,7 @@ def test_a_pod_that_cannot_prove_itself_or_refuses_us_is_an_error(
 ) -> None:
     async def story(nodes: HttpNodes) -> None:
         with pytest.raises(NodeError, match=words) as caught:
-            await nodes.look(change(target))
+            await nodes.poll(change(target))
         assert "wrong" not in str(caught.value)
 
     run(story)
@@ -204,7 +204,7 @@ def test_a_pod_that_cannot_prove_itself_or_refuses_us_is_an_error(
 def test_a_pod_that_is_not_there_is_an_error(target: Target) -> None:
     async def story(nodes: HttpNodes) -> None:
         with pytest.raises(NodeError, match="does not respond"):
-            await nodes.look(replace(target, port=1))
+            await nodes.poll(replace(target, port=1))
 
     run(story)
     assert "secret" not in repr(target)

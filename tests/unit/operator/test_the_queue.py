@@ -165,9 +165,9 @@ def test_a_cluster_that_is_gone_is_forgotten_until_it_is_named_again() -> None:
 
 def test_metrics_count_clusters_by_phase() -> None:
     metrics = Metrics()
-    metrics.seen("a", "one", "Running")
-    metrics.seen("a", "two", "Running")
-    metrics.seen("a", "two", "Degraded")
+    metrics.set_phase("a", "one", "Running")
+    metrics.set_phase("a", "two", "Running")
+    metrics.set_phase("a", "two", "Degraded")
     text = metrics.exposition().decode()
     assert 'kingbus_operator_clusters{phase="Running"} 1.0' in text
     assert 'kingbus_operator_clusters{phase="Degraded"} 1.0' in text

@@ -111,7 +111,7 @@ class Served:
 
     def _look(self) -> None:
         self.closed += self.fence.reason() is not None
-        self.fence.look()
+        self.fence.renew()
         self.world.after(0.25, self._look)
 
     @property

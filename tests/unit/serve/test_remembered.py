@@ -57,7 +57,7 @@ def test_who_was_connected_or_had_left_is_known_after_a_restart(tmp_path: Path) 
 
 def test_what_one_node_knows_another_one_remembers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its disk may be lost. Clocks differ, and what cannot be read is left out."""
-    monkeypatch.setattr(replica_history, "_LOOK", 0.01)
+    monkeypatch.setattr(replica_history, "_POLL_INTERVAL", 0.01)
     first = RememberedFile(tmp_path / "1", Supervisor([REPLICA], [replace(REPLICA, uuid="other", last_seen=5000.0)]))
 
     def told() -> list[object]:

@@ -7,7 +7,7 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.failover.blockers import long_writes
 from kingbus_node.failover.server.base import Script, definer_privilege
 from kingbus_node.failover.server.connect import SERVERS
-from kingbus_node.failover.server.status import AccessMode, Look
+from kingbus_node.failover.server.status import AccessMode, ServerStatus
 from kingbus_node.source.gtid_owned import parse_gtid_owned
 
 A = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
@@ -32,7 +32,7 @@ def test_what_sessions_are_about_to_commit(told: str, meant: str) -> None:
 def test_a_commit_that_waits_at_the_source_is_not_lost_there() -> None:
     """The log has a commit before the source gets the acknowledgement; long before, in a large commit group."""
     executed, waiting = GtidSet.parse(f"{A}:1-8"), parse_gtid_owned(f"{A}:10#31:9#30")
-    look = Look(Flavor.MYSQL, "9.7.4", "1", f"uuid:{A}", AccessMode.OPEN, executed, committing=waiting)
+    look = ServerStatus(Flavor.MYSQL, "9.7.4", "1", f"uuid:{A}", AccessMode.OPEN, executed, committing=waiting)
     assert look.lost(GtidSet.parse(f"{A}:1-9")) == ""
     assert look.lost(GtidSet.parse(f"{A}:1-11")) == f"{A}:11"
 

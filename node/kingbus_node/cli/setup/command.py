@@ -100,7 +100,7 @@ def setup(
             common, here = parts.common_of(directory / known[0]), []
         elif known:
             common = parts.common_of(directory / known[0])
-            here = parts.look_up(hosts, common.port, known)
+            here = parts.resolve_hosts(hosts, common.port, known)
             if common.source_is_here and set(hosts) - set(here):
                 raise click.ClickException(
                     "the source has a loopback address, which nodes on other machines cannot reach. Switch to an "
@@ -109,7 +109,7 @@ def setup(
                 )
             parts.check_all_reach([*known, *hosts])
         else:
-            here = parts.look_up(hosts, port)
+            here = parts.resolve_hosts(hosts, port)
             parts.check_all_reach(hosts)
             common = _ask_source(source, user, password_file, port, elsewhere=bool(set(hosts) - set(here)))
         if not again:

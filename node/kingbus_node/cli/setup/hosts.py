@@ -119,7 +119,7 @@ def _taken(connection: SourceConnection) -> set[int]:
     return ids
 
 
-def look_up(hosts: Sequence[str], port: int, known: Sequence[str] = ()) -> list[str]:
+def resolve_hosts(hosts: Sequence[str], port: int, known: Sequence[str] = ()) -> list[str]:
     """Return the `hosts` that are this machine. Raises SetupError for a used port or a shared address, `known` too."""
     found: dict[str, str] = {}
     for host in known:

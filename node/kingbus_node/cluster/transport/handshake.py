@@ -71,14 +71,14 @@ def _resolve(place: Address, deadline: float) -> list[tuple[Any, ...]]:
     """
     answer: Future[list[tuple[Any, ...]]] = Future()
 
-    def look() -> None:
+    def resolve() -> None:
         try:
             answer.set_result(list(socket.getaddrinfo(place.host, place.port, type=socket.SOCK_STREAM)))
         except (OSError, UnicodeError) as error:
             answer.set_exception(error)
 
     try:
-        threading.Thread(target=look, name="raft-name", daemon=True).start()
+        threading.Thread(target=resolve, name="raft-name", daemon=True).start()
     except RuntimeError as error:  # the thread limit is temporary
         raise OSError(f"cannot start a DNS lookup for {place.host}: {error}") from error
     try:

@@ -16,7 +16,7 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.failover import blockers
-from kingbus_node.failover.server.status import FILTERED, AccessMode, Look, Upstream
+from kingbus_node.failover.server.status import FILTERED, AccessMode, ServerStatus, Upstream
 from kingbus_node.source.checks import version_number
 from kingbus_node.source.connection import QueryError, SourceConnection, read_user
 from kingbus_node.source.errors import Disconnected, LateError, Refused
@@ -181,7 +181,7 @@ class ManagedServer(ABC):
 
     # Polling
 
-    def look(self) -> Look:
+    def poll(self) -> ServerStatus:
         variables = self._named("VARIABLES")
         status = self._named("STATUS")
         lapses = tuple(self._lapses(variables, status))
@@ -202,7 +202,7 @@ class ManagedServer(ABC):
             resting = tuple(sorted(one.name for one in self._events("STATUS <> 'ENABLED'", self._briefly)))
         # Read the GTIDs last, so that they include every commit made before the semi-sync state was read.
         committing, executed, applied = self._executed()
-        return Look(
+        return ServerStatus(
             flavor=self.flavor,
             version=self.version,
             server_id=variables.get("server_id", ""),
@@ -506,7 +506,7 @@ class ManagedServer(ABC):
 
     @abstractmethod
     def _executed(self) -> tuple[GtidSet, ExecutedSet, MariadbState]:
-        """Return `Look.committing`, `Look.executed` and `Look.applied`."""
+        """Return `ServerStatus.committing`, `ServerStatus.executed` and `ServerStatus.applied`."""
 
     @abstractmethod
     def _registered(self) -> list[tuple[str, bool]]:
@@ -514,7 +514,7 @@ class ManagedServer(ABC):
 
     @abstractmethod
     def _beginning(self, variables: Mapping[str, str]) -> tuple[bool, bool | None]:
-        """Return `Look.touched` and `Look.begins_closed`."""
+        """Return `ServerStatus.touched` and `ServerStatus.begins_closed`."""
 
     @abstractmethod
     def _unfit(self, variables: Mapping[str, str]) -> Iterable[str]: ...

@@ -18,7 +18,7 @@ BEGINS_CLOSED: Final[Mapping[Flavor, str]] = {
     Flavor.MARIADB: f'put read_only = 1 and init_connect = "{CLOSED}" into its my.cnf, and restart it',
 }
 FILTERED: Final = "filters writes out of its binlog"
-"""Prefix of the only entry in `Look.lapses` that fencing the server does not resolve."""
+"""Prefix of the only entry in `ServerStatus.lapses` that fencing the server does not resolve."""
 
 
 class AccessMode(StrEnum):
@@ -44,7 +44,7 @@ class Upstream:
 
 
 @dataclass(frozen=True, slots=True)
-class Look:
+class ServerStatus:
     """The result of one poll of a server."""
 
     flavor: Flavor

@@ -208,7 +208,7 @@ class _Stream:
             while self._step(cursor):
                 pass
         except PurgedError:
-            self._look_anew()
+            self._check_log_reset()
             raise self._purged() from None
         finally:
             cursor.close()
@@ -489,7 +489,7 @@ class _Stream:
         self._unfinished = view.unfinished(self._unfinished)
         if block.starts_file:
             file = self._reader.file(block.file_id)
-            self._look_anew()
+            self._check_log_reset()
             self._cross(file)
             told = self._dump.info.text(CLUSTERS)
             if told is not None and told != passed_through(self._reader.metadata()):
@@ -525,7 +525,7 @@ class _Stream:
             self._flush()
             raise has_written(str(self._dump.request.server_id))
 
-    def _look_anew(self) -> None:
+    def _check_log_reset(self) -> None:
         """Disconnect the client if the log was reset during the dump: its transactions may have been discarded."""
         anew = self._reader.metadata().get(KEY_RESET)
         if isinstance(anew, int) and self._begun_in < anew:
