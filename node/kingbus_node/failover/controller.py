@@ -42,7 +42,7 @@ from kingbus_node.failover.protection import (
     listed,
     troubles,
 )
-from kingbus_node.failover.reconciler import Minding
+from kingbus_node.failover.reconciler import TopologyReconciler
 from kingbus_node.failover.rejoin import rejoin
 from kingbus_node.failover.server.status import AccessMode
 from kingbus_node.failover.state import (
@@ -86,7 +86,7 @@ class Failover:
         self._switching = switching
         self._servers = Servers(config, log, cluster, work)
         self._promoting = Promoting(self._servers, work, switching)
-        self._minding = Minding(self._servers, cluster, work, self._promoting, self._begin)
+        self._reconciler = TopologyReconciler(self._servers, cluster, work, self._promoting, self._begin)
         self._changed = threading.Condition()
         self._leader_term: LeaderTerm | None = None
         self._closing = False
@@ -350,18 +350,22 @@ class Failover:
 
     def _due(self) -> Iterator[Callable[[LeaderTerm], None]]:
         if not self._servers.manages:
-            yield from (self._forget, self._minding.note_servers, self._minding.note_protection)
+            yield from (self._forget, self._reconciler.note_servers, self._reconciler.note_protection)
             return
-        yield self._minding.note_servers
+        yield self._reconciler.note_servers
         if Promotion.of(self._servers.state.metadata) is not None:
             yield self._carry_out
         else:
-            yield from (self._minding.mind_source, self._minding.mind_others, self._minding.note_protection)
+            yield from (
+                self._reconciler.reconcile_source,
+                self._reconciler.reconcile_replicas,
+                self._reconciler.note_protection,
+            )
         wanted = Promotion.of(self._servers.state.metadata)
         # the new source may fail before it is writable
         is_named = wanted is None or wanted.to == str(self._servers.source())
         if is_named and self._servers.config.source.failover.mode == "automatic":
-            yield self._minding.mind_loss
+            yield self._reconciler.fail_over_if_down
 
     def _forget(self, leader_term: LeaderTerm) -> None:
         """Delete the metadata about access modes and promotions, because Kingbus no longer manages the servers."""

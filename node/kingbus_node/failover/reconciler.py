@@ -41,7 +41,7 @@ _REACH: Final = "reach"
 _REACH_SECONDS: Final = 5.0
 
 
-class Minding:
+class TopologyReconciler:
     """The reconciler of the managed servers. One thread calls its methods in a loop."""
 
     def __init__(
@@ -61,7 +61,7 @@ class Minding:
         self._full: set[Address] = set()  # servers that were fenced, but may still have clients
         rpc.answer(cluster, _REACH, self._reaches)
 
-    def mind_source(self, leader_term: LeaderTerm) -> None:
+    def reconcile_source(self, leader_term: LeaderTerm) -> None:
         """Reconcile the source. After a restart it is fenced: make it writable once the log has caught up with it."""
         source = self._servers.source()
         status = self._servers.status(source)
@@ -113,20 +113,20 @@ class Minding:
             return ""
         return status.lost(held)
 
-    def mind_others(self, leader_term: LeaderTerm) -> None:
+    def reconcile_replicas(self, leader_term: LeaderTerm) -> None:
         """Keep the other servers read-only, and fence former sources that are not consistent replicas."""
         source, troubles = self._servers.source(), []
         for endpoint, poll in self._servers.polls.items():
             status = poll.present
             if endpoint != source and status is not None and not self._fits(endpoint, status):
                 try:
-                    self._mind_other(leader_term, endpoint)
+                    self._fence_or_restore(leader_term, endpoint)
                 except SourceError as error:  # continue with the remaining servers
                     troubles.append(f"{endpoint}: {error}")
         if troubles:
             raise Declined(HTTPStatus.CONFLICT, "; ".join(troubles))
 
-    def _mind_other(self, leader_term: LeaderTerm, endpoint: Address) -> None:
+    def _fence_or_restore(self, leader_term: LeaderTerm, endpoint: Address) -> None:
         with self._servers.changing(endpoint) as server:
             status = server.poll()
             self._servers.note_beginning(leader_term, endpoint, status)
@@ -217,7 +217,7 @@ class Minding:
         status = self._servers.status(endpoint)
         return status is None or (status.upstream is not None and not status.upstream.runs)
 
-    def mind_loss(self, leader_term: LeaderTerm) -> None:
+    def fail_over_if_down(self, leader_term: LeaderTerm) -> None:
         """Start an automatic failover if neither the nodes nor the best candidate can reach the source."""
         source, failover = self._servers.source(), self._servers.config.source.failover
         poll = self._servers.polls.get(source)
