@@ -69,11 +69,11 @@ class Ledger:
 
     # Called for administrative commands
 
-    def born(self, cluster: str, members: Configuration) -> None:
+    def bootstrapped(self, cluster: str, members: Configuration) -> None:
         """Record that a cluster was bootstrapped. No second cluster is allowed."""
         self.cluster, self.members = cluster, members
 
-    def born_again(self, disk: Disk) -> None:
+    def forced_new_cluster(self, disk: Disk) -> None:
         """Record a forced new cluster: committed entries that this disk lacks are permanently lost."""
         kept = 0
         while kept < self.length and (entry := disk.entry(kept + 1)) is not None:

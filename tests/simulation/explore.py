@@ -617,12 +617,12 @@ class Scenario:
             yield label
 
 
-_BORN = ("n1 is founded", "n1 stands")
-_JOINED = (*_BORN, "n1 takes in", "n1 tends", "n1 takes in", "n1 tends")
+_BOOTSTRAPPED = ("n1 is founded", "n1 stands")
+_JOINED = (*_BOOTSTRAPPED, "n1 takes in", "n1 tends", "n1 takes in", "n1 tends")
 _GROWN = (*_JOINED, "n1 tends")
 SCENARIOS = {
     "a bootstrap, and a second one": Scenario(Bounds(bootstraps=2, elections=1, joins=2)),
-    "growth from one to three": Scenario(Bounds(joins=2, elections=1), _BORN),
+    "growth from one to three": Scenario(Bounds(joins=2, elections=1), _BOOTSTRAPPED),
     "growth from one to three, and the first one loses power": Scenario(
         Bounds(elections=1, power_failures=1), _JOINED, slow=0
     ),

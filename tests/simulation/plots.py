@@ -18,11 +18,11 @@ from .world import DiskProfile, Node, Rules, World
 class Stage(World):
     """A world in which the script controls elections and connectivity. No election timeout fires by itself.
 
-    :param born: bootstrap a one-node cluster on the first machine, and leave the others empty
+    :param bootstrap: bootstrap a one-node cluster on the first machine, and leave the others empty
     :param empty: skip the bootstrap, the first election and the first write
     """
 
-    def __init__(self, size: int, rules: Rules, *, born: bool = False, empty: bool = False) -> None:
+    def __init__(self, size: int, rules: Rules, *, bootstrap: bool = False, empty: bool = False) -> None:
         super().__init__(
             "stage",
             size,
@@ -30,7 +30,7 @@ class Stage(World):
             settings=Settings(election_timeout=1000.0, heartbeats=8000, append_bytes=50, window_bytes=100_000),
             profile=Profile(delay=(0.001, 0.002), spike=0),
             disk_profile=DiskProfile(usual=0.0005, slow=0),
-            born=born,
+            bootstrap=bootstrap,
         )
         self.patient = False
         for node in self.nodes.values():
@@ -38,7 +38,7 @@ class Stage(World):
         self.run(1.0)
         if empty:
             return
-        if born:
+        if bootstrap:
             self.begin_cluster(min(self.nodes))
         leader = self.elect(min(self.nodes))
         self.propose(leader, 5)
@@ -295,7 +295,7 @@ def exchanged_disk(rules: Rules) -> None:
 
 def without_the_first(rules: Rules) -> tuple[Stage, Image]:
     """Grow a cluster from one node to three and kill the first. Also return its disk from when it was alone."""
-    stage = Stage(3, rules, born=True)
+    stage = Stage(3, rules, bootstrap=True)
     n1, n2, n3 = sorted(stage.nodes)
     snapshot = stage.disks[n1].image()
     stage.take_in(n2, n3)
@@ -462,7 +462,7 @@ def vote_of_a_stranger(rules: Rules) -> None:
 
 def one_to_three(rules: Rules) -> None:
     """The sole voter promotes two other nodes, and loses power before it has synced that entry."""
-    stage = Stage(3, rules, born=True)
+    stage = Stage(3, rules, bootstrap=True)
     n1, n2, n3 = sorted(stage.nodes)
     first = stage.nodes[n1]
     for address in (n2, n3):
@@ -494,7 +494,7 @@ def copied_past(rules: Rules) -> None:
         rules=rules,
         settings=Settings(append_bytes=50, window_bytes=60),
         profile=Profile(delay=(0.03, 0.05), spike=0),
-        born=True,
+        bootstrap=True,
     )
     n1, n2, n3 = sorted(world.nodes)
     world.run(1)
@@ -517,7 +517,7 @@ def copied_past(rules: Rules) -> None:
 
 def second_init(rules: Rules) -> None:
     """A cluster is bootstrapped on one of three connected machines, and then a second bootstrap is requested."""
-    stage = Stage(3, rules, born=True)
+    stage = Stage(3, rules, bootstrap=True)
     _, n2, n3 = sorted(stage.nodes)
     stage.run(1)
     stage.begin_cluster(n2)

@@ -48,7 +48,7 @@ class Story:
             append_bytes=dice.choice([100, 300, 2000]),
             window_bytes=dice.choice([300, 2000, 20000]),
         )
-        self._born = dice.random() < 0.5
+        self._bootstraps = dice.random() < 0.5
         self.world = World(
             seed,
             size,
@@ -56,7 +56,7 @@ class Story:
             settings=settings,
             profile=profile,
             disk_profile=disks,
-            born=self._born,
+            bootstrap=self._bootstraps,
             trace=trace,
         )
         self.load = dice.choice([2, 10, 30])
@@ -74,7 +74,7 @@ class Story:
         world = self.world
         world.note(f"seed {self.seed}: {len(world.nodes)} nodes")
         try:
-            if self._born:
+            if self._bootstraps:
                 self._begin()
             else:
                 world.run_until(lambda: world.leader() is not None, 20)

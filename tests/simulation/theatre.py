@@ -88,7 +88,7 @@ class Theatre:
         """Execute one command."""
         match words:
             case ["cluster" | "machines" as what, *names]:
-                self.stage = Stage(len(names), self._rules, born=what == "machines", empty=True)
+                self.stage = Stage(len(names), self._rules, bootstrap=what == "machines", empty=True)
                 self.stage.on_arrival = self._hear
                 self.stage.on_refusal = self._refusals.append
                 if what == "cluster":

@@ -138,7 +138,7 @@ class World:
 
     :param seed: decides every random choice
     :param size: the initial number of machines
-    :param born: the machines are empty, and wait for ``begin_cluster``. Otherwise they already form a cluster, as
+    :param bootstrap: the machines are empty, and wait for ``begin_cluster``. Otherwise they already form a cluster, as
         release 0.1.0 created it
     """
 
@@ -151,7 +151,7 @@ class World:
         settings: Settings | None = None,
         profile: Profile | None = None,
         disk_profile: DiskProfile | None = None,
-        born: bool = False,
+        bootstrap: bool = False,
         trace: Callable[[str], None] | None = None,
     ) -> None:
         self.seed = seed
@@ -181,12 +181,12 @@ class World:
         first = [f"n{i}:1" for i in range(1, size + 1)]
         for address in first:
             self.add_machine(address)
-        if not born:
+        if not bootstrap:
             numbers = {address: self.disks[address].identity().incarnation for address in first}
             founders = Configuration(tuple(Member(address, incarnation=number) for address, number in numbers.items()))
             for address, number in numbers.items():
                 self.disks[address].save_identity(Identity(number, True, founders, "the first"))
-            self.ledger.born("the first", founders)
+            self.ledger.bootstrapped("the first", founders)
         for address in first:
             self.start(address)
 
@@ -291,7 +291,7 @@ class World:
         def command() -> int:
             node.raft.begin_cluster(cluster, address, awaited, self.clock(node))
             if not self.ledger.cluster:
-                self.ledger.born(cluster, node.raft.configuration)
+                self.ledger.bootstrapped(cluster, node.raft.configuration)
             return 1
 
         return self.act(node, command) is not None
@@ -302,7 +302,7 @@ class World:
 
         def command() -> int:
             node.raft.begin_from_log(f"born again on {address}", address, self.clock(node))
-            self.ledger.born_again(node.disk)
+            self.ledger.forced_new_cluster(node.disk)
             return 1
 
         return self.act(node, command) is not None

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from kingbus_node import __version__
 from kingbus_node.admin import binlog_search, download
 from kingbus_node.admin import status as admin_status
-from kingbus_node.admin.bodies import Birth
+from kingbus_node.admin.bodies import BootstrapRequest
 from kingbus_node.admin.health import WITH_FINDINGS, from_rpc, judge, to_rpc
 from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.views import (
@@ -84,7 +84,7 @@ class NodeBackend:
     archive: Archive | None
     archive_controller: Archiving | None
     archived_index: Callable[[], int | None]  # as for `RetentionKeeper`
-    bootstrapper: Callable[[Birth, float | None], BootstrapResult] | None  # None without an archive
+    bootstrapper: Callable[[BootstrapRequest, float | None], BootstrapResult] | None  # None without an archive
     is_stopping: Callable[[], bool]
 
     def __post_init__(self) -> None:
@@ -245,7 +245,7 @@ class NodeBackend:
             logger.error("%s is corrupt at byte %s: %s", damage["file"], damage["offset"], damage["problem"])
             self.cluster.mender.report(int(Path(str(damage["file"])).stem), known=True)
 
-    def begin_from_archive(self, request: Birth, wait: float | None = None) -> BootstrapResult:
+    def begin_from_archive(self, request: BootstrapRequest, wait: float | None = None) -> BootstrapResult:
         if self.bootstrapper is None:
             raise Declined(HTTPStatus.CONFLICT, "archive.url is not set in this configuration")
         return self.bootstrapper(request, wait)

@@ -33,7 +33,7 @@ _PATTERNS = {
 """The fields' regular expressions in words, for error messages."""
 
 
-class Birth(_Body):
+class BootstrapRequest(_Body):
     """A request to bootstrap a cluster on this node. With a ``cluster_id`` it is safe to retry."""
 
     cluster_id: str | None = Field(

@@ -57,7 +57,7 @@ class CommandHandlers:
         return json_response(BinlogPosition, place)
 
     async def init(self, request: web.Request) -> web.Response:
-        body = await bodies.read_body(request, bodies.Birth)
+        body = await bodies.read_body(request, bodies.BootstrapRequest)
         if body.from_this_log and body.model_fields_set - {"from_this_log"}:
             return problem(HTTPStatus.UNPROCESSABLE_ENTITY, "from_this_log cannot be combined with other fields")
         if body.archive is not None and not body.from_archive:
@@ -69,10 +69,10 @@ class CommandHandlers:
             if body.from_archive:
                 return self._node.begin_from_archive(body)
             if body.from_this_log:
-                born = self._commands.begin_from_log()
+                created = self._commands.begin_from_log()
             else:
-                born = self._commands.begin_cluster(body.cluster_id, body.disk, body.voters)
-            return BootstrapResult(born.cluster_id, str(born.disk), warnings=born.warnings)
+                created = self._commands.begin_cluster(body.cluster_id, body.disk, body.voters)
+            return BootstrapResult(created.cluster_id, str(created.disk), warnings=created.warnings)
 
         return json_response(BootstrapResult, await self._carry_out(request, bootstrap))
 

@@ -10,7 +10,7 @@ from dataclasses import replace
 from http import HTTPStatus
 from typing import Final
 
-from kingbus_node.cluster.bootstrap import Born
+from kingbus_node.cluster.bootstrap import BootstrapResult
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.forwarding import ByLeader, LeaderlessError, leading
 from kingbus_node.cluster.leader_term import LeaderTerm
@@ -273,15 +273,17 @@ class AdminCommands:
 
     # -- this node
 
-    def begin_cluster(self, cluster_id: str | None, disk: str | None, voters: int) -> Born:
+    def begin_cluster(self, cluster_id: str | None, disk: str | None, voters: int) -> BootstrapResult:
         """Bootstrap a new cluster on this node, whose data directory must be empty."""
         with leading(), explained():
             number = None if disk is None else int(disk)
             warnings = tuple(self._init_warnings())  # before the new cluster stores anything itself
-            born = self._cluster.begin_cluster(cluster_id=cluster_id, disk=number, voters=voters, deadline=_deadline())
-            return replace(born, warnings=warnings)
+            created = self._cluster.begin_cluster(
+                cluster_id=cluster_id, disk=number, voters=voters, deadline=_deadline()
+            )
+            return replace(created, warnings=warnings)
 
-    def begin_from_log(self) -> Born:
+    def begin_from_log(self) -> BootstrapResult:
         """Bootstrap a new cluster from this node's log, to recover from the permanent loss of a majority."""
         with leading(), explained():
             return self._cluster.begin_from_log(_deadline())

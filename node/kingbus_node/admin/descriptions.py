@@ -12,7 +12,7 @@ from kingbus_node.failover.state import Promoted
 from kingbus_node.retention.disconnected_replicas import Losing
 
 _PUBLISHED_NAMES: Final = {
-    bodies.Birth.__name__: "Birth",
+    bodies.BootstrapRequest.__name__: "Birth",
     bodies.RepairRequest.__name__: "MendOrder",
     bodies.PurgeRequest.__name__: "PurgeOrder",
     bodies.Readmission.__name__: "Readmission",

@@ -54,7 +54,7 @@ def table(queries: QueryHandlers, commands: CommandHandlers, verifier: VerifyHan
               query=_LOCAL, who="all"),
         Route("GET", "/v1/archive", "Get the archive's recoverable time range and errors", queries.archive, Archived,
               query=_LOCAL, who="leader"),
-        Route("POST", "/v1/init", "Bootstrap a new cluster on this node", commands.init, BootstrapResult, bodies.Birth,
+        Route("POST", "/v1/init", "Bootstrap a new cluster on this node", commands.init, BootstrapResult, bodies.BootstrapRequest,
               query=progress),
         Route("GET", "/v1/members", "List the members", queries.members, list[Member], query=_LOCAL, who="all"),
         Route("POST", "/v1/members", "Add a member", commands.add_member, list[Member], bodies.NewMember, who="leader"),

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Literal, Protocol
 
-from kingbus_node.admin.bodies import Birth
+from kingbus_node.admin.bodies import BootstrapRequest
 from kingbus_node.admin.findings import Finding
 from kingbus_node.failover.protection import Protection
 from kingbus_node.ingest.status import Source
@@ -328,7 +328,7 @@ class Node(Protocol):
     def report_corruption(self, damages: Sequence[Mapping[str, Json]]) -> None:
         """Report the corruption that a verification found, as `store.verify.Damage` in JSON form."""
 
-    def begin_from_archive(self, request: Birth, wait: float | None = None) -> BootstrapResult:
+    def begin_from_archive(self, request: BootstrapRequest, wait: float | None = None) -> BootstrapResult:
         """Bootstrap an empty node from the archive, or return the progress after `wait` s. Raises ``Declined``."""
 
     def mend(self, segment: str) -> Mended:

@@ -15,7 +15,7 @@ from kingbus_node.cluster.membership import Membership
 from kingbus_node.cluster.transport.handshake import CONNECT_SECONDS
 from kingbus_node.raft.core import Raft
 from kingbus_node.raft.errors import ChangeRefusedError, DeadlineError, RaftError
-from kingbus_node.raft.expected_cluster import check_birth, is_copy, stranger
+from kingbus_node.raft.expected_cluster import check_bootstrap, is_copy, stranger
 from kingbus_node.raft.incarnation import successor
 from kingbus_node.store.log import Log
 from kingbus_node.store.state import KEY_CLUSTER_UUID
@@ -34,7 +34,7 @@ NOWHERE = Address(NO_ADDRESS.partition(":")[0], 0)
 
 
 @dataclass(frozen=True, slots=True)
-class Born:
+class BootstrapResult:
     """The result of a bootstrap: the cluster id, and in `disk` the incarnation of the bootstrapping node."""
 
     cluster_id: str
@@ -55,7 +55,7 @@ class Bootstrapper:
         direct = listens_at.is_loopback and loop.raft.address == str(listens_at)
         self._claim_seconds = RECONNECT_SECONDS if direct else CLAIM_SECONDS
 
-    def begin_cluster(self, cluster_id: str | None, disk: int | None, voters: int, deadline: float) -> Born:
+    def begin_cluster(self, cluster_id: str | None, disk: int | None, voters: int, deadline: float) -> BootstrapResult:
         """Bootstrap a cluster on this node's new data directory, and return once the node is its leader.
 
         It first waits a few seconds for any cluster that lists this node as a member to connect. The command may be
@@ -68,8 +68,8 @@ class Bootstrapper:
         self._check_disk(disk)
         if known.belongs and (cluster_id == known.cluster or (cluster_id is None and awaited > voters)):
             self._membership.lower_awaited_voters(voters, deadline)
-            return Born(known.cluster, known.incarnation)
-        check_birth(cluster_id, self._own_cluster)
+            return BootstrapResult(known.cluster, known.incarnation)
+        check_bootstrap(cluster_id, self._own_cluster)
         self._await_peers(deadline)
         with self._loop.lock:
             self._raft.begin_cluster(cluster_id or str(uuid.uuid4()), self._name, voters, time.monotonic())
@@ -85,11 +85,11 @@ class Bootstrapper:
     def check_new(self, cluster_id: str | None, disk: int | None) -> None:
         """Raise ChangeRefusedError if that cluster could not be bootstrapped here now. See `begin_cluster`."""
         self._check_disk(disk)
-        check_birth(cluster_id, self._own_cluster)
+        check_bootstrap(cluster_id, self._own_cluster)
         with self._loop.lock:
             self._raft.check_new()
 
-    def begin_with(self, staged: Staged, cluster_id: str, deadline: float) -> Born:
+    def begin_with(self, staged: Staged, cluster_id: str, deadline: float) -> BootstrapResult:
         """Like `begin_cluster`, from a staged log whose last configuration has only this node. May raise StoreError.
 
         The caller must have called `check_new` at least `CLAIM_SECONDS` ago.
@@ -103,7 +103,7 @@ class Bootstrapper:
         """Give the nodes that count this one as a member time to connect: the network may have been down until now."""
         time.sleep(max(0.0, min(self._claim_seconds, deadline - time.monotonic())))
 
-    def begin_from_log(self, deadline: float) -> Born:
+    def begin_from_log(self, deadline: float) -> BootstrapResult:
         """Force a new single-node cluster from this node's log: see ``Raft.begin_from_log``."""
         if (reason := stranger(self._raft.disk.identity.cluster, self._own_cluster)) is not None:
             raise ChangeRefusedError(f"cannot bootstrap: {reason}")
@@ -117,7 +117,7 @@ class Bootstrapper:
             raft.begin_from_log(successor(raft.disk.identity.cluster), self._name, now)
         return self._await_leadership(deadline)
 
-    def _await_leadership(self, deadline: float) -> Born:
+    def _await_leadership(self, deadline: float) -> BootstrapResult:
         """Wait until this node is the leader, which the next command may require, and return the result."""
         self._loop.wake()
         terms = self._terms
@@ -125,7 +125,7 @@ class Bootstrapper:
             why = self._raft.suspended or self._journal.low_reason or "check whether its disk is full"
             raise DeadlineError(f"the cluster was bootstrapped, but this node is not its leader yet: {why}")
         identity = self._raft.disk.identity
-        return Born(identity.cluster, identity.incarnation)
+        return BootstrapResult(identity.cluster, identity.incarnation)
 
 
 def migrate_cluster_id(log: Log, journal: Journal) -> None:

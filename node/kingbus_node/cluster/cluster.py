@@ -19,7 +19,7 @@ from dataclasses import replace
 from kingbus_node.cluster.bootstrap import (
     NOWHERE,
     Bootstrapper,
-    Born,
+    BootstrapResult,
     migrate_cluster_id,
     run_standalone,
     update_sole_address,
@@ -128,16 +128,16 @@ class Cluster:
 
     def begin_cluster(
         self, *, cluster_id: str | None = None, disk: int | None = None, voters: int = 1, deadline: float
-    ) -> Born:
+    ) -> BootstrapResult:
         return self._bootstrap.begin_cluster(cluster_id, disk, voters, deadline)
 
     def check_new(self, cluster_id: str | None, disk: int | None) -> None:
         self._bootstrap.check_new(cluster_id, disk)
 
-    def begin_with(self, staged: Staged, cluster_id: str, deadline: float) -> Born:
+    def begin_with(self, staged: Staged, cluster_id: str, deadline: float) -> BootstrapResult:
         return self._bootstrap.begin_with(staged, cluster_id, deadline)
 
-    def begin_from_log(self, deadline: float) -> Born:
+    def begin_from_log(self, deadline: float) -> BootstrapResult:
         return self._bootstrap.begin_from_log(deadline)
 
     @property

@@ -25,7 +25,7 @@ def stranger(cluster: str, own: str | None) -> str | None:
     return f"this data directory belongs to cluster {cluster}, but this node is assigned to cluster {own}"
 
 
-def check_birth(cluster: str | None, own: str | None) -> None:
+def check_bootstrap(cluster: str | None, own: str | None) -> None:
     """Raise ChangeRefusedError if the operator does not let this node bootstrap `cluster`; None stands for any id."""
     if own is None or (cluster is not None and stranger(cluster, own) is None):
         return

@@ -25,7 +25,7 @@ from contextlib import closing
 from http import HTTPStatus
 from typing import Final
 
-from kingbus_node.admin.bodies import Birth
+from kingbus_node.admin.bodies import BootstrapRequest
 from kingbus_node.admin.views import BootstrapResult
 from kingbus_node.archive.cache import unpack
 from kingbus_node.archive.catalog import Parcels
@@ -73,12 +73,12 @@ class Bootstrap:
         self._cluster = cluster
         self._folder = log.directory / FOLDER
         self._lock = threading.Lock()
-        self._work: tuple[Birth, Future[BootstrapResult]] | None = None
+        self._work: tuple[BootstrapRequest, Future[BootstrapResult]] | None = None
         self._alive: set[str] = set()
         self.progress = ""  # the current step; empty while no cluster is being started from the archive
         shutil.rmtree(self._folder, ignore_errors=True)
 
-    def begin(self, request: Birth, wait: float | None = None) -> BootstrapResult:
+    def begin(self, request: BootstrapRequest, wait: float | None = None) -> BootstrapResult:
         """Return the result, or after `wait` seconds the progress (``fetching``): then call again. Raises Declined."""
         if self._config.raft.listen is None:
             raise Declined(HTTPStatus.CONFLICT, _ALONE)
@@ -96,7 +96,7 @@ class Bootstrap:
                 self._work = None
         return outcome.result()
 
-    def _run(self, request: Birth, outcome: Future[BootstrapResult]) -> None:
+    def _run(self, request: BootstrapRequest, outcome: Future[BootstrapResult]) -> None:
         try:
             try:
                 self.progress = f"looking for the end of {self._config.archive.url}"
@@ -111,7 +111,7 @@ class Bootstrap:
             known = isinstance(error, StoreError | OSError)
             outcome.set_exception(Declined(HTTPStatus.CONFLICT, str(error)) if known else error)
 
-    def _bootstrap(self, request: Birth) -> BootstrapResult:
+    def _bootstrap(self, request: BootstrapRequest) -> BootstrapResult:
         config, cluster = self._config, self._cluster
         if request.cluster_id == cluster.cluster_id:
             return BootstrapResult(cluster.cluster_id, str(cluster.disk))
@@ -146,10 +146,10 @@ class Bootstrap:
         parcels_of(config.archive, parcels.parts[-1].name, latest=True)
         self.progress = "claiming the archive and starting the cluster"
         self._claim(parcels, end)
-        born = cluster.begin_with(staged, cluster_id, time.monotonic() + PATIENCE)
+        created = cluster.begin_with(staged, cluster_id, time.monotonic() + PATIENCE)
         for warning in warnings:
             logger.warning("%s", warning)
-        return BootstrapResult(born.cluster_id, str(born.disk), warnings=warnings)
+        return BootstrapResult(created.cluster_id, str(created.disk), warnings=warnings)
 
     def _at_rest(self, parcels: Parcels, before: About | None) -> About:
         """Return the newest object. Raises Declined if the archive has grown since `before`, or earlier (rule 3)."""

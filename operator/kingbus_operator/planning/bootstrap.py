@@ -21,7 +21,7 @@ from kingbus_operator.planning.volume_ownership import (
 )
 
 
-def birth(desired: Desired, observed: Observed) -> Iterator[Step]:
+def bootstrap_steps(desired: Desired, observed: Observed) -> Iterator[Step]:
     """Yield the next of the three bootstrap steps. Each is observed to be complete before the next starts."""
     place, claim = may_begin(observed), chosen(observed)
     if place is not None:

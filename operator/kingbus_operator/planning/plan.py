@@ -61,7 +61,7 @@ from kingbus_operator.planning.actions import (
     SwitchSource,
     TransferLeadership,
 )
-from kingbus_operator.planning.bootstrap import birth, marks, problems_of_disks
+from kingbus_operator.planning.bootstrap import bootstrap_steps, marks, problems_of_disks
 from kingbus_operator.planning.difference import differences, stamped
 from kingbus_operator.planning.observed import (
     MOST_PODS,
@@ -472,7 +472,7 @@ def _steps(
         yield Step("waiting for a membership change to commit")
         return
     present = number(dig(live, "spec", "replicas"))
-    yield from birth(desired, observed) if view is None else _growing(desired, observed, view)
+    yield from bootstrap_steps(desired, observed) if view is None else _growing(desired, observed, view)
     yield from lost  # waiting steps come after those that may produce a leader
     yield from _on_their_way(desired, observed, view, present, {pod.name for pod in outdated})
     if view is None:

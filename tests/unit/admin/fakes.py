@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from kingbus_node.admin.bodies import Birth
+from kingbus_node.admin.bodies import BootstrapRequest
 from kingbus_node.admin.views import (
     Binlog,
     BinlogPosition,
@@ -21,7 +21,7 @@ from kingbus_node.admin.views import (
     Storage,
     Verdict,
 )
-from kingbus_node.cluster.bootstrap import Born
+from kingbus_node.cluster.bootstrap import BootstrapResult
 from kingbus_node.cluster.members import MemberKind
 from kingbus_node.failover.protection import Candidate, Protection
 from kingbus_node.failover.state import Primary, Promoted, Step
@@ -75,7 +75,7 @@ class FakeNode:
     broken: bool = False
     log_directory: Path = Path("/nowhere")
     mendable: set[str] = field(default_factory=set)
-    births: list[Birth] = field(default_factory=list)
+    births: list[BootstrapRequest] = field(default_factory=list)
     mended: list[str] = field(default_factory=list)
     damages: list[str] = field(default_factory=list)
     killing_fails: bool = False
@@ -116,7 +116,7 @@ class FakeNode:
     def report_corruption(self, damages: Sequence[Mapping[str, Json]]) -> None:
         self.damages += [str(damage["file"]) for damage in damages]
 
-    def begin_from_archive(self, request: Birth) -> BootstrapResult:
+    def begin_from_archive(self, request: BootstrapRequest) -> BootstrapResult:
         self.births.append(request)
         if len(self.births) == 1:
             return BootstrapResult("", "7", fetching=True)
@@ -195,13 +195,13 @@ class FakeOrders:
             raise self.refusal
         self.told.append(order)
 
-    def begin_cluster(self, cluster_id: str | None, disk: str | None, voters: int) -> Born:
+    def begin_cluster(self, cluster_id: str | None, disk: str | None, voters: int) -> BootstrapResult:
         self._note("found", cluster_id, disk, voters)
-        return Born(cluster_id or "a-new-one", int(disk or "7"))
+        return BootstrapResult(cluster_id or "a-new-one", int(disk or "7"))
 
-    def begin_from_log(self) -> Born:
+    def begin_from_log(self) -> BootstrapResult:
         self._note("found again")
-        return Born("another", 7)
+        return BootstrapResult("another", 7)
 
     def source(self) -> SourceDetails:
         self._note("source")

@@ -14,7 +14,7 @@ import pytest
 from unit.archive.buckets import parcels_in, stored, writer_of
 from unit.store.samples import NOOP, executed, started, write
 
-from kingbus_node.admin.bodies import Birth
+from kingbus_node.admin.bodies import BootstrapRequest
 from kingbus_node.archive import uploader
 from kingbus_node.archive.bucket import Bucket, ColdObjectError
 from kingbus_node.archive.catalog import Part
@@ -37,7 +37,7 @@ from kingbus_node.store.transfer import Staged, offers, stage
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import Declined
 
-ORDER = Birth(from_archive=True, cluster_id="new", voters=3)
+ORDER = BootstrapRequest(from_archive=True, cluster_id="new", voters=3)
 
 
 class Lost:
@@ -94,7 +94,7 @@ def test_it_has_the_whole_transactions_and_none_of_the_members(lost: Lost) -> No
         assert offers(log)[-1].last_index > end.index, "others can copy it"
         assert not is_stopped(log.state.metadata)
         with pytest.raises(Declined, match="already belongs to a running cluster"):
-            node.begin(Birth(from_archive=True))
+            node.begin(BootstrapRequest(from_archive=True))
 
 
 def test_the_new_cluster_may_be_lost_after_its_first_parcel(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -112,10 +112,10 @@ def test_the_new_cluster_may_be_lost_after_its_first_parcel(lost: Lost, monkeypa
     with lost.node("third") as (node, log, _):
         # it may be waiting for its voters
         with pytest.raises(Declined, match="already bootstrapped from this archive"):
-            node.begin(Birth(from_archive=True))
+            node.begin(BootstrapRequest(from_archive=True))
         (claim,) = lost.bucket.glob("a/claim-*")
         claim.unlink()
-        node.begin(Birth(from_archive=True))
+        node.begin(BootstrapRequest(from_archive=True))
         assert str(log.state.executed) == executed(20)
 
 
@@ -216,11 +216,11 @@ def test_an_archive_is_taken_over_only_by_one_that_has_all_of_it(lost: Lost) -> 
         stored(log.directory, parcels_in(lost.bucket, *Part.all_of(fact["parts"]), keys=Keys()))
     with lost.node("third") as (node, log, _):
         with pytest.raises(Declined, match="that is not superseded"):
-            node.begin(Birth(from_archive=True, archive="a"))
+            node.begin(BootstrapRequest(from_archive=True, archive="a"))
         lost.store(lost.source.transaction())  # the old cluster was only idle
         with pytest.raises(Declined, match="choose with --archive"):
-            node.begin(Birth(from_archive=True))
-        node.begin(Birth(from_archive=True, archive="a"))
+            node.begin(BootstrapRequest(from_archive=True))
+        node.begin(BootstrapRequest(from_archive=True, archive="a"))
         assert str(log.state.executed) == executed(21)
 
 
@@ -265,7 +265,7 @@ def test_none_begins_beside_one_that_has_begun_meanwhile(lost: Lost, monkeypatch
     def overtaken(staged: Log) -> Staged:
         monkeypatch.setattr(bootstrap, "stage", stage)
         with lost.node("other") as (node, log, _):
-            node.begin(Birth(from_archive=True))
+            node.begin(BootstrapRequest(from_archive=True))
             fact = log.state.metadata["archive"]
             assert isinstance(fact, dict)
             stored(log.directory, parcels_in(lost.bucket, *Part.all_of(fact["parts"]), keys=Keys()))
@@ -279,7 +279,7 @@ def test_none_begins_beside_one_that_has_begun_meanwhile(lost: Lost, monkeypatch
 def test_of_two_nodes_that_are_told_one_begins_though_it_stores_nothing(lost: Lost) -> None:
     with lost.node("first") as (first, _, one), lost.node("second") as (second, _, other):
         with ThreadPoolExecutor() as threads:
-            told = [threads.submit(node.begin, Birth(from_archive=True)) for node in (first, second)]
+            told = [threads.submit(node.begin, BootstrapRequest(from_archive=True)) for node in (first, second)]
         (refusal,) = filter(None, (outcome.exception() for outcome in told))
         (born,) = (cluster for cluster in (one, other) if cluster.cluster_id)
         assert f"disk {born.disk} of node-1" in str(refusal)

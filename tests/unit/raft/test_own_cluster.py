@@ -6,7 +6,7 @@ import pytest
 
 from kingbus_node.kube.own_cluster import own_cluster
 from kingbus_node.raft.errors import ChangeRefusedError
-from kingbus_node.raft.expected_cluster import check_birth, stranger
+from kingbus_node.raft.expected_cluster import check_bootstrap, stranger
 from kingbus_node.raft.incarnation import successor
 
 
@@ -33,13 +33,13 @@ def test_a_former_cluster_may_not_lead_beside_what_went_on_from_it() -> None:
 
 @pytest.mark.parametrize(("wanted", "own"), [(None, None), ("ours", None), ("ours", ""), ("ours", "ours")])
 def test_a_cluster_begins_where_a_person_or_the_operator_is_in_charge(wanted: str | None, own: str | None) -> None:
-    check_birth(wanted, own)
+    check_bootstrap(wanted, own)
 
 
 @pytest.mark.parametrize(("wanted", "own"), [(None, ""), (None, "ours"), ("theirs", "ours")])
 def test_no_other_one_begins_where_the_operator_is(wanted: str | None, own: str | None) -> None:
     with pytest.raises(ChangeRefusedError, match="cannot bootstrap: this node"):
-        check_birth(wanted, own)
+        check_bootstrap(wanted, own)
 
 
 def test_the_operator_tells_by_the_environment() -> None:
