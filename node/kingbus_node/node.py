@@ -226,7 +226,7 @@ class Node:
             self._existing = ExistingArchives(config.archive, lambda: cluster.is_new)
             self._undo.callback(self._existing.stop)
             self._existing.start()
-            cluster.new_disk_advice = self._new_disk_advice
+            cluster.bootstrap_advice = self._empty_node_advice
             purge, interval = retention.give_up, config.archive.interval
             metadata, source = self._leader.metadata, self._leader.status
             self._archiving = Archiving(self._log, cluster, metadata, self._archive, purge, interval, source)
@@ -283,7 +283,7 @@ class Node:
         retention.start()
         scrub.start()
 
-    def _new_disk_advice(self) -> str:
+    def _empty_node_advice(self) -> str:
         if self._bootstrap is not None and (step := self._bootstrap.progress):
             return f"`kingbus init --from-archive` is running: {step}"
         return "" if self._existing is None else self._existing.advice()

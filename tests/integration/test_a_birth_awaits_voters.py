@@ -27,12 +27,12 @@ def test_an_order_that_is_given_again_with_fewer_voters_is_obeyed(lab: Lab) -> N
     born = cluster.begin_cluster(cluster_id="a-cluster", voters=3, deadline=soon())
     assert cluster.is_leader
     assert cluster.awaited_voters == 3
-    assert cluster.begin_cluster(cluster_id="a-cluster", disk=born.disk, voters=3, deadline=soon()) == born
+    assert cluster.begin_cluster(cluster_id="a-cluster", incarnation=born.disk, voters=3, deadline=soon()) == born
     with pytest.raises(ChangeRefusedError, match="was replaced"):
-        cluster.begin_cluster(cluster_id="a-cluster", disk=born.disk + 1, voters=1, deadline=soon())
+        cluster.begin_cluster(cluster_id="a-cluster", incarnation=born.disk + 1, voters=1, deadline=soon())
     cluster.leader_term().catch_up(soon())
     assert heard == [None], "the work cannot begin yet"
 
-    assert cluster.begin_cluster(cluster_id="a-cluster", disk=born.disk, voters=1, deadline=soon()) == born
+    assert cluster.begin_cluster(cluster_id="a-cluster", incarnation=born.disk, voters=1, deadline=soon()) == born
     assert cluster.awaited_voters == 0
     until(lambda: heard == [None, cluster.leader_term()], "who leads knows that the work can begin")

@@ -146,7 +146,7 @@ class Deployed:
         wait_until(lambda: all(_tells(self, pod, "empty") for pod in PODS), 90, what, interval=0.1, found=self.logs)
         first, *others = PODS
         self.typed = self.command("-m", "kingbus_node.cli", "init", pod=others[0])
-        disk = self.look(first).disk
+        disk = self.look(first).incarnation
         for _ in range(2):  # an operator that was killed in between orders it again
             self.ask(lambda nodes, target: nodes.init(target, CLUSTER, disk, len(PODS)), first)
         assert self.wait_leader() == first
@@ -247,12 +247,12 @@ def _tells(deployed: Deployed, pod: str, what: str) -> bool:
 def test_all_nodes_belong_to_the_cluster_that_was_ordered(deployed: Deployed) -> None:
     views = [deployed.look(pod) for pod in PODS]
     assert {view.cluster for view in views} == {CLUSTER}
-    assert len({view.disk for view in views}) == 3
+    assert len({view.incarnation for view in views}) == 3
     assert [view.awaited_voters for view in views] == [0, 0, 0]
     with pytest.raises(NodeError, match="was replaced"):
         deployed.ask(lambda nodes, target: nodes.init(target, CLUSTER, "4711", 3), PODS[0])
     with pytest.raises(NodeError, match="already belongs to a running cluster"):
-        deployed.ask(lambda nodes, target: nodes.init(target, "another", views[0].disk, 3), PODS[0])
+        deployed.ask(lambda nodes, target: nodes.init(target, "another", views[0].incarnation, 3), PODS[0])
 
 
 def test_what_a_person_types_in_a_pod_begins_no_other_cluster(deployed: Deployed) -> None:

@@ -212,9 +212,9 @@ def test_a_leader_never_counts_on_a_voter_whose_disk_is_new(lab: Lab) -> None:
 
         def watch(seen: list[str] = seen, over: threading.Event = over) -> None:
             while not over.is_set():
-                new = victim.running and not victim.cluster._raft.disk.belongs
+                new = victim.running and not victim.cluster._raft.data_dir.belongs
                 there = next(m for m in leader.cluster.members() if m.address == victim.address)
-                still = victim.running and not victim.cluster._raft.disk.belongs
+                still = victim.running and not victim.cluster._raft.data_dir.belongs
                 if new and still and there.role == "voter" and there.reachable:
                     seen.append(f"{there}")
 
@@ -307,9 +307,9 @@ def test_an_order_to_begin_can_be_given_again_and_is_for_one_disk(lab: Lab) -> N
     node = lab.add(lab.network.add_proxy()).start()
     assert "bootstrap with `kingbus init`" in (node.cluster.waiting_for or "")
     with pytest.raises(ChangeRefusedError, match="data directory was replaced"):
-        node.cluster.begin_cluster(disk=node.cluster.disk + 1, deadline=soon())
+        node.cluster.begin_cluster(incarnation=node.cluster.incarnation + 1, deadline=soon())
     for _ in range(2):
-        born = node.cluster.begin_cluster(cluster_id="orders", disk=node.cluster.disk, deadline=soon())
+        born = node.cluster.begin_cluster(cluster_id="orders", incarnation=node.cluster.incarnation, deadline=soon())
         assert born.cluster_id == "orders"
     with pytest.raises(ChangeRefusedError, match="already"):
         node.cluster.begin_cluster(deadline=soon())

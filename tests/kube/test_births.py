@@ -193,7 +193,7 @@ def test_claims_that_people_made_by_hand_are_asked_and_get_our_labels(namespace:
                 spec: Json = {"accessModes": ["ReadWriteOnce"], "storageClassName": "", "volumeName": f"pv-{pod}"}
                 spec["resources"] = {"requests": {"storage": "50Gi"}}
                 body: Json = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec}
-                it.nodes.disks[str(dig(await it.admin.create(body), "metadata", "uid"))] = disk
+                it.nodes.incarnations[str(dig(await it.admin.create(body), "metadata", "uid"))] = disk
                 await set_phase(it.admin, namespace.name, f"data-{pod}", "Bound")
             await it.settle(24)
             await check_whole(it, 1)

@@ -23,7 +23,7 @@ from typing import Any, NamedTuple, TypeAlias, TypeVar, cast
 from kingbus_node.raft.configuration import Configuration, Member, MemberRole
 from kingbus_node.raft.core import Raft
 from kingbus_node.raft.errors import ConsensusError, DivergedError, ProtocolError, RestoredError
-from kingbus_node.raft.incarnation import NOTHING_REMEMBERED, Greeting, OwnDisk
+from kingbus_node.raft.incarnation import NOTHING_REMEMBERED, DataDirectory, Greeting
 from kingbus_node.raft.leadership import Leadership
 from kingbus_node.raft.messages import AppendReply, Entry, Kind, Message, VoteReply
 from kingbus_node.raft.progress import Progress
@@ -132,7 +132,7 @@ class _Dice(random.Random):
 
 # Node states are copied and compared generically, whatever attributes the core has.
 
-_PARTS = (Raft, Leadership, OwnDisk, Progress, Memory, _Dice)
+_PARTS = (Raft, Leadership, DataDirectory, Progress, Memory, _Dice)
 
 
 def _attributes(part: object) -> list[str]:
@@ -294,17 +294,17 @@ class Scenario:
 
     def _play(self, at: int, before: Raft, event: str, argument: Argument) -> Step | str:
         raft: Raft = _copy(before, {})
-        label = raft.disk.label
+        label = raft.data_dir.label
         try:
             raft = self._act(at, raft, event, argument)
         except RestoredError:  # the node continues with an empty disk
-            raft = self._boot(at, Memory(100 + raft.disk.identity.incarnation))
+            raft = self._boot(at, Memory(100 + raft.data_dir.identity.incarnation))
         except (ConsensusError, ProtocolError) as error:
             if isinstance(error, DivergedError):
                 return str(error)
             if isinstance(error, ProtocolError):
                 raft.disconnected(self._name(argument[0]), NOW)
-        anew = raft.disk.label != label
+        anew = raft.data_dir.label != label
         if anew:
             for peer in sorted(raft.peers):
                 raft.disconnected(peer, NOW)
@@ -395,7 +395,7 @@ class Scenario:
 
     def _misfortunes(self, state: State, node: int, raft: Raft) -> Iterator[tuple[str, State | str]]:
         left = state.left
-        if left.bootstraps and raft.disk.is_new and self._may_bootstrap(state, node):
+        if left.bootstraps and raft.data_dir.is_new and self._may_bootstrap(state, node):
             yield from self._next(state, node, "is founded", left=left._replace(bootstraps=left.bootstraps - 1))
         if left.power_failures:
             yield from self._next(
@@ -405,7 +405,7 @@ class Scenario:
             yield from self._next(
                 state, node, "loses its disk", left=left._replace(lost_disks=left.lost_disks - 1), dies=True
             )
-        if left.snapshots and state.snapshot[0] < 0 and raft.disk.belongs:
+        if left.snapshots and state.snapshot[0] < 0 and raft.data_dir.belongs:
             after = state._replace(left=left._replace(snapshots=left.snapshots - 1), snapshot=(node, state.nodes[node]))
             yield f"a snapshot is taken of {self._name(node)}", after
         if left.restored_disks and state.snapshot[0] == node and self._may_go_back(state, node):
@@ -525,7 +525,7 @@ class Scenario:
         """Allow the first bootstrap, or one on a node that a member is connected to. See ``World.begin_cluster``."""
         others = [self._nodes[state.nodes[other]] for other in range(self.size) if other != node]
         there = self._summaries[state.nodes[node]].peers
-        clusters = {raft.address for raft in others if raft.disk.identity.cluster}
+        clusters = {raft.address for raft in others if raft.data_dir.identity.cluster}
         connected = {self._name(peer) for peer in there if node in self._summaries[state.nodes[peer]].peers}
         return not clusters or bool(clusters & connected)
 
@@ -538,7 +538,9 @@ class Scenario:
         )
         for configuration in [configuration for index, configuration in known if index >= since]:
             for wanted in (configuration, *next_configurations(configuration)):
-                identities = {voter: rafts[voter].disk.identity for voter in wanted.voters if voter != self._name(lost)}
+                identities = {
+                    voter: rafts[voter].data_dir.identity for voter in wanted.voters if voter != self._name(lost)
+                }
                 whole = [v for v, i in identities.items() if i.belongs and wanted.names(v, i.incarnation)]
                 if wanted.voters and len(whole) < wanted.quorum:
                     return False
@@ -551,7 +553,7 @@ class Scenario:
             self._greeting(number, node).remembered for other, number in enumerate(state.nodes) if other != node
         ]
         return self._is_bearable(state, node) and all(
-            OwnDisk.is_behind(old.disk, known, old.term) for known in remembered
+            DataDirectory.is_behind(old.data_dir, known, old.term) for known in remembered
         )
 
     # The search

@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from kingbus_node.cluster.leader_term import LeaderTerm, LeaderTermTracker
 from kingbus_node.raft.configuration import Configuration
 from kingbus_node.raft.core import Raft
-from kingbus_node.raft.incarnation import Greeting, OwnDisk, Remembered
+from kingbus_node.raft.incarnation import DataDirectory, Greeting, Remembered
 from kingbus_node.raft.leadership import Leadership
 from kingbus_node.raft.messages import Append, AppendReply, Entry, Kind, Message
 from kingbus_node.raft.progress import Mode, Progress
@@ -243,7 +243,7 @@ class SyncCoversReplaced(Raft):
         self._syncing = syncing
 
 
-class NobodyForgets(OwnDisk):
+class NobodyForgets(DataDirectory):
     """A node that lost its disk continues under the old incarnation."""
 
     def configured(self, configuration: Configuration) -> None:
@@ -263,7 +263,7 @@ class TakeAnyDisk(Raft):
         return True
 
 
-class BelieveRestoredDisks(OwnDisk):
+class IgnoreRollback(DataDirectory):
     """A node ignores that its disk was rolled back."""
 
     def is_behind(self, remembered: Remembered, term: int) -> bool:
@@ -278,7 +278,7 @@ class VoteAtOnce(Raft):
         self._listens_until = now
 
 
-class IgnoreSuccessors(OwnDisk):
+class IgnoreSuccessors(DataDirectory):
     """A node keeps using a disk that another incarnation has replaced."""
 
     def is_retired(self, remembered: Remembered) -> bool:
@@ -316,7 +316,7 @@ class TellOfTheLastDisk(Raft):
 
     def greeting(self, peer: str) -> Greeting:
         said = super().greeting(peer)
-        return replace(said, remembered=replace(said.remembered, disks=said.remembered.disks[-1:]))
+        return replace(said, remembered=replace(said.remembered, incarnations=said.remembered.incarnations[-1:]))
 
 
 class CountWhoeverLeft(Raft):
@@ -331,7 +331,7 @@ class CountWhoeverLeft(Raft):
             super()._count_votes()
 
 
-class GreetOnce(OwnDisk):
+class GreetOnce(DataDirectory):
     """A node that connected with an empty disk does not reconnect to announce its new cluster."""
 
     @property
@@ -343,7 +343,7 @@ class AutoBootstrap(Raft):
     """Release 0.1.0, simplified: a node with an empty disk bootstraps a cluster if no peer has one."""
 
     def _lost_leader(self) -> None:
-        if self.disk.is_new and not any(greeting.cluster for greeting in self._greetings.values()):
+        if self.data_dir.is_new and not any(greeting.cluster for greeting in self._greetings.values()):
             self.begin_cluster(f"founded by {self.address}", self.address, 1, self.now)
         super()._lost_leader()
 
@@ -355,7 +355,7 @@ class BootstrapWhenClaimed(Raft):
         return
 
 
-class KeepTheOldId(OwnDisk):
+class KeepTheOldId(DataDirectory):
     """A forced new cluster keeps the id of the old one."""
 
     def enter(self, cluster: str) -> None:
@@ -476,7 +476,7 @@ def _leadership(leadership: type[Leadership]) -> Rules:
     return Rules(raft_class=type(leadership.__name__, (Raft,), {"leadership_class": leadership}))
 
 
-def _disk(disk: type[OwnDisk]) -> Rules:
+def _disk(disk: type[DataDirectory]) -> Rules:
     return _raft(type(disk.__name__, (Raft,), {"data_dir_class": disk}))
 
 
@@ -527,7 +527,7 @@ MUTATIONS: dict[str, Mutation] = {
     "sync-covers-replaced": Mutation(_raft(SyncCoversReplaced), 133, SAFETY),
     "no-reincarnate": Mutation(_disk(NobodyForgets), 7, SAFETY),
     "any-disk-vote": Mutation(_raft(TakeAnyDisk), "exchanged-disk", SAFETY),
-    "ignore-rollback": Mutation(_disk(BelieveRestoredDisks), "restored-disk", SAFETY),
+    "ignore-rollback": Mutation(_disk(IgnoreRollback), "restored-disk", SAFETY),
     "vote-at-once": Mutation(_raft(VoteAtOnce), "late-report", SAFETY),
     "ignore-successors": Mutation(_disk(IgnoreSuccessors), "removed-majority", SAFETY),
     "diverge-by-index": Mutation(_raft(BelieveInLength), "diverged-log", ("liveness",)),

@@ -246,7 +246,9 @@ class World:
         raft = self.rules.raft_class(address, disk, self.settings, dice, self.now + ahead)
         if not self.patient:
             raft._listens_until = float("-inf")
-        node = Node(address, disk, raft, dice, ahead, checked_commit=disk.first_index - 1, greeted_as=raft.disk.label)
+        node = Node(
+            address, disk, raft, dice, ahead, checked_commit=disk.first_index - 1, greeted_as=raft.data_dir.label
+        )
         node.now = lambda: self.clock(node)
         node.terms = self.rules.tracker_class(node, raft.readable_index, 1 << 30, lambda: NotLeaderError(None))
         node.terms.add_term_listener(lambda leader_term: setattr(node, "work", leader_term))
@@ -409,7 +411,7 @@ class World:
 
     def _begin_anew(self, node: Node, error: RestoredError) -> None:
         """Treat a rolled-back disk as lost and restart with an empty one, as the real node does."""
-        if not node.raft.disk.identity.outdated:  # otherwise this was checked when the node detected it
+        if not node.raft.data_dir.identity.outdated:  # otherwise this was checked when the node detected it
             self._check_forgotten(node.address, error)
         self.note(f"{node.address} goes on with an empty disk: {error}")
         self.kill(node.address, power=False)
@@ -425,7 +427,7 @@ class World:
         for peer in node.raft.dismiss():
             if peer in node.peers:
                 self._break(node, peer)
-        (before, _), node.greeted_as = node.greeted_as, node.raft.disk.label
+        (before, _), node.greeted_as = node.greeted_as, node.raft.data_dir.label
         if (before, _) == node.greeted_as:
             return
         member = self.ledger.members.get(node.address)
@@ -634,7 +636,7 @@ class World:
         return all(
             (r.readable_index, r.storage.term_at(r.storage.last_index)) == goal
             and r.storage.last_index == goal[0]
-            and r.disk.belongs
+            and r.data_dir.belongs
             for r in rafts
             if role_of(r, r.address) is MemberRole.VOTER
         ) and all(r.readable_index == goal[0] for r in rafts)

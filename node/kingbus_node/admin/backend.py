@@ -140,7 +140,7 @@ class NodeBackend:
             suspended=cluster.suspended,
             waiting_for=cluster.waiting_for,
             cluster_id=cluster.cluster_id,
-            disk=str(cluster.disk),
+            disk=str(cluster.incarnation),
             awaited_voters=cluster.awaited_voters,
             members_change=cluster.members_change,
             last_term=log.last_term,

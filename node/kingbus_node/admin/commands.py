@@ -273,13 +273,13 @@ class AdminCommands:
 
     # -- this node
 
-    def begin_cluster(self, cluster_id: str | None, disk: str | None, voters: int) -> BootstrapResult:
+    def begin_cluster(self, cluster_id: str | None, incarnation: str | None, voters: int) -> BootstrapResult:
         """Bootstrap a new cluster on this node, whose data directory must be empty."""
         with leading(), explained():
-            number = None if disk is None else int(disk)
+            number = None if incarnation is None else int(incarnation)
             warnings = tuple(self._init_warnings())  # before the new cluster stores anything itself
             created = self._cluster.begin_cluster(
-                cluster_id=cluster_id, disk=number, voters=voters, deadline=_deadline()
+                cluster_id=cluster_id, incarnation=number, voters=voters, deadline=_deadline()
             )
             return replace(created, warnings=warnings)
 

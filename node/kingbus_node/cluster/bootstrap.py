@@ -55,17 +55,19 @@ class Bootstrapper:
         direct = listens_at.is_loopback and loop.raft.address == str(listens_at)
         self._claim_seconds = RECONNECT_SECONDS if direct else CLAIM_SECONDS
 
-    def begin_cluster(self, cluster_id: str | None, disk: int | None, voters: int, deadline: float) -> BootstrapResult:
+    def begin_cluster(
+        self, cluster_id: str | None, incarnation: int | None, voters: int, deadline: float
+    ) -> BootstrapResult:
         """Bootstrap a cluster on this node's new data directory, and return once the node is its leader.
 
         It first waits a few seconds for any cluster that lists this node as a member to connect. The command may be
         repeated with the same `cluster_id`; on the leader, a repeat may also lower `voters`.
 
-        :param disk: the expected incarnation; the command is refused if the node has another
+        :param incarnation: the expected incarnation; the command is refused if the node has another
         :param voters: the number of voters to wait for before reading from the source
         """
-        known, awaited = self._raft.disk.identity, self._raft.configuration.awaited
-        self._check_disk(disk)
+        known, awaited = self._raft.data_dir.identity, self._raft.configuration.awaited
+        self._check_incarnation(incarnation)
         if known.belongs and (cluster_id == known.cluster or (cluster_id is None and awaited > voters)):
             self._membership.lower_awaited_voters(voters, deadline)
             return BootstrapResult(known.cluster, known.incarnation)
@@ -75,16 +77,16 @@ class Bootstrapper:
             self._raft.begin_cluster(cluster_id or str(uuid.uuid4()), self._name, voters, time.monotonic())
         return self._await_leadership(deadline)
 
-    def _check_disk(self, disk: int | None) -> None:
-        actual = self._raft.disk.identity.incarnation
-        if disk not in (None, actual):
+    def _check_incarnation(self, incarnation: int | None) -> None:
+        actual = self._raft.data_dir.identity.incarnation
+        if incarnation not in (None, actual):
             raise ChangeRefusedError(
-                f"this node's data directory was replaced: its incarnation (disk) is {actual}, not {disk}"
+                f"this node's data directory was replaced: its incarnation (disk) is {actual}, not {incarnation}"
             )
 
-    def check_new(self, cluster_id: str | None, disk: int | None) -> None:
+    def check_new(self, cluster_id: str | None, incarnation: int | None) -> None:
         """Raise ChangeRefusedError if that cluster could not be bootstrapped here now. See `begin_cluster`."""
-        self._check_disk(disk)
+        self._check_incarnation(incarnation)
         check_bootstrap(cluster_id, self._own_cluster)
         with self._loop.lock:
             self._raft.check_new()
@@ -105,7 +107,7 @@ class Bootstrapper:
 
     def begin_from_log(self, deadline: float) -> BootstrapResult:
         """Force a new single-node cluster from this node's log: see ``Raft.begin_from_log``."""
-        if (reason := stranger(self._raft.disk.identity.cluster, self._own_cluster)) is not None:
+        if (reason := stranger(self._raft.data_dir.identity.cluster, self._own_cluster)) is not None:
             raise ChangeRefusedError(f"cannot bootstrap: {reason}")
         self._await_peers(deadline)
         with self._loop.lock:
@@ -114,7 +116,7 @@ class Bootstrapper:
             if self._own_cluster is not None and is_copy(raft.address, members):
                 for peer in sorted(raft.peers):  # the loop closes these links, because the cluster id changes
                     raft.disconnected(peer, now)
-            raft.begin_from_log(successor(raft.disk.identity.cluster), self._name, now)
+            raft.begin_from_log(successor(raft.data_dir.identity.cluster), self._name, now)
         return self._await_leadership(deadline)
 
     def _await_leadership(self, deadline: float) -> BootstrapResult:
@@ -124,7 +126,7 @@ class Bootstrapper:
         if not terms.wait(lambda: terms.current is not None or terms.failure is not None, deadline):
             why = self._raft.suspended or self._journal.low_reason or "check whether its disk is full"
             raise DeadlineError(f"the cluster was bootstrapped, but this node is not its leader yet: {why}")
-        identity = self._raft.disk.identity
+        identity = self._raft.data_dir.identity
         return BootstrapResult(identity.cluster, identity.incarnation)
 
 
@@ -154,9 +156,9 @@ def update_sole_address(journal: Journal, address: str, name: str, *, listens: b
 
 def run_standalone(raft: Raft, name: str) -> None:
     """Run a node without ``raft.listen`` as a single-node cluster. Raises RaftError if it belongs to a larger one."""
-    if raft.disk.is_new:
+    if raft.data_dir.is_new:
         raft.begin_cluster(str(uuid.uuid4()), name, 1, time.monotonic())
-    members, identity = raft.configuration.members, raft.disk.identity
+    members, identity = raft.configuration.members, raft.data_dir.identity
     if identity.outdated and not identity.cluster and {member.address for member in members} <= {raft.address}:
         # The identity file was lost, but the log has never had another member.
         raft.begin_from_log(str(uuid.uuid4()), name, time.monotonic())

@@ -83,14 +83,14 @@ class Cluster:
         self._address = options.address or str(self.listens_at)
         self._options = options
         self._on_commit = on_commit
-        self.new_disk_advice: Callable[[], str] = lambda: ""
+        self.bootstrap_advice: Callable[[], str] = lambda: ""
         """Returns a text that replaces the suggestion to run `kingbus init`, or an empty string."""
         update_sole_address(journal, self._address, name, listens=listening is not None)
         settings = Settings(options.election_timeout)
         settings.append_bytes, settings.window_bytes = options.append_bytes, options.window_bytes
         dice = random.Random(secrets.randbits(64))
         raft = Raft(self._address, journal, settings, dice, time.monotonic())
-        raft.suspended = stranger(raft.disk.identity.cluster, options.own_cluster)
+        raft.suspended = stranger(raft.data_dir.identity.cluster, options.own_cluster)
         if raft.suspended is not None:
             logger.warning("this node cannot be leader: %s", raft.suspended)
         if listening is None:
@@ -121,18 +121,18 @@ class Cluster:
         self._transport.serve_streams(STREAM, self._segments.serve)
         self._loop.start(self._transport)
         self.mender.start()
-        if raft.disk.is_new:
+        if raft.data_dir.is_new:
             logger.info("%s", self._roster.waiting_for())
 
     # Bootstrap: see `Bootstrapper`
 
     def begin_cluster(
-        self, *, cluster_id: str | None = None, disk: int | None = None, voters: int = 1, deadline: float
+        self, *, cluster_id: str | None = None, incarnation: int | None = None, voters: int = 1, deadline: float
     ) -> BootstrapResult:
-        return self._bootstrap.begin_cluster(cluster_id, disk, voters, deadline)
+        return self._bootstrap.begin_cluster(cluster_id, incarnation, voters, deadline)
 
-    def check_new(self, cluster_id: str | None, disk: int | None) -> None:
-        self._bootstrap.check_new(cluster_id, disk)
+    def check_new(self, cluster_id: str | None, incarnation: int | None) -> None:
+        self._bootstrap.check_new(cluster_id, incarnation)
 
     def begin_with(self, staged: Staged, cluster_id: str, deadline: float) -> BootstrapResult:
         return self._bootstrap.begin_with(staged, cluster_id, deadline)
@@ -143,17 +143,17 @@ class Cluster:
     @property
     def cluster_id(self) -> str:
         """The cluster id of this node's data directory; empty if it is new."""
-        return self._raft.disk.identity.cluster
+        return self._raft.data_dir.identity.cluster
 
     @property
-    def disk(self) -> int:
-        return self._raft.disk.identity.incarnation
+    def incarnation(self) -> int:
+        return self._raft.data_dir.identity.incarnation
 
     @property
     def votes(self) -> bool:
         """Whether this node is a voter and its incarnation is admitted."""
         raft = self._raft
-        return raft.disk.belongs and raft.configuration.is_voter(raft.address)
+        return raft.data_dir.belongs and raft.configuration.is_voter(raft.address)
 
     @property
     def awaited_voters(self) -> int:
@@ -169,7 +169,7 @@ class Cluster:
     def waiting_for(self) -> str | None:
         """A status message with advice, while this node lacks quorum contact or the cluster waits for voters."""
         if not self.in_touch:
-            return self._advice_for_new_disk() or self._roster.waiting_for()
+            return self._advice_if_new() or self._roster.waiting_for()
         if not self.awaited_voters:
             return None
         now = (
@@ -182,12 +182,12 @@ class Cluster:
     @property
     def is_new(self) -> bool:
         """Whether this node's data directory is empty and belongs to no cluster."""
-        return self._raft.disk.is_new
+        return self._raft.data_dir.is_new
 
-    def _advice_for_new_disk(self) -> str:
+    def _advice_if_new(self) -> str:
         with self._loop.lock:
             claimed = any(greeting.cluster for greeting in self._loop.greetings.values())
-        return self.new_disk_advice() if self.is_new and not claimed and self._options.own_cluster is None else ""
+        return self.bootstrap_advice() if self.is_new and not claimed and self._options.own_cluster is None else ""
 
     # Leader terms
 

@@ -171,7 +171,7 @@ class Loop:
         self._beat_interval = min(1.0, options.election_timeout / _BEATS)
         self._peers_of: object = None
         self._told_term = (0, False)  # (term, is leader) as last reported to listeners
-        self._greeted_as = raft.disk.label
+        self._greeted_as = raft.data_dir.label
         self.feed = FeedSlot(self._poll)
         self._review_due = False  # whether the observer has yet to see the result of the last round
         self._next_review = 0.0
@@ -369,8 +369,8 @@ class Loop:
 
     def _greet_anew(self) -> None:
         """Close all links if this node's incarnation or cluster id differs from the one in their greetings."""
-        if self.raft.disk.label != self._greeted_as:
-            self._greeted_as = self.raft.disk.label
+        if self.raft.data_dir.label != self._greeted_as:
+            self._greeted_as = self.raft.data_dir.label
             self._next_check = self._next_beat = 0.0  # the new cluster id may make this node ineligible to lead
             for link in list(self.links.values()):
                 self._drop(link, LinkError("reconnecting with this node's new cluster id or incarnation"))
@@ -450,9 +450,9 @@ class Loop:
     def _step(self, link: Link, message: Message) -> None:
         with self.lock:
             raft = self.raft
-            if raft.disk.label != self._greeted_as:
+            if raft.data_dir.label != self._greeted_as:
                 return  # the link is about to end
-            identity = raft.disk.identity
+            identity = raft.data_dir.identity
             if not identity.cluster or identity.outdated or not self.copier.keeps(link.address, message):
                 raft.step(link.address, message, time.monotonic())
 
@@ -677,7 +677,7 @@ class Loop:
     def _check_disk(self, now: float) -> None:
         """Suspend this node while its disk is full or hangs, or its data is corrupt or belongs to another cluster."""
         raft = self.raft
-        reason = stranger(raft.disk.identity.cluster, self.options.own_cluster) or self._asked_to_suspend
+        reason = stranger(raft.data_dir.identity.cluster, self.options.own_cluster) or self._asked_to_suspend
         if reason is None:
             reason = self._journal.unwritable_reason or self._journal.spoiled_reason
         begun = self._sync_begun

@@ -82,19 +82,19 @@ class Roster:
     def waiting_for(self) -> str:
         raft = self._raft
         with self._loop.lock:
-            disk, configuration, links = raft.disk, raft.configuration, set(self._loop.links)
+            data_dir, configuration, links = raft.data_dir, raft.configuration, set(self._loop.links)
             greetings = dict(self._loop.greetings)
         member, own = configuration.get(raft.address), self._loop.options.own_cluster
-        if disk.is_new and own is not None:
+        if data_dir.is_new and own is not None:
             return waits(own)
         claimed = next((greeting.name for greeting in greetings.values() if greeting.cluster), None)
-        if disk.is_new and claimed is not None:
+        if data_dir.is_new and claimed is not None:
             return f"this data directory is new: waiting for its cluster's leader; run `kingbus status` on {claimed}"
-        if disk.is_new:
+        if data_dir.is_new:
             return (
                 "this data directory is new: add this node with `kingbus members add`, or bootstrap with `kingbus init`"
             )
-        if disk.identity.outdated:
+        if data_dir.identity.outdated:
             text = (
                 "this data directory is an old copy, or this node was removed from its cluster. It cannot vote, and is "
                 "waiting for a leader to send it the log"
@@ -105,18 +105,18 @@ class Roster:
                 f"{text}. If it was removed, run `kingbus members add`. If no other node has the log, run "
                 "`kingbus init --force-new-cluster`"
             )
-        if member is None and not disk.belongs and greetings:
+        if member is None and not data_dir.belongs and greetings:
             return "this node is waiting for the log from the leader. If it is not a member, run `kingbus members add`"
         if member is None and own is not None:
-            return f"this node is not a member of its data directory's cluster {disk.identity.cluster}"
+            return f"this node is not a member of its data directory's cluster {data_dir.identity.cluster}"
         if member is None:
             return (
-                f"this node ({raft.address}) is not a member of its data directory's cluster {disk.identity.cluster}. "
+                f"this node ({raft.address}) is not a member of its data directory's cluster {data_dir.identity.cluster}. "
                 "If the directory is a copy of another node's, empty it. If the address has changed, restore "
                 "raft.advertise or run `kingbus members add`. If no other node is left, run "
                 "`kingbus init --force-new-cluster`"
             )
-        if not disk.belongs or member.role is not MemberRole.VOTER:
+        if not data_dir.belongs or member.role is not MemberRole.VOTER:
             return "this node is not a voter yet, and is waiting for the leader to send it the log"
         voters = configuration.voters
         others = [voter for voter in voters if voter != raft.address]
@@ -177,7 +177,7 @@ class Roster:
             reachable=own or (link is not None and (not voter or leadership is None or leadership.counts(address))),
             match=raft.durable_index if own else progress.match if progress else None,
             term=raft.term if own else None,
-            belongs=raft.disk.belongs if own else progress.belongs if progress and progress.incarnation else None,
+            belongs=raft.data_dir.belongs if own else progress.belongs if progress and progress.incarnation else None,
             round_trip=link.round_trip if link else None,
             contact=max(0.0, time.monotonic() - progress.contact) if progress else None,
             in_flight_bytes=progress.in_flight_bytes if progress else None,

@@ -73,12 +73,12 @@ class Membership:
             ) from error
         with self._loop.lock:
             members = self._raft.configuration.members
-        disks = {self._raft.disk.identity.incarnation: self._loop.name} | {
+        owners = {self._raft.data_dir.identity.incarnation: self._loop.name} | {
             m.incarnation: m.name for m in members if m.address != address
         }
-        if there.incarnation in disks:
+        if there.incarnation in owners:
             raise ChangeRefusedError(
-                f"{address} has a copy of the data directory of {disks[there.incarnation]}: empty it and restart"
+                f"{address} has a copy of the data directory of {owners[there.incarnation]}: empty it and restart"
             )
         return there.name if name in ("", address) else name
 

@@ -51,7 +51,7 @@ from kingbus_node.raft.errors import (
     ProtocolError,
     RestoredError,
 )
-from kingbus_node.raft.incarnation import MAX_DISKS, NOTHING_SAID, Greeting, OwnDisk, Remembered, Standing
+from kingbus_node.raft.incarnation import MAX_INCARNATIONS, NOTHING_SAID, DataDirectory, Greeting, Remembered, Standing
 from kingbus_node.raft.leadership import Leadership
 from kingbus_node.raft.messages import (
     Append,
@@ -96,7 +96,7 @@ class Raft:
     """The Raft state of the node at `address`. `dice` draws the election timeouts and new incarnations."""
 
     leadership_class: type[Leadership] = Leadership
-    disk_class: type[OwnDisk] = OwnDisk
+    data_dir_class: type[DataDirectory] = DataDirectory
 
     def __init__(self, address: str, storage: Storage, settings: Settings, dice: random.Random, now: float) -> None:
         self.address = address
@@ -111,11 +111,11 @@ class Raft:
         self.commit_index = storage.commit_floor
         self.durable_index = self._last_index_at_start = storage.last_index
         self.peers: set[str] = set()
-        self.disk = self.disk_class(address, storage)
+        self.data_dir = self.data_dir_class(address, storage)
         self.suspended: str | None = None
         self._dice = dice
         self._syncing: int | None = None
-        self._configurations: list[tuple[int, Configuration]] = [(0, self.disk.founders), *storage.configurations()]
+        self._configurations: list[tuple[int, Configuration]] = [(0, self.data_dir.founders), *storage.configurations()]
         self._votes: dict[str, bool] = {}
         self._greetings: dict[str, Greeting] = {}
         self._standings: dict[str, dict[int, Standing]] = {}  # by peer and incarnation, most recent last
@@ -132,7 +132,7 @@ class Raft:
         self.stood_at = now
         self._outbox: list[tuple[str, Message]] = []
         self._forget_old_configurations()
-        self.disk.configured(self.configuration)
+        self.data_dir.configured(self.configuration)
         self._election_deadline = self._draw_deadline()
         if self.configuration.voters == (address,):
             self._election_deadline += ALONE_SECONDS
@@ -205,19 +205,23 @@ class Raft:
 
         Simulation: ``alone-in-the-past``, plot copied-past.
         """
-        alone = self.disk.belongs and self.configuration.voters == (self.address,)
+        alone = self.data_dir.belongs and self.configuration.voters == (self.address,)
         return alone and self.leader in (None, self.address)
 
     # Incarnations: see ``incarnation``
 
     def standing(self) -> Standing:
         """Return this node's durable progress. The driver sends it periodically to all peers, which remember it."""
-        return Standing(self.disk.identity.incarnation, self.term, self.readable_index)
+        return Standing(self.data_dir.identity.incarnation, self.term, self.readable_index)
 
     def is_behind(self, peer: str, greeting: Greeting) -> bool:
         """Return whether the peer's greeting shows that this node's state is rolled back, retired or diverged."""
         told = greeting.remembered
-        return self.disk.is_behind(told, self.term) or self.disk.is_retired(told) or self._is_beside(peer, greeting)
+        return (
+            self.data_dir.is_behind(told, self.term)
+            or self.data_dir.is_retired(told)
+            or self._is_beside(peer, greeting)
+        )
 
     def _is_beside(self, peer: str, greeting: Greeting) -> bool:
         """Return whether this log has diverged from the log in which `peer` and this node are both voters.
@@ -229,7 +233,7 @@ class Raft:
         Simulation: ``believe-in-length``, plot second-history.
         """
         by, known = greeting.remembered.both_vote_by, self.configuration
-        if not by or self.disk.identity.outdated or known.has_heard_of(peer, greeting.incarnation):
+        if not by or self.data_dir.identity.outdated or known.has_heard_of(peer, greeting.incarnation):
             return False
         if 0 in known.retired:  # the list is incomplete, so the peer may have been a voter
             return self._is_alone and self.configuration_index < by
@@ -240,7 +244,7 @@ class Raft:
         known = self._standings.setdefault(peer, {})
         before = known.pop(standing.incarnation, standing)
         known[standing.incarnation] = before.later(standing)
-        if len(known) > MAX_DISKS:
+        if len(known) > MAX_INCARNATIONS:
             del known[next(iter(known))]
 
     def greeting(self, peer: str) -> Greeting:
@@ -252,15 +256,17 @@ class Raft:
         if self.leadership is not None and (standing := self.leadership.standing(peer)) is not None:
             self.heard_of(peer, standing)
         # Clamp to what is possible, so that inflated progress reported in the peer's name cannot cost it its vote.
-        disks = tuple(
-            replace(disk, term=min(disk.term, self.term), committed=min(disk.committed, self.known_commit_index))
-            for disk in self._standings.get(peer, {}).values()
+        incarnations = tuple(
+            replace(known, term=min(known.term, self.term), committed=min(known.committed, self.known_commit_index))
+            for known in self._standings.get(peer, {}).values()
         )
         by, members = self._settled
-        identity = self.disk.identity
+        identity = self.data_dir.identity
         both = identity.belongs and members.is_voter(peer) and members.is_voter(self.address)
         both = both and members.names(self.address, identity.incarnation)
-        return Greeting(identity.incarnation, identity.cluster, Remembered(disks, members.retired, by if both else 0))
+        return Greeting(
+            identity.incarnation, identity.cluster, Remembered(incarnations, members.retired, by if both else 0)
+        )
 
     @property
     def _settled(self) -> tuple[int, Configuration]:
@@ -298,16 +304,16 @@ class Raft:
     def _is_there(self, voter: str) -> bool:
         """Return whether a voter is connected, with the incarnation that the configuration records."""
         if voter == self.address:
-            return self.disk.belongs
+            return self.data_dir.belongs
         greeting = self._greetings.get(voter)
         return greeting is not None and bool(greeting.cluster) and self._is_known(voter)
 
     def _enters(self, peer: str) -> bool:
         """Persist the leader's cluster id if this node has none, before any other state. Return whether it did."""
         greeting = self._greetings.get(peer)
-        if self.disk.identity.cluster or greeting is None or not greeting.cluster:
+        if self.data_dir.identity.cluster or greeting is None or not greeting.cluster:
             return False
-        self.disk.enter(greeting.cluster)
+        self.data_dir.enter(greeting.cluster)
         return True
 
     # Inputs
@@ -334,9 +340,9 @@ class Raft:
         """
         self._advance(now)
         from_leader = isinstance(message, _FROM_LEADER)
-        if from_leader and self.disk.identity.outdated:
+        if from_leader and self.data_dir.identity.outdated:
             raise RestoredError(f"this data directory is an old copy, and leader {peer} has the current log")
-        if from_leader and not self.disk.identity.cluster and self._enters(peer):
+        if from_leader and not self.data_dir.identity.cluster and self._enters(peer):
             logger.debug("%s joined the cluster of %s, and drops its message until they reconnect", self.address, peer)
         elif isinstance(message, PreVote):
             self._on_pre_vote(peer, message)
@@ -363,7 +369,7 @@ class Raft:
         self._advance(now)
         if self.is_behind(peer, greeting):
             logger.warning("peer %s reports that this data directory is an old copy or is no longer a voter", peer)
-            self.disk.forget(self._dice.getrandbits(63) | 1)
+            self.data_dir.forget(self._dice.getrandbits(63) | 1)
             self._follow(self.term, None)
         self.peers.add(peer)
         self._met.add(peer)
@@ -453,8 +459,8 @@ class Raft:
         """
         self._advance(now)
         self.check_new()
-        self.disk.begin_cluster(cluster, name, awaited)
-        self._configurations = [(0, self.disk.founders)]
+        self.data_dir.begin_cluster(cluster, name, awaited)
+        self._configurations = [(0, self.data_dir.founders)]
         self.hurry()
 
     def begin_with(
@@ -467,14 +473,14 @@ class Raft:
         self._advance(now)
         self.check_new()
         self._follow(term, None)
-        members = adopt(replace(self.disk.identity, belongs=True, cluster=cluster))
-        self.disk.identity = self.storage.identity()
+        members = adopt(replace(self.data_dir.identity, belongs=True, cluster=cluster))
+        self.data_dir.identity = self.storage.identity()
         self.adopted(*members, now)
         self.hurry()
 
     def check_new(self) -> None:
         """Raise ChangeRefusedError unless a cluster may be bootstrapped on this data directory."""
-        if not self.disk.is_new:
+        if not self.data_dir.is_new:
             if self.leader is not None:
                 raise ChangeRefusedError("this node already belongs to a running cluster: no bootstrap is needed")
             raise ChangeRefusedError(
@@ -515,10 +521,10 @@ class Raft:
             )
         if not self.storage.writable:
             raise ChangeRefusedError("this node cannot write: its disk is full, or it is copying another node's log")
-        self.disk.enter(cluster)
+        self.data_dir.enter(cluster)
         self._leader_commit = 0
         self._follow(self.term + 1, None)
-        only = Member(self.address, incarnation=self.disk.identity.incarnation, name=name)
+        only = Member(self.address, incarnation=self.data_dir.identity.incarnation, name=name)
         index = self.storage.last_index + 1
         body = Configuration((only,)).encode()
         self.append_own([self.storage.control_entry(Kind.CONFIGURATION, body, index, self.term)])
@@ -587,7 +593,9 @@ class Raft:
         copy.
         """
         others = (voter for voter in self.configuration.voters if voter != self.address)
-        return self.disk.belongs and (self.now >= self._listens_until or all(voter in self._met for voter in others))
+        return self.data_dir.belongs and (
+            self.now >= self._listens_until or all(voter in self._met for voter in others)
+        )
 
     def _may_stand(self) -> bool:
         """Return whether this node may campaign: it is a voter, or its removal may be uncommitted.
@@ -755,7 +763,7 @@ class Raft:
         self._syncing = None if self._syncing is None else last_index
         self.durable_index = last_index
         self._configurations = [(configured_at, configuration)]
-        self.disk.configured(configuration)
+        self.data_dir.configured(configuration)
 
     def adopted(self, configured_at: int, configuration: Configuration | None, now: float) -> None:
         """Continue from a log that the driver has copied from a member, outside Raft, and durably installed.
@@ -765,7 +773,7 @@ class Raft:
         """
         self._advance(now)
         last = self.storage.last_index
-        self._replaced(last, configured_at, configuration or self.disk.founders)
+        self._replaced(last, configured_at, configuration or self.data_dir.founders)
         self._received = max(self._received, last)
         self.commit_to(last)
         if self.leader is not None:
@@ -808,7 +816,7 @@ class Raft:
 
         Either side may be stale: this data directory, or a leader that does not know of its own removal.
         """
-        if not self.disk.belongs:
+        if not self.data_dir.belongs:
             return RestoredError(text)
         knows_members = self._settled[0] == self.configuration_index
         if knows_members and self.leader is not None and self.configuration.get(self.leader) is None:
@@ -851,7 +859,7 @@ class Raft:
             self._syncing = min(self._syncing, index - 1)
         while self.configuration_index >= index:
             self._configurations.pop()
-        self.disk.configured(self.configuration)
+        self.data_dir.configured(self.configuration)
 
     def _configured(self, entries: Sequence[Entry]) -> None:
         """Put the configurations among `entries` into effect, committed or not (4.1).
@@ -863,7 +871,7 @@ class Raft:
             if entry.kind is Kind.CONFIGURATION:
                 configuration = Configuration.decode(self.storage.control_body(entry))
                 self._configurations.append((entry.index, configuration))
-                self.disk.configured(configuration)
+                self.data_dir.configured(configuration)
 
     def append_own(self, entries: Sequence[Entry]) -> None:
         """Append entries created on this node, and put their configurations into effect as a follower would."""
@@ -880,7 +888,7 @@ class Raft:
     def _reply(self, leader: str, rejected: int = 0, rejected_term: int = 0) -> None:
         hint = self.storage.last_at_most(rejected, rejected_term) if rejected else 0
         self._reported = self._acknowledged()
-        identity = self.disk.identity
+        identity = self.data_dir.identity
         reply = AppendReply(
             term=self.term,
             clock=self._leader_clock,

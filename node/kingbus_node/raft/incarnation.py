@@ -40,7 +40,7 @@ from kingbus_node.util.standalone import node_label
 logger = logging.getLogger(__name__)
 
 
-MAX_DISKS = 64
+MAX_INCARNATIONS = 64
 """The number of most recently seen incarnations that a node remembers for each peer."""
 
 
@@ -69,12 +69,12 @@ class Standing:
 class Remembered:
     """One node's knowledge of a peer's incarnations.
 
-    :param disks: the durable progress of each incarnation of the peer that the node has seen
+    :param incarnations: the durable progress of each incarnation of the peer that the node has seen
     :param retired: the retired incarnations of all members; a 0 has no meaning here
     :param both_vote_by: the index of a committed configuration in which both nodes are voters; 0 if they are not
     """
 
-    disks: tuple[Standing, ...] = ()
+    incarnations: tuple[Standing, ...] = ()
     retired: tuple[int, ...] = ()
     both_vote_by: int = 0
 
@@ -109,7 +109,7 @@ def continues(cluster: str, former: str) -> bool:
     return cluster == former or cluster.startswith(f"{former}.")
 
 
-class OwnDisk:
+class DataDirectory:
     """The identity of the data directory of the node at `address`. Simulation: ``nobody-forgets``, seed 7."""
 
     def __init__(self, address: str, storage: Storage) -> None:
@@ -168,9 +168,9 @@ class OwnDisk:
         """
         last, number = self._storage.last_index, self.identity.incarnation
         return any(
-            last < disk.committed or (term, last) < (disk.term, disk.acknowledged)
-            for disk in remembered.disks
-            if disk.incarnation == number
+            last < seen.committed or (term, last) < (seen.term, seen.acknowledged)
+            for seen in remembered.incarnations
+            if seen.incarnation == number
         )
 
     def is_retired(self, remembered: Remembered) -> bool:

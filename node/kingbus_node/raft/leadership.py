@@ -12,7 +12,7 @@ from typing import Protocol
 
 from kingbus_node.raft.configuration import Configuration, MemberRole
 from kingbus_node.raft.errors import ChangeRefusedError, MajorityError, ProtocolError
-from kingbus_node.raft.incarnation import OwnDisk, Standing
+from kingbus_node.raft.incarnation import DataDirectory, Standing
 from kingbus_node.raft.messages import Append, AppendReply, Entry, Install, Kind, Message, TimeoutNow
 from kingbus_node.raft.progress import Mode, Progress
 from kingbus_node.raft.settings import Settings
@@ -33,7 +33,7 @@ class Core(Protocol):
     address: str
     storage: Storage
     settings: Settings
-    disk: OwnDisk
+    data_dir: DataDirectory
     now: float
     stood_at: float
     term: int
@@ -338,7 +338,7 @@ class Leadership:
         except PurgedError as error:
             logger.debug("cannot send a snapshot to %s yet: %s", progress.address, error)
             return
-        configuration = snapshot.configuration or raft.disk.founders
+        configuration = snapshot.configuration or raft.data_dir.founders
         progress.next = snapshot.index + 1
         progress.sent_snapshot()
         raft.send(

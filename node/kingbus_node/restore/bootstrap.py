@@ -90,7 +90,7 @@ class Bootstrap:
         if begun != request:
             raise Declined(HTTPStatus.CONFLICT, "a different bootstrap is running: restart the node to cancel it")
         if not futures.wait([outcome], _ANSWER if wait is None else wait).done:
-            return BootstrapResult("", str(self._cluster.disk), fetching=True, progress=self.progress)
+            return BootstrapResult("", str(self._cluster.incarnation), fetching=True, progress=self.progress)
         with self._lock:
             if outcome.exception() is not None and self._work is work:
                 self._work = None
@@ -114,13 +114,13 @@ class Bootstrap:
     def _bootstrap(self, request: BootstrapRequest) -> BootstrapResult:
         config, cluster = self._config, self._cluster
         if request.cluster_id == cluster.cluster_id:
-            return BootstrapResult(cluster.cluster_id, str(cluster.disk))
+            return BootstrapResult(cluster.cluster_id, str(cluster.incarnation))
         cluster.check_new(request.cluster_id, None if request.disk is None else int(request.disk))
         cluster_id = request.cluster_id or str(uuid.uuid4())
         parcels = parcels_of(config.archive, request.archive, latest=True)
         newest = self._at_rest(parcels, None)
         watched = time.monotonic() + CLAIM_SECONDS + min(config.archive.interval, _WATCHED)
-        only = Member(cluster.address, incarnation=cluster.disk, name=cluster.name)
+        only = Member(cluster.address, incarnation=cluster.incarnation, name=cluster.name)
         first, entries = _parcel(parcels, _start(*_parcel(parcels, newest.first)))
         logger.info("downloading entries %d to %d of archive %s", first.first, newest.last, parcels.parts[-1].name)
 
@@ -169,10 +169,10 @@ class Bootstrap:
         """Claim the archive (rule 4). The same incarnation may claim it again, after a crash or a lost response."""
         position = 0 if end.file is None else end.file.end_pos
         bucket, name = parcels.bucket, f"{parcels.parts[0].name}/claim-{end.file_id}-{position}"
-        disk = f"disk {self._cluster.disk} ".encode()
-        bucket.create(name, disk + f"of {self._cluster.name}".encode())
+        owner = f"disk {self._cluster.incarnation} ".encode()
+        bucket.create(name, owner + f"of {self._cluster.name}".encode())
         time.sleep(_SETTLED)
-        if not (found := bucket.read(name, _CLAIM)).startswith(disk):
+        if not (found := bucket.read(name, _CLAIM)).startswith(owner):
             raise Declined(
                 HTTPStatus.CONFLICT,
                 f"a cluster was already bootstrapped from this archive, on {found.decode(errors='replace')!r}: add "

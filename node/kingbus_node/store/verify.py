@@ -108,19 +108,19 @@ class _Verifier:
                 self._state = None  # purged meanwhile
                 continue
             try:
-                self._from_disk(file)
+                self._drop_page_cache(file)
                 self._segment(first, file)
             except OSError as error:
                 self._unreadable(error, path, 0, 0, f"the data after entry {self._index}")
                 self._state = None
-            self._from_disk(file)
+            self._drop_page_cache(file)
             if len(self._report.damages) >= MAX_DAMAGES:
                 break
         if self._final is not None:
             self._report.gaps = _gaps(self._final)
         return self._report
 
-    def _from_disk(self, file: FileHandle) -> None:
+    def _drop_page_cache(self, file: FileHandle) -> None:
         """Evict the file from the page cache: before a read, to test the disk; after it, to leave the cache free."""
         os.posix_fadvise(file.fd, 0, 0, os.POSIX_FADV_DONTNEED)
 

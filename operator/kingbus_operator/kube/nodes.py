@@ -61,7 +61,7 @@ class Nodes(Protocol):
         """Return the node's status."""
 
     async def init(
-        self, target: Target, cluster: str, disk: str, voters: int, archive: FromArchive | None = None
+        self, target: Target, cluster: str, incarnation: str, voters: int, archive: FromArchive | None = None
     ) -> list[str]:
         """Bootstrap the cluster, and return the node's warnings. Refused on another incarnation, or if not empty."""
 
@@ -108,9 +108,9 @@ class HttpNodes:
             raise NodeError(f"{target.host} returned an invalid status: {error}") from error
 
     async def init(
-        self, target: Target, cluster: str, disk: str, voters: int, archive: FromArchive | None = None
+        self, target: Target, cluster: str, incarnation: str, voters: int, archive: FromArchive | None = None
     ) -> list[str]:
-        body: Json = {"cluster_id": cluster, "disk": disk, "voters": voters}
+        body: Json = {"cluster_id": cluster, "disk": incarnation, "voters": voters}
         if archive is not None:
             body |= {"from_archive": True, "archive": archive.name}
         answer = await self._call(target, "POST", "/v1/init", body)
@@ -220,7 +220,7 @@ def node_view(status: Mapping[str, object], settings: Mapping[str, object], host
         verdict=(state, text) if state and text else None,
         version=_text(status.get("version")),
         cluster=_text(status.get("cluster_id")) or "",
-        disk=_text(status.get("disk")) or "",
+        incarnation=_text(status.get("disk")) or "",
         empty=status.get("cluster_id") == "" and not members and not status.get("last_index"),
         last_index=number(status.get("last_index")),
         last_term=number(status.get("last_term")),

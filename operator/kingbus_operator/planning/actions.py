@@ -64,7 +64,7 @@ class PointLeaderService:
 class MarkVolume:
     """An annotation of a claim with its volume's cluster id, unless the claim has changed.
 
-    `disk`: the incarnation on which the cluster is yet to be bootstrapped.
+    `incarnation`: the incarnation on which the cluster is yet to be bootstrapped.
     `removed`: the member was removed, so the claim may be deleted.
     """
 
@@ -72,7 +72,7 @@ class MarkVolume:
     uid: str
     version: str
     cluster: str
-    disk: str | None = None
+    incarnation: str | None = None
     removed: bool = False
 
 
@@ -91,7 +91,7 @@ class BeginCluster:
 
     pod: str
     cluster: str
-    disk: str
+    incarnation: str
     voters: int
     archive: FromArchive | None = None
 

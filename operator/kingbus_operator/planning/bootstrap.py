@@ -26,7 +26,7 @@ def bootstrap_steps(desired: Desired, observed: Observed) -> Iterator[Step]:
     place, claim = may_begin(observed), chosen(observed)
     if place is not None:
         first, node = place
-        mark = MarkVolume(first.name, first.uid, first.version, desired.new_cluster_id, node.disk)
+        mark = MarkVolume(first.name, first.uid, first.version, desired.new_cluster_id, node.incarnation)
         yield Step(f"preparing to bootstrap a cluster on volume {first.name}", mark)
     if claim is None:
         return
@@ -81,7 +81,7 @@ def _last_days(desired: Desired, observed: Observed, view: Quorum | None) -> Ite
         yield Problem("VolumeBeingDeleted", text)
 
 
-def problems_of_disks(desired: Desired, observed: Observed, view: Quorum | None) -> Iterator[Problem]:
+def volume_problems(desired: Desired, observed: Observed, view: Quorum | None) -> Iterator[Problem]:
     led = view is not None
     yield from _last_days(desired, observed, view)
     for claim, why in holding_up(observed):

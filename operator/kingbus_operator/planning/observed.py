@@ -71,7 +71,7 @@ class NodeView:
     version: str | None = None  # node's Kingbus version
     cluster: str = ""
     """The id of the cluster that its data directory belongs to. Release 0.1.0 does not report it."""
-    disk: str = ""  # incarnation of its data directory
+    incarnation: str = ""  # incarnation of its data directory
     empty: bool = False  # whether the data directory has never belonged to a cluster
     last_index: int = 0  # last entry in its log
     last_term: int = 0  # term of that entry

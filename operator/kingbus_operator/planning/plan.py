@@ -61,7 +61,7 @@ from kingbus_operator.planning.actions import (
     SwitchSource,
     TransferLeadership,
 )
-from kingbus_operator.planning.bootstrap import bootstrap_steps, marks, problems_of_disks
+from kingbus_operator.planning.bootstrap import bootstrap_steps, marks, volume_problems
 from kingbus_operator.planning.difference import differences, stamped
 from kingbus_operator.planning.observed import (
     MOST_PODS,
@@ -141,7 +141,7 @@ def plan(desired: Desired, observed: Observed) -> Plan:
     actions: list[Action] = [*_labels(observed, view), *applied, *_unwanted(desired, observed, manifests)]
     actions += _leader_service(desired, observed, view)
     actions += marks(observed)
-    problems = list(problems_of_disks(desired, observed, view))
+    problems = list(volume_problems(desired, observed, view))
     actions += _volumes(desired, observed, problems)
     actions += _left_over(desired, observed, view)
     statefulset = next(manifest for manifest in manifests if manifest["kind"] == "StatefulSet")
@@ -558,7 +558,7 @@ def _growing(desired: Desired, observed: Observed, view: Quorum) -> Iterator[Ste
     """Add responding pods as members. A single voter gets two at once, because they become voters only together."""
     wanted = desired.cluster.spec.replicas
     if view.node.awaited_voters > wanted:
-        action = BeginCluster(view.leader, own_cluster(observed), view.node.disk, wanted)
+        action = BeginCluster(view.leader, own_cluster(observed), view.node.incarnation, wanted)
         yield Step(f"changing the initial number of voters from {view.node.awaited_voters} to {wanted}", action)
     if len(view.joining) >= (2 if len(view.voters) == 1 else 1):
         return

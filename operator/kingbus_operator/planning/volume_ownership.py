@@ -53,14 +53,14 @@ def _planned(claim: ClaimView, observed: Observed) -> bool:
 def _noted_on(claim: ClaimView, observed: Observed) -> str:
     """Return the id on a claim. A planned id counts only while its incarnation responds; otherwise it can be redone."""
     node = _node_of(claim, observed)
-    there = node is not None and node.disk == claim.chosen
+    there = node is not None and node.incarnation == claim.chosen
     return claim.cluster if there or not _planned(claim, observed) else ""
 
 
 def _void(claim: ClaimView, observed: Observed) -> bool:
     """Return whether the id on a claim is void, because its disk was lost before bootstrap could be requested."""
     node = _node_of(claim, observed)
-    gone = claim.lost or (node is not None and node.disk != claim.chosen)
+    gone = claim.lost or (node is not None and node.incarnation != claim.chosen)
     return gone and _planned(claim, observed)
 
 
@@ -106,7 +106,7 @@ def chosen(observed: Observed) -> ClaimView | None:
     own = own_cluster(observed)
     for claim in observed.claims:
         node = _node_of(claim, observed)
-        there = not claim.lost and (node is None or node.disk == claim.chosen)
+        there = not claim.lost and (node is None or node.incarnation == claim.chosen)
         if own and claim.cluster == own and claim.chosen and there:
             return claim
     return None

@@ -9,7 +9,7 @@ from kingbus_operator.api.types import Cluster, Json
 from kingbus_operator.build.common import (
     CLUSTER_ANNOTATION,
     CLUSTER_LABEL,
-    DISK_ANNOTATION,
+    INCARNATION_ANNOTATION,
     POD_NAME_LABEL,
     REMOVED_ANNOTATION,
     ROLE_LABEL,
@@ -81,17 +81,17 @@ class Actor:
             case PointLeaderService(pod, term, version):
                 await self._point(pod, term, version)
                 return Note("Normal", "LeaderServiceRepaired", f"Service {self._cluster.name} now selects {pod}")
-            case MarkVolume(claim, uid, version, mark, disk, removed):
+            case MarkVolume(claim, uid, version, mark, incarnation, removed):
                 marked: Json = {"uid": uid, "resourceVersion": version, "labels": selector(self._cluster.name)}
-                annotations: Json = {CLUSTER_ANNOTATION: mark, DISK_ANNOTATION: disk}
+                annotations: Json = {CLUSTER_ANNOTATION: mark, INCARNATION_ANNOTATION: incarnation}
                 marked["annotations"] = annotations | {REMOVED_ANNOTATION: uid if removed else None}
                 await self._api.merge_patch("PersistentVolumeClaim", namespace, claim, {"metadata": marked})
             case OwnVolume(claim, version, owned):
                 reference: Json = owner(self._cluster) if owned else {"$patch": "delete", "uid": self._cluster.uid}
                 place: Json = {"metadata": {"resourceVersion": version, "ownerReferences": [reference]}}
                 await self._api.strategic_patch("PersistentVolumeClaim", namespace, claim, place)
-            case BeginCluster(pod, mark, disk, voters, archive):
-                warnings = await self._nodes.init(self._target(pod), mark, disk, voters, archive)
+            case BeginCluster(pod, mark, incarnation, voters, archive):
+                warnings = await self._nodes.init(self._target(pod), mark, incarnation, voters, archive)
                 begun = f"bootstrapped cluster {mark} on pod {pod}; initial voters: {voters}"
                 return Note("Normal", "ClusterBegun", "; ".join([begun, *warnings]))
             case AddMember(pod, address):

@@ -16,7 +16,7 @@ from kingbus_operator.build.common import (
     CLUSTER_ANNOTATION,
     CLUSTER_LABEL,
     CLUSTER_VARIABLE,
-    DISK_ANNOTATION,
+    INCARNATION_ANNOTATION,
     RELEASE_ANNOTATION,
     REMOVED_ANNOTATION,
     REPLACE_ANNOTATION,
@@ -271,7 +271,7 @@ async def _claims(api: Api, cluster: Cluster, bodies: list[Json], own: object) -
                 left=_left(body, own) or _owned(body, cluster.uid, former=True),
                 young=str(dig(body, "metadata", "creationTimestamp")) >= cluster.created and _is_new(body),
                 cluster=_text(dig(body, "metadata", "annotations", CLUSTER_ANNOTATION)) or "",
-                chosen=_text(dig(body, "metadata", "annotations", DISK_ANNOTATION)) or "",
+                chosen=_text(dig(body, "metadata", "annotations", INCARNATION_ANNOTATION)) or "",
                 expandable=expandable,
             )
         )

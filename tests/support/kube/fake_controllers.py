@@ -23,7 +23,7 @@ class FakeNodes:
     rafts: Rafts = field(init=False)
     running: dict[str, Disk] = field(default_factory=dict)
     """By pod."""
-    disks: dict[str, Disk] = field(default_factory=dict)
+    incarnations: dict[str, Disk] = field(default_factory=dict)
     """By the uid of the claim."""
     room: int = 99
     """How many pods fit on the machines."""
@@ -56,7 +56,7 @@ class FakeNodes:
 
     def start(self, pod: str, claim: str) -> None:
         """Start a pod with the volume of a claim."""
-        self.running[pod] = self.disks.setdefault(claim, Disk(len(self.disks) + 1))
+        self.running[pod] = self.incarnations.setdefault(claim, Disk(len(self.incarnations) + 1))
 
     async def poll(self, target: Target) -> NodeView:
         pod = _pod_of(target)
@@ -76,10 +76,10 @@ class FakeNodes:
         return replace(view, replicas=2 if view.role == "leader" else 0)
 
     async def init(
-        self, target: Target, cluster: str, disk: str, voters: int, archive: FromArchive | None = None
+        self, target: Target, cluster: str, incarnation: str, voters: int, archive: FromArchive | None = None
     ) -> list[str]:
         with self._ordered(f"begin {_pod_of(target)}, {voters} voters{', from the archive' if archive else ''}"):
-            self.rafts.begin(_pod_of(target), cluster, disk, voters)
+            self.rafts.begin(_pod_of(target), cluster, incarnation, voters)
         return []
 
     async def add_member(self, target: Target, name: str, address: str) -> None:

@@ -282,7 +282,7 @@ def test_of_two_nodes_that_are_told_one_begins_though_it_stores_nothing(lost: Lo
             told = [threads.submit(node.begin, BootstrapRequest(from_archive=True)) for node in (first, second)]
         (refusal,) = filter(None, (outcome.exception() for outcome in told))
         (born,) = (cluster for cluster in (one, other) if cluster.cluster_id)
-        assert f"disk {born.disk} of node-1" in str(refusal)
+        assert f"disk {born.incarnation} of node-1" in str(refusal)
     with lost.node("third") as (node, log, _):
         with pytest.raises(Declined, match=r"delete a/claim-2-\d+ in file://"):
             node.begin(ORDER)

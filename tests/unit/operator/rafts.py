@@ -26,10 +26,10 @@ class Disk:
 
 @dataclass(slots=True)
 class Member:
-    """A voter, or a learner awaiting promotion. `disk`: its incarnation, once the leader has heard from it."""
+    """A voter, or a learner awaiting promotion. `incarnation`: its incarnation, once the leader has heard from it."""
 
     votes: bool = False
-    disk: int | None = None
+    incarnation: int | None = None
 
 
 @dataclass(slots=True)
@@ -76,7 +76,7 @@ class Rafts:
     def counting(self, raft: Raft) -> set[str]:
         """Return the reachable members whose incarnation the cluster knows."""
         there = {own: disk.number for own, disk in self.reached().items()}
-        return {own for own, member in raft.members.items() if own in there and member.disk == there[own]}
+        return {own for own, member in raft.members.items() if own in there and member.incarnation == there[own]}
 
     def has_quorum(self, raft: Raft) -> bool:
         return len(raft.voters & self.counting(raft)) >= len(raft.voters) // 2 + 1
@@ -85,7 +85,7 @@ class Rafts:
         """Return a node's status."""
         raft = self.of(disk)
         if raft is None:
-            return NodeView("learner", 0, None, quorum=False, disk=str(disk.number), empty=True)
+            return NodeView("learner", 0, None, quorum=False, incarnation=str(disk.number), empty=True)
         there, member = self.counting(raft), raft.members.get(own)
         roles = {name: "follower" if found.votes else "learner" for name, found in raft.members.items()}
         roles |= {raft.leader: "leader"} if raft.leader is not None else {}
@@ -94,7 +94,7 @@ class Rafts:
             for name, found in sorted(raft.members.items())
         ]
         return NodeView(
-            role=roles[own] if member is not None and member.disk == disk.number else "learner",
+            role=roles[own] if member is not None and member.incarnation == disk.number else "learner",
             term=raft.term,
             leader=raft.leader,
             quorum=self.has_quorum(raft) if own == raft.leader else raft.leader is not None,
@@ -102,7 +102,7 @@ class Rafts:
             source=source if own == raft.leader else SourceView(source.endpoint, "stopped"),
             executed="3e11fa47-71ca-11e1-9e33-c80aa9429562:1" if raft.index else "",
             cluster=raft.id,
-            disk=str(disk.number),
+            incarnation=str(disk.number),
             last_index=disk.index,
             last_term=disk.term,
             awaited_voters=raft.awaited,
@@ -120,7 +120,7 @@ class Rafts:
         raft = self.of(disk)
         if raft is None:
             disk.cluster = cluster
-            raft = Raft(cluster, {own: Member(votes=True, disk=disk.number)}, voters)
+            raft = Raft(cluster, {own: Member(votes=True, incarnation=disk.number)}, voters)
             self.clusters.append(raft)
         raft.awaited = min(raft.awaited, voters)
         self._check_awaited(raft)
@@ -177,8 +177,8 @@ class Rafts:
         disks = self.reached()
         for own, member in raft.members.items():
             disk = disks.get(own)
-            if disk is not None and disk.cluster in ("", raft.id) and member.disk != disk.number:
-                member.votes, member.disk = False, disk.number  # an unknown incarnation has no vote
+            if disk is not None and disk.cluster in ("", raft.id) and member.incarnation != disk.number:
+                member.votes, member.incarnation = False, disk.number  # an unknown incarnation has no vote
                 disk.cluster = raft.id
                 if not self.has_quorum(raft):
                     return

@@ -99,7 +99,7 @@ def test_a_long_log_of_a_leader_that_was_cut_off_is_not_the_best() -> None:
         world.turn()
     world.cut.clear()
     late, *others = sorted(ordinal for ordinal in world.pods if name(ordinal) != old)
-    world.claims[int(old[-1])].disk.index += 1000
+    world.claims[int(old[-1])].incarnation.index += 1000
     for ordinal in others:
         world.empty_volume(ordinal)
     world.turn()
@@ -168,7 +168,7 @@ def test_the_order_is_written_down_before_it_is_given() -> None:
     mark = world.taken(MarkVolume)[0]
     assert isinstance(order, BeginCluster)
     assert isinstance(mark, MarkVolume)
-    assert (mark.claim, mark.cluster, mark.disk) == (f"data-{name(0)}", order.cluster, order.disk)
+    assert (mark.claim, mark.cluster, mark.incarnation) == (f"data-{name(0)}", order.cluster, order.incarnation)
     assert (order.pod, order.voters, world.written) == (name(0), 3, order.cluster)
 
 
@@ -226,7 +226,7 @@ def test_who_types_init_in_another_pod_meanwhile_does_not_get_a_second_cluster()
     world = World(desired(replicas=3), unschedulable={2})
     while not world.written:
         world.turn()
-    world.rafts.begin(name(1), "typed", str(world.claims[1].disk.number), 1)
+    world.rafts.begin(name(1), "typed", str(world.claims[1].incarnation.number), 1)
     world.unschedulable.clear()
     world.settle()
     assert world.raft.id == "typed"
@@ -257,7 +257,7 @@ def test_pods_that_were_told_of_a_cluster_that_came_to_nothing_are_made_again() 
 def test_kept_volumes_behind_new_claims_are_asked_before_a_cluster_begins() -> None:
     """The namespace was lost, and the first volume; the others are bound again, and their pods come late."""
     world = running(3)
-    disks = {ordinal: world.claims[ordinal].disk for ordinal in (1, 2)}
+    disks = {ordinal: world.claims[ordinal].incarnation for ordinal in (1, 2)}
     world.remake(3)
     world.claims.clear()
     world.unschedulable = {1, 2}
@@ -278,7 +278,7 @@ def test_kept_volumes_behind_new_claims_are_asked_before_a_cluster_begins() -> N
 def test_a_cluster_that_is_only_written_down_gives_way_to_one_that_disks_have() -> None:
     """PersistentVolumes with a whole majority are bound when the new cluster is about to begin."""
     world = running(3)
-    old, disks = world.raft.id, {ordinal: world.claims[ordinal].disk for ordinal in (1, 2)}
+    old, disks = world.raft.id, {ordinal: world.claims[ordinal].incarnation for ordinal in (1, 2)}
     world.remake(3)
     world.claims.clear()
     world.unschedulable = {1, 2}
@@ -307,9 +307,9 @@ def test_volumes_of_another_cluster_that_come_too_late_do_not_lead() -> None:
     own = world.raft
     old.id, old.leader = "an-old-one", None
     for ordinal in (1, 2):
-        disk = old.members[name(ordinal)].disk
+        disk = old.members[name(ordinal)].incarnation
         assert disk is not None
-        old.members[name(ordinal)].disk = -disk
+        old.members[name(ordinal)].incarnation = -disk
         world.keep_volume(ordinal, Disk(-disk, old.id, old.index))
     world.rafts.clusters.append(old)
     world.unschedulable.clear()
@@ -394,7 +394,7 @@ def test_a_node_of_release_0_1_0_that_leads_is_enough() -> None:
     """It does not say to which cluster its disk belongs, nor its number."""
     world = running(3)
     seen = world.observed()
-    old = [replace(pod, node=pod.node and replace(pod.node, cluster="", disk="")) for pod in seen.pods]
+    old = [replace(pod, node=pod.node and replace(pod.node, cluster="", incarnation="")) for pod in seen.pods]
     claims = [replace(claim, cluster="") for claim in seen.claims]
     seen = replace(seen, pods=old, claims=claims, cluster_id="")
     (change,) = plan(world.wanted, seen).actions
@@ -639,13 +639,13 @@ def test_everything_is_made_only_if_it_is_not_there_and_changed_only_as_it_was_s
 def test_volumes_that_were_exchanged_are_named() -> None:
     """All disks are whole, but none is where the cluster knows it, and nobody can lead."""
     world = remade(3, 3, set(), deleted)
-    world.claims[0].disk, world.claims[1].disk = world.claims[1].disk, world.claims[0].disk
+    world.claims[0].incarnation, world.claims[1].incarnation = world.claims[1].incarnation, world.claims[0].incarnation
     for _ in range(10):
         world.turn()
     told = problems(world)["MajorityLost"]
     assert "The cluster expects other volumes in orders-0, orders-1: if volumes were swapped" in told
 
-    world.claims[0].disk, world.claims[1].disk = world.claims[1].disk, world.claims[0].disk
+    world.claims[0].incarnation, world.claims[1].incarnation = world.claims[1].incarnation, world.claims[0].incarnation
     world.settle()
     is_whole(world)
 
@@ -655,7 +655,7 @@ def with_stranger(world: World, ordinal: int) -> None:
     other = running(1).raft
     other.id, other.term, other.members = "another", 99, {name(ordinal): other.members.pop(name(0))}
     disk = Disk(4711, "another", other.index)
-    other.members[name(ordinal)].disk, other.leader = disk.number, None
+    other.members[name(ordinal)].incarnation, other.leader = disk.number, None
     world.stop(ordinal)
     world.claims[ordinal] = Claim("claim-of-another", "50Gi", disk, 0)
     world.rafts.clusters.append(other)
@@ -712,7 +712,7 @@ def test_of_two_clusters_nobody_knows_it_is_for_people_to_choose() -> None:
 
 def go_on_from(world: World, ordinal: int) -> Raft:
     """``kingbus init --force-new-cluster``: the cluster of a new id, with what that disk holds."""
-    old, disk = world.raft, world.claims[ordinal].disk
+    old, disk = world.raft, world.claims[ordinal].incarnation
     disk.cluster = f"{old.id}.1"
     member = {name(ordinal): replace(old.members[name(ordinal)])}
     world.rafts.clusters.append(Raft(disk.cluster, member, 0, term=old.term + 1, index=disk.index))

@@ -34,12 +34,12 @@ def degraded(world: World) -> str:
 
 def begin_from(world: World, pod: str) -> None:
     """``kingbus init --force-new-cluster``, which is refused where a majority is there."""
-    disk = world.claims[int(pod[-1])].disk
+    disk = world.claims[int(pod[-1])].incarnation
     old = world.rafts.of(disk)
     assert old is not None, "it holds no log"
     if not world.rafts.has_quorum(old):
         disk.cluster = f"{old.id}.{len(world.rafts.clusters)}"
-        member = {pod: type(next(iter(old.members.values())))(votes=True, disk=disk.number)}
+        member = {pod: type(next(iter(old.members.values())))(votes=True, incarnation=disk.number)}
         world.rafts.clusters.append(Raft(disk.cluster, member, 0, term=old.term + 1, index=disk.index))
 
 

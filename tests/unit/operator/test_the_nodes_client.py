@@ -138,7 +138,7 @@ def test_a_node_tells_which_disk_it_has_and_to_whom_it_belongs(target: Target, n
     async def story(nodes: HttpNodes) -> None:
         node.now = replace(node.now, cluster_id="a-cluster", disk="4711", awaited_voters=3)
         view = await nodes.poll(target)
-        assert (view.cluster, view.disk, view.empty, view.awaited_voters) == ("a-cluster", "4711", False, 3)
+        assert (view.cluster, view.incarnation, view.empty, view.awaited_voters) == ("a-cluster", "4711", False, 3)
         node.now = replace(STATUS, cluster_id="", members=[], last_index=0)
         assert (await nodes.poll(target)).empty
         node.now = replace(node.now, last_index=7)

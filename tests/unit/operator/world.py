@@ -99,7 +99,7 @@ class Pod:
 class Claim:
     uid: str
     size: str
-    disk: Disk
+    incarnation: Disk
     made: int
     kept: bool = False
     """Its volume is older than the claim."""
@@ -202,11 +202,11 @@ class World:
 
     def _node_view(self, ordinal: int) -> NodeView:
         source = SourceView("db:3306", "connected", configured=self.endpoints, settings=dict(self.settings))
-        view = self.rafts.view(name(ordinal), self.claims[ordinal].disk, source)
+        view = self.rafts.view(name(ordinal), self.claims[ordinal].incarnation, source)
         return replace(view, ready=self.pods[ordinal].ready)
 
     def _reached(self) -> Mapping[str, Disk]:
-        alive = {name(ordinal): self.claims[ordinal].disk for ordinal, pod in self.pods.items() if pod.alive}
+        alive = {name(ordinal): self.claims[ordinal].incarnation for ordinal, pod in self.pods.items() if pod.alive}
         return {own: disk for own, disk in alive.items() if own not in self.cut}
 
     def _may_lead(self, pod: str, cluster: str) -> bool:
@@ -293,7 +293,9 @@ class World:
                 ordinal = _ordinal(own)
                 old = self.claims[ordinal]
                 assert old.uid == claim_uid
-                assert old.disk.cluster == self.written or not (old.disk.cluster or old.kept), "it is somebody else's"
+                assert old.incarnation.cluster == self.written or not (old.incarnation.cluster or old.kept), (
+                    "it is somebody else's"
+                )
                 assert all(name(ordinal) not in raft.members for raft in self._own())
                 del self.claims[ordinal]
             case DeleteObject(_, kind, own, _):
@@ -303,7 +305,7 @@ class World:
         claim = self.claims[_ordinal(mark.claim)]
         assert claim.uid == mark.uid
         if claim.version == mark.version:  # else a conflict
-            claim.cluster, claim.chosen, claim.version = mark.cluster, mark.disk or "", str(next(self._numbers))
+            claim.cluster, claim.chosen, claim.version = mark.cluster, mark.incarnation or "", str(next(self._numbers))
             claim.removed = mark.removed
 
     def _own(self) -> list[Raft]:
@@ -312,7 +314,9 @@ class World:
 
     def disks(self, raft: Raft) -> list[int]:
         """Return the ordinals of the volumes that hold data of a cluster."""
-        return [ordinal for ordinal, claim in self.claims.items() if not claim.lost and claim.disk.cluster == raft.id]
+        return [
+            ordinal for ordinal, claim in self.claims.items() if not claim.lost and claim.incarnation.cluster == raft.id
+        ]
 
     def _restart(self, pod: str, uid: str, *, useless: bool) -> None:
         assert self._pod(pod).uid == uid
@@ -407,7 +411,7 @@ class World:
         if not pod.alive:
             pod.alive = not self.claims[ordinal].lost and ordinal not in self.unschedulable
         else:
-            raft = self.rafts.of(self.claims[ordinal].disk)
+            raft = self.rafts.of(self.claims[ordinal].incarnation)
             serves = raft is not None and name(ordinal) in self.rafts.counting(raft) and raft.index > 0
             pod.ready = serves and raft is not None and raft.leader is not None and self.rafts.has_quorum(raft)
 
@@ -446,17 +450,17 @@ class World:
         """Give a node an empty disk, as when its claim and pod are deleted or the storage is replaced."""
         if ordinal in self.pods:
             self.crash(ordinal)
-        self.claims[ordinal].disk = Disk(next(self._numbers))
+        self.claims[ordinal].incarnation = Disk(next(self._numbers))
 
     def keep_volume(self, ordinal: int, disk: Disk) -> None:
         """Bind a PersistentVolume with existing data to the claim, which may be new."""
-        self.claims[ordinal].disk, self.claims[ordinal].kept = disk, True
+        self.claims[ordinal].incarnation, self.claims[ordinal].kept = disk, True
 
     def served(self) -> set[str]:
         """Return the clusters whose data replicas get at ``<name>-replicas``."""
         wanted = dig(self.objects.get(("Service", f"{NAME}-replicas")), "spec", "selector", CLUSTER_LABEL)
         ready = [ordinal for ordinal, pod in self.pods.items() if pod.ready and wanted in (None, pod.cluster_label)]
-        return {self.claims[ordinal].disk.cluster for ordinal in ready}
+        return {self.claims[ordinal].incarnation.cluster for ordinal in ready}
 
     def remake(self, replicas: int) -> None:
         """Delete the BinlogCluster with everything except its volumes, and create it again."""

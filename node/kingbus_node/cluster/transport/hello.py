@@ -107,17 +107,17 @@ def encode(greeting: Hello | Refusal) -> bytes:
 
 
 def _encode_remembered(known: Remembered) -> bytes:
-    """Encode `both_vote_by` u64, two counts u16, four u64 for each of `disks`, and a u64 for each of `retired`."""
-    head = _REMEMBERED.pack(known.both_vote_by, len(known.disks), len(known.retired))
-    disks = [_STANDING.pack(d.incarnation, d.term, d.committed, d.acknowledged) for d in known.disks]
-    return b"".join([head, *disks, struct.pack(f"<{len(known.retired)}Q", *known.retired)])
+    """Encode `both_vote_by` u64, two counts u16, four u64 for each of `rows`, and a u64 for each of `retired`."""
+    head = _REMEMBERED.pack(known.both_vote_by, len(known.incarnations), len(known.retired))
+    rows = [_STANDING.pack(d.incarnation, d.term, d.committed, d.acknowledged) for d in known.incarnations]
+    return b"".join([head, *rows, struct.pack(f"<{len(known.retired)}Q", *known.retired)])
 
 
 def _decode_remembered(data: bytes) -> Remembered:
     if not data:
         return NOTHING_REMEMBERED  # from release 0.1.0
-    by, disks, retired = _REMEMBERED.unpack_from(data)
-    at = _REMEMBERED.size + disks * _STANDING.size
+    by, count, retired = _REMEMBERED.unpack_from(data)
+    at = _REMEMBERED.size + count * _STANDING.size
     known = tuple(Standing(*numbers) for numbers in _STANDING.iter_unpack(data[_REMEMBERED.size : at]))
     return Remembered(known, struct.unpack_from(f"<{retired}Q", data, at), by)
 
