@@ -251,12 +251,12 @@ class LeaderWork:
         leader_term, probe = reading
         if what == "level":
             return probe.source_catch_up_index(seconds)
-        untold = probe.untold(seconds)
-        if untold is None:
+        unlogged = probe.unlogged_gtids_index(seconds)
+        if unlogged is None:
             return None
 
         def note(metadata: Mapping[str, Json]) -> dict[str, Json]:
-            return {} if metadata.get(KEY_UNLOGGED) == (untold or None) else {KEY_UNLOGGED: untold or None}
+            return {} if metadata.get(KEY_UNLOGGED) == (unlogged or None) else {KEY_UNLOGGED: unlogged or None}
 
         if not note(self._log.state.metadata):
             return 0

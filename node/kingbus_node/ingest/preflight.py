@@ -56,11 +56,11 @@ def survey(
     flavor: Flavor | None,
     held: ExecutedSet | None,
     deleted: Collection[int] = (),
-    untold: GtidSet | None = None,
+    unlogged: GtidSet | None = None,
     place: LogEnd | None = None,
 ) -> Survey:
     """Check the first endpoint that responds. `flavor`, `held`: the log's flavor and GTIDs; None if it is empty.
-    `deleted`: see `lacking`. `untold`: see `never_logged`. `place`: the end of the log.
+    `deleted`: see `lacking`. `unlogged`: see `never_logged`. `place`: the end of the log.
     Raises Disconnected if none responds, or Refused if the server cannot be a source for this log at all.
     """
     failures: list[str] = []
@@ -72,7 +72,7 @@ def survey(
             continue
         if held is None:
             return Survey(endpoint, info, "", "")
-        purged = _purged(held, info, untold or GtidSet())
+        purged = _purged(held, info, unlogged or GtidSet())
         lacks = lacking(held, info, deleted=deleted)
         return Survey(endpoint, info, lacks, purged, position_in(held, info), without_gtid)
     raise Disconnected(failures[0] if len(failures) == 1 else "no endpoint is reachable: " + "; ".join(failures))
@@ -114,9 +114,9 @@ def reused(log: ReadableLog, settings: SourceSettings, replica: Replica, result:
         return ""
 
 
-def _purged(held: ExecutedSet, info: SourceInfo, untold: GtidSet) -> str:
+def _purged(held: ExecutedSet, info: SourceInfo, unlogged: GtidSet) -> str:
     if isinstance(held, GtidSet) and isinstance(info.purged, GtidSet):
-        return str(info.purged - held - untold)
+        return str(info.purged - held - unlogged)
     if isinstance(held, MariadbState) and isinstance(info.purged, MariadbState):
         return purged_behind(held, purged_at(held, info))
     return ""

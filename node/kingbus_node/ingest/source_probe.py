@@ -65,7 +65,7 @@ class SourceProbe:
         self._connection: SourceConnection | None = None
         self._whom: tuple[Address, str | None] | None = None  # the connected server's address and identity
         self._turn = threading.Lock()
-        self._untold: tuple[float, Json] = -math.inf, None  # when the last query started, and its result
+        self._unlogged: tuple[float, Json] = -math.inf, None  # when the last query started, and its result
 
     def close(self) -> None:
         """Stop answering queries. Does not block, even if the source hangs."""
@@ -102,8 +102,8 @@ class SourceProbe:
             time.sleep(_STEP)
         return None
 
-    def untold(self, seconds: float) -> Json:
-        """Return the unlogged GTID changes, for the metadata key ``untold``; None if they are unknown.
+    def unlogged_gtids_index(self, seconds: float) -> Json:
+        """Return the unlogged GTID changes, for the metadata key ``unlogged_gtids_index``; None if they are unknown.
 
         MySQL: the executed GTIDs that are in no binlog, as text. MariaDB: a list for each domain that the log has and
         the source lacks. It holds the domain's last GTID; the position from which a replica that omits the domain is
@@ -115,10 +115,10 @@ class SourceProbe:
         if not self._turn.acquire(timeout=seconds):
             return None
         try:
-            if self._untold[0] < asked:  # otherwise share a newer result: after a failover, all replicas ask at once
+            if self._unlogged[0] < asked:  # otherwise share a newer result: after a failover, all replicas ask at once
                 begun = time.monotonic()
-                self._untold = begun, self._ask_untold(deadline)
-            return self._untold[1]
+                self._unlogged = begun, self._query_unlogged(deadline)
+            return self._unlogged[1]
         finally:
             self._turn.release()
 
@@ -130,7 +130,7 @@ class SourceProbe:
         self._reader.clock_offset = offset
         return time.monotonic() + offset
 
-    def _ask_untold(self, deadline: float) -> Json:
+    def _query_unlogged(self, deadline: float) -> Json:
         state, now = self._log.state, self._reader.status()
         if known_identity(state) != now.identity:
             return None  # the log has nothing from this source yet
@@ -211,7 +211,7 @@ def _purged(connection: SourceConnection) -> GtidSet:
 
 
 def _forgotten(state: LogState, connection: SourceConnection) -> Json:
-    """Return ``untold`` with newly missing domains added. None is removed: a replica that may omit a domain once may
+    """Return ``unlogged_gtids_index`` with newly missing domains added. None is removed: a replica that may omit a domain once may
     also omit it after a source switch. `still_untold` is the exception.
     """
     known, source = state.metadata.get(KEY_UNLOGGED), state.metadata.get(KEY_SOURCE)

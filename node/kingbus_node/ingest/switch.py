@@ -184,12 +184,12 @@ class Switching:
         wanted = settings.effective(self._config, {KEY_SETTINGS: stored})
         uuid = state.metadata.get(KEY_CLUSTER_UUID)
         replica = Replica(wanted.server_id, str(uuid or ""), port=self._config.serve.listen.port)
-        deleted, untold = forgotten(self._log), never_logged(state)
+        deleted, unlogged = forgotten(self._log), never_logged(state)
         begun = moved = time.monotonic()
         before = ""
         while True:
             held = None if begin_anew else state.executed
-            result = survey(wanted, replica, state.flavor, held, deleted, untold, _place(state))
+            result = survey(wanted, replica, state.flavor, held, deleted, unlogged, _place(state))
             wanted = wanted.model_copy(update={"endpoints": (result.endpoint,)})  # do not retry unreachable endpoints
             if not force:
                 self._refuse_own_replica(result)

@@ -123,9 +123,9 @@ def statements(restore: Restore, host: str, port: int, user: str, password: str)
     both = {"host": host, "port": port, "user": user, "password": password, "same_id": _SAME_ID, "newer": _NEWER}
     both |= {"events": _EVENTS, "runs_events": _RUNS_EVENTS}
     if not isinstance(end, MariadbState):
-        uuids, untold = ",".join(sorted(writers(state))), never_logged(state)
+        uuids, unlogged = ",".join(sorted(writers(state))), never_logged(state)
         lacking = GtidSet.parse(accepted_missing(state.metadata))  # the log has them, and the source never had
-        sets = {"end": end, "untold": untold, "purged": state.purged or "", "given_up": lacking}
+        sets = {"end": end, "untold": unlogged, "purged": state.purged or "", "given_up": lacking}
         both["too_old"] = _PURGED if restore.cold is None else _COLD.format(name=restore.cold.name.replace("'", "''"))
         return _MYSQL.format(**both, **sets, ids=",".join(ids), uuids=uuids)
     ids |= {str(gtid.server) for gtid in end}

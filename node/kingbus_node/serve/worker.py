@@ -324,7 +324,7 @@ class Worker:
     def source_catch_up_index(self, seconds: float) -> int | None:
         return self._ask_source("level", seconds)
 
-    def untold(self, seconds: float) -> int | None:
+    def unlogged_gtids_index(self, seconds: float) -> int | None:
         return self._ask_source("untold", seconds)
 
     def _ask_source(self, what: str, seconds: float) -> int | None:

@@ -54,7 +54,7 @@ def known_identity(state: LogState) -> str | None:
     return identity if isinstance(identity, str) else None
 
 
-def still_untold(untold: Mapping[str, Json], info: SourceInfo) -> dict[str, Json]:
+def unlogged_after_switch(unlogged: Mapping[str, Json], info: SourceInfo) -> dict[str, Json]:
     """Return the unlogged MariaDB domain changes that still apply after a source switch. The new source may have a
     domain that a forced switch gave up. Replicas of the old source lack that domain, and must now receive it.
     """
@@ -62,7 +62,7 @@ def still_untold(untold: Mapping[str, Json], info: SourceInfo) -> dict[str, Json
     assert isinstance(theirs, MariadbState)
     return {
         domain: entry
-        for domain, entry in untold.items()
+        for domain, entry in unlogged.items()
         if not (isinstance(entry, list) and entry[-1] is True and theirs.newest(int(domain)))
     }
 
@@ -77,5 +77,5 @@ def never_logged(state: LogState) -> GtidSet:
     """Return the GTIDs that a MySQL source marked as executed without logging them, as when a dump is loaded.
     No binlog contains them, so it does not matter if another source lists them as purged.
     """
-    untold = state.metadata.get(KEY_UNLOGGED)
-    return GtidSet.parse(untold) if isinstance(untold, str) else GtidSet()
+    unlogged = state.metadata.get(KEY_UNLOGGED)
+    return GtidSet.parse(unlogged) if isinstance(unlogged, str) else GtidSet()

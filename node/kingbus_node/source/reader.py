@@ -61,7 +61,7 @@ from kingbus_node.source.gtid_gaps import purged_behind
 from kingbus_node.source.gtid_reuse import refuse_unlike
 from kingbus_node.source.link import DumpSocket
 from kingbus_node.source.live import Lender, LiveIngest
-from kingbus_node.source.metadata import KEY_SEMI_SYNC, known_identity, source_metadata, still_untold
+from kingbus_node.source.metadata import KEY_SEMI_SYNC, known_identity, source_metadata, unlogged_after_switch
 from kingbus_node.source.names import following
 from kingbus_node.source.proposal_queue import Outbox, Proposer
 from kingbus_node.source.refusals import meaning_of
@@ -823,10 +823,10 @@ def _changes(state: LogState, info: SourceInfo, plan: Plan, switch: Switch | Non
     stored = source_metadata(info, state, switched=switch is not None, anew=anew)
     if state.metadata.get(KEY_SOURCE) != stored:
         changes[KEY_SOURCE] = dict(stored)
-        untold = state.metadata.get(KEY_UNLOGGED)
-        if isinstance(untold, str) and known_identity(state) != info.identity:
+        unlogged = state.metadata.get(KEY_UNLOGGED)
+        if isinstance(unlogged, str) and known_identity(state) != info.identity:
             changes[KEY_UNLOGGED] = None  # they belonged to the previous source
-        elif isinstance(untold, dict) and (left := still_untold(untold, info)) != untold:
+        elif isinstance(unlogged, dict) and (left := unlogged_after_switch(unlogged, info)) != unlogged:
             changes[KEY_UNLOGGED] = dict(left) or None
     if switch is not None and (switch.begin_anew or KEY_DISCARDED in state.metadata):
         changes[KEY_DISCARDED] = _given_up(state, info, switch)

@@ -41,7 +41,9 @@ KEY_PURGED = "purged"
 KEY_ACCEPTED_PURGED = "accepted_purged"
 KEY_RESET = "anew"
 KEY_DISCARDED = "given_up"  # MySQL GTIDs that a log reset discarded
-KEY_UNLOGGED = "untold"  # the current source's unlogged GTIDs: see `ingest.source_probe.SourceProbe.untold`
+KEY_UNLOGGED = (
+    "untold"  # the current source's unlogged GTIDs: see `ingest.source_probe.SourceProbe.unlogged_gtids_index`
+)
 # {"cluster", "parts", "foreign"}: the cluster that writes to the newest of these `archive.catalog.Part`s, and the URL
 # at which another history was found. Nothing is ever stored at that URL again.
 KEY_ARCHIVE = "archive"

@@ -467,7 +467,7 @@ def _steps(
         if not pod.terminating and pod.name not in last
     ]
     yield from _helpless(outdated, view)
-    yield from _untold(observed, view, last)
+    yield from _restart_for_cluster_id(observed, view, last)
     if unsettled:  # until then, the departing member may have one of only two full copies
         yield Step("waiting for a membership change to commit")
         return
@@ -537,7 +537,7 @@ def _helpless(outdated: list[PodView], view: Quorum | None) -> Iterator[Step]:
             yield Step(f"restarting pod {pod.name}: {reason}", restart)
 
 
-def _untold(observed: Observed, view: Quorum | None, last: set[str]) -> Iterator[Step]:
+def _restart_for_cluster_id(observed: Observed, view: Quorum | None, last: set[str]) -> Iterator[Step]:
     """Restart pods whose environment lacks the recorded cluster id, if that matters: they take part in another cluster,
     or have the id of an abandoned bootstrap and would neither bootstrap nor lead this one.
     """

@@ -69,7 +69,7 @@ def mysql_stream(files: Sequence[File], held: GtidSet, *, name: str = "", heartb
     for number_, file in enumerate(files[number:], number):
         artificial.file = file.name
         out += artificial.rotate(4), fix_format_description(file.events[0], zero_create_timestamp=clears_created)
-        skipping, untold = False, 0
+        skipping, skipped_to = False, 0
         for event in file.events[1:]:
             gtid = _gtid(event)
             if gtid is not None:
@@ -77,11 +77,11 @@ def mysql_stream(files: Sequence[File], held: GtidSet, *, name: str = "", heartb
             elif event[4] == _T.ROTATE:
                 skipping = False
             if skipping:
-                untold = _end(event)
+                skipped_to = _end(event)
                 continue
-            if untold:
-                out.append(artificial.heartbeat(untold))
-                untold = 0
+            if skipped_to:
+                out.append(artificial.heartbeat(skipped_to))
+                skipped_to = 0
             out.append(event)
         if skipping and number_ == len(files) - 1:
             out.append(artificial.heartbeat(_end(file.events[-1])))

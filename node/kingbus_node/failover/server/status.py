@@ -108,10 +108,10 @@ class ServerStatus:
         assert isinstance(self.executed, MariadbState)
         return (self.executed.last_sequence(gtid.domain, gtid.server) or 0) >= gtid.sequence
 
-    def own(self, ours: ExecutedSet, untold: GtidSet) -> str:
-        """Return the errant transactions (those not in `ours`), as text. For `untold`, see `never_logged`."""
+    def own(self, ours: ExecutedSet, unlogged: GtidSet) -> str:
+        """Return the errant transactions (those not in `ours`), as text. For `unlogged`, see `never_logged`."""
         if isinstance(ours, GtidSet) and isinstance(self.executed, GtidSet):
-            return str((self.executed | self.committing) - ours - untold)
+            return str((self.executed | self.committing) - ours - unlogged)
         assert isinstance(ours, MariadbState)
         assert isinstance(self.executed, MariadbState)
         errant = []

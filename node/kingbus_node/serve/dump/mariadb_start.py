@@ -88,9 +88,9 @@ def parse_position(text: str) -> Position:
 
 def take_for_granted(reader: LogReader, start: Position) -> set[MariadbGtid]:
     """Apply rule 5 to `start`. Return the last GTIDs of the domains that the source has forgotten."""
-    untold = reader.metadata().get(KEY_UNLOGGED)
+    unlogged = reader.metadata().get(KEY_UNLOGGED)
     forgotten = {}
-    for entry in untold.values() if isinstance(untold, dict) else ():
+    for entry in unlogged.values() if isinstance(unlogged, dict) else ():
         match entry:
             case [str(last), str(position), int(file), *_]:
                 gtid = MariadbGtid.parse(last)

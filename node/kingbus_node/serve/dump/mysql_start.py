@@ -141,9 +141,9 @@ def unavailable(reader: LogReader) -> GtidSet:
     """Return the executed GTIDs that this node cannot send, which a replica must therefore already have."""
     state = reader.state()
     gone = state.purged if isinstance(state.purged, GtidSet) else GtidSet()
-    untold = state.metadata.get(KEY_UNLOGGED)
-    if isinstance(untold, str) and isinstance(state.executed, GtidSet):
-        return gone | (GtidSet.parse(untold) - state.executed)
+    unlogged = state.metadata.get(KEY_UNLOGGED)
+    if isinstance(unlogged, str) and isinstance(state.executed, GtidSet):
+        return gone | (GtidSet.parse(unlogged) - state.executed)
     return gone
 
 

@@ -27,8 +27,8 @@ class AskedSource(Protocol):
     def source_catch_up_index(self, seconds: float) -> int | None:
         """Return the log index at which the log has everything that the source has now."""
 
-    def untold(self, seconds: float) -> int | None:
-        """Return the log index at which the source's unlogged GTIDs (metadata key ``untold``) are recorded."""
+    def unlogged_gtids_index(self, seconds: float) -> int | None:
+        """Return the log index at which the source's unlogged GTIDs (metadata key ``unlogged_gtids_index``) are recorded."""
 
 
 _FIRST_QUESTION: Final = 0.25

@@ -250,7 +250,7 @@ class _Stream:
         if self._source is None or not self._dump.by_gtid:
             return
         deadline = time.monotonic() + _HEARING
-        noted = self._source.untold(_HEARING) or 0
+        noted = self._source.unlogged_gtids_index(_HEARING) or 0
         while self._reader.visible_index < noted and (left := deadline - time.monotonic()) > 0:
             self._dump.wakeup.clear()
             if self._reader.visible_index < noted and not self._wait(left):
