@@ -74,7 +74,7 @@ def _settings(store: ObjectStore, port: int = 0) -> Settings:
     return {"archive": store.settings(port, url=f"s3://binlogs/{os.urandom(4).hex()}", interval="10s")}
 
 
-def _tell(samples: dict[str, list[float]], say: Say) -> None:
+def _print_medians(samples: dict[str, list[float]], say: Say) -> None:
     for name, values in sorted(samples.items()):
         say(f"{name}: median {statistics.median(values):.2f} ({min(values):.2f} to {max(values):.2f})")
 
@@ -132,7 +132,7 @@ def ingest(pool: Pool, store: ObjectStore, say: Say) -> None:
                 say(f"{size / 1e6:.0f} MB in {archived(node)['parcels']} objects by {_kinds(gate)}")
             node.kill()
             shutil.rmtree(node.data)
-    _tell(samples, say)
+    _print_medians(samples, say)
 
 
 def requests(pool: Pool, store: ObjectStore, say: Say) -> None:
@@ -179,7 +179,7 @@ def cluster(pool: Pool, store: ObjectStore, say: Say) -> None:
             samples[f"commits/s of {_CLIENTS} clients, {name}"].append(commits(source.port, _CLIENTS))
         nodes.kill()
         source.kill()
-    _tell(samples, say)
+    _print_medians(samples, say)
 
 
 def crowd(pool: Pool, store: ObjectStore, say: Say) -> None:
@@ -220,7 +220,7 @@ def crowd(pool: Pool, store: ObjectStore, say: Say) -> None:
             for one in reading:
                 one.result()
         node.kill()
-    _tell(samples, say)
+    _print_medians(samples, say)
 
 
 def files(pool: Pool, _store: ObjectStore, say: Say) -> None:

@@ -40,7 +40,7 @@ def _catch_up(server: Server, folder: Path) -> _Round:
     try:
         settle()  # after the nodes have started, because a VM host soon reclaims free memory
         answer, processor = nodes.command("fetch", port=server.port, last=last, end=end)
-        return _Round(answer["took"], processor, [memory for _, memory in nodes.tell()], answer["events"])
+        return _Round(answer["took"], processor, [memory for _, memory in nodes.stats()], answer["events"])
     finally:
         nodes.stop()
 
@@ -60,10 +60,10 @@ def report(workload: str, megabytes: int, directory: Path) -> None:
                 tool.append(tool_seconds(server, Path(target))[:2])
             with tempfile.TemporaryDirectory(dir=work) as target:
                 rounds.append(_catch_up(server, Path(target)))
-    _tell(workload, size, min(tool), rounds)
+    _print_result(workload, size, min(tool), rounds)
 
 
-def _tell(workload: str, size: int, tool: tuple[float, float], rounds: list[_Round]) -> None:
+def _print_result(workload: str, size: int, tool: tuple[float, float], rounds: list[_Round]) -> None:
     best = min(rounds, key=lambda one: one.took)
     gigabytes = size / 1e9
     speed = size / 1e6 / best.took

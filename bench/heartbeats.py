@@ -59,8 +59,8 @@ class Lateness:
 
     def __str__(self) -> str:
         parts = (("median", 0.5), ("p90", 0.9), ("p99", 0.99), ("at most", 1.0))
-        told = ", ".join(f"{name} {self.share(share) * 1000:.1f} ms" for name, share in parts)
-        return f"{told} of {len(self.values)}"
+        text = ", ".join(f"{name} {self.share(share) * 1000:.1f} ms" for name, share in parts)
+        return f"{text} of {len(self.values)}"
 
 
 class Observer:

@@ -100,11 +100,11 @@ def run_node(directory: Path, number: int, ports: Sequence[int]) -> None:
     options = ClusterOptions(address=addresses[number], priority=0, min_free_bytes=1 << 20)
     cluster = Cluster(log, f"node-{number}", options, listener=listener, on_commit=commits.append)
 
-    def tell(leader_term: LeaderTerm | None) -> None:
+    def report_leader(leader_term: LeaderTerm | None) -> None:
         if leader_term is not None:
             print(json.dumps({"leads": number}), flush=True)
 
-    cluster.add_term_listener(tell)
+    cluster.add_term_listener(report_leader)
     if number == 0:
         _bootstrap(cluster, addresses[1:])
     cluster.add_commit_listener(lambda index: seen.__setitem__(index, time.monotonic()))
@@ -188,7 +188,7 @@ class Nodes:
         spent.insert(0, spent.pop(self._leader))
         return answer, spent
 
-    def tell(self) -> list[tuple[dict[int, float], int]]:
+    def stats(self) -> list[tuple[dict[int, float], int]]:
         """Return each node's commit times by index (on one clock) and peak memory in bytes, the leader's first."""
         others = [number for number in range(NODES) if number != self._leader]
         answers = [self._ask(number, {"do": "tell"}) for number in (self._leader, *others)]

@@ -84,18 +84,18 @@ def measured(directory: Path, size: int, count: int, *, one_by_one: bool) -> lis
         for number in range(NODES)
     ]
     found: list[list[float]] = []
-    told = threading.Event()
+    finished = threading.Event()
 
     def listen(node: subprocess.Popen[str]) -> None:
         assert node.stdout is not None
         for line in node.stdout:
             found.append(json.loads(line))
-            told.set()
+            finished.set()
 
     try:
         for node in nodes:
             threading.Thread(target=listen, args=(node,), daemon=True).start()
-        assert told.wait(PATIENCE), "pysyncobj did not finish"
+        assert finished.wait(PATIENCE), "pysyncobj did not finish"
         return found[0]
     finally:
         for node in nodes:

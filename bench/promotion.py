@@ -43,12 +43,12 @@ def promotions(managed: Managed, rounds: int) -> None:
             managed.wait_protected()
             source = managed.source()
             other = next(server for server in managed.servers if server is not source)
-            status, told = managed.post("/v1/source/promote", {"to": managed.name(other)})
-            assert status == 200, told
-            closed = told["closed_seconds"]
+            status, response = managed.post("/v1/source/promote", {"to": managed.name(other)})
+            assert status == 200, response
+            closed = response["closed_seconds"]
             assert isinstance(closed, float)
             steps["nobody can write"].append(closed)
-            _add(steps, told)
+            _add(steps, response)
         source = managed.source()
         assert source is not None
         assert ledger.missing(source) == []
@@ -57,11 +57,15 @@ def promotions(managed: Managed, rounds: int) -> None:
         say(f"  {name:62} median {statistics.median(found):.3f}, worst {max(found):.3f}")
 
 
-def _add(steps: dict[str, list[float]], told: Mapping[str, object]) -> None:
-    found = told["steps"]
+def _add(steps: dict[str, list[float]], response: Mapping[str, object]) -> None:
+    found = response["steps"]
     assert isinstance(found, list)
     for step in found:
-        name = step["text"].replace(str(told["to"]), "the new source").replace(str(told["former"]), "the old source")
+        name = (
+            step["text"]
+            .replace(str(response["to"]), "the new source")
+            .replace(str(response["former"]), "the old source")
+        )
         steps[name].append(step["seconds"])
 
 
@@ -69,9 +73,9 @@ def commits(port: int, clients: int) -> float:
     """Return the commits per second."""
     with Ledger(port, APPLICATION, clients=clients, pause=0.0) as ledger:
         wait_until(lambda: ledger.progress > 2, 60, "all clients to write")
-        begun, before = time.monotonic(), ledger.told["OK"]
+        begun, before = time.monotonic(), ledger.evidence["OK"]
         time.sleep(_SECONDS)
-        return (ledger.told["OK"] - before) / (time.monotonic() - begun)
+        return (ledger.evidence["OK"] - before) / (time.monotonic() - begun)
 
 
 def beside(binaries: ServerBinaries, folder: Path, cleanup: ExitStack) -> Server:

@@ -190,7 +190,7 @@ def one_by_one(nodes: Nodes, directory: Path, count: int) -> None:
         figure(f"1 KiB one by one, beside {who}", value, percentile(commits, 0.99) / p99, 3, "x", least=False)
     theirs = peer.measured(directory / "pysyncobj", size, count, one_by_one=True)
     print(f"  pysyncobj, nothing synced: p50 {percentile(theirs, 0.5):.2f} ms, p99 {percentile(theirs, 0.99):.2f} ms")
-    (led, _), *followed = nodes.tell()
+    (led, _), *followed = nodes.stats()
     last = max(led)
     late = [max(0.0, seen[i] - led[i]) for seen, _ in followed for i in led if i > last - count and i in seen]
     print(f"  followers see it p50 {percentile(late, 0.5):.2f} ms, p99 {percentile(late, 0.99):.2f} ms later")
@@ -210,7 +210,7 @@ def report(directory: Path, megabytes: int, entries: int) -> None:
                 stream(nodes, directory, size, total if size > 4096 else total // 16)
         if entries:
             one_by_one(nodes, directory, entries)
-        peaks = ", ".join(f"{memory >> 20}" for _, memory in nodes.tell())
+        peaks = ", ".join(f"{memory >> 20}" for _, memory in nodes.stats())
         print(f"\npeak memory        {peaks} MiB, the leader first")
     finally:
         nodes.stop()

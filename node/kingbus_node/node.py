@@ -63,8 +63,8 @@ from kingbus_node.store.state import KEY_ARCHIVE
 from kingbus_node.util import logging_setup
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.limits import allow_all_descriptors
-from kingbus_node.util.signals import Ending, told_to_end
-from kingbus_node.util.systemd import tell_service_manager
+from kingbus_node.util.signals import Ending, catch_shutdown_signals
+from kingbus_node.util.systemd import sd_notify
 
 if TYPE_CHECKING:  # only a node with an archive imports these
     from kingbus_node.archive.client import Archive
@@ -106,12 +106,12 @@ def run(path: Path) -> int:
     logger.info("starting", extra={"node": config.node.name, "version": __version__, "pid": os.getpid()})
     for warning in warnings:
         logger.warning("%s", warning)
-    with told_to_end() as ending, _crashes() as crashes:
+    with catch_shutdown_signals() as ending, _crashes() as crashes:
         while not ending.wait(0):
             node = Node(config)
             try:
                 node.start()
-                tell_service_manager("READY=1")
+                sd_notify("READY=1")
                 node.wait(ending, crashes)
             except ForgottenError as error:
                 logger.critical("%s", error)

@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pymysql
 import pytest
-from support.servers.responses import Told, tell
+from support.servers.responses import SqlResponse, run_statements
 
 from clients.conftest import Chains
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
@@ -247,13 +247,13 @@ LOGINS = {
 """What drivers send after they have logged in. A column named ``own`` has a value that describes the server itself."""
 
 
-def both(chains: Chains, release: str, statement: str) -> tuple[Told, Told]:
+def both(chains: Chains, release: str, statement: str) -> tuple[SqlResponse, SqlResponse]:
     """The source's and the node's answer."""
     chain = chains(release)
     chain.wait_node()
     asked = statement.format(file=chain.source.binary_logs()[0])
-    theirs = tell(chain.source.port, "root", "", asked)
-    ours = tell(chain.node.port, REPLICATION_USER, REPLICATION_PASSWORD, asked)
+    theirs = run_statements(chain.source.port, "root", "", asked)
+    ours = run_statements(chain.node.port, REPLICATION_USER, REPLICATION_PASSWORD, asked)
     return theirs, ours
 
 
@@ -318,6 +318,6 @@ def test_both_vocabularies_are_understood(release: str, statement: str, same: st
     chain.wait_node()
     file = chain.source.binary_logs()[0]
     user = (REPLICATION_USER, REPLICATION_PASSWORD)
-    old, new = (tell(chain.node.port, *user, asked.format(file=file)) for asked in (statement, same))
+    old, new = (run_statements(chain.node.port, *user, asked.format(file=file)) for asked in (statement, same))
     assert (old.error, new.error) == ("", "")
     assert [column[1:] for column in old.columns] == [column[1:] for column in new.columns]

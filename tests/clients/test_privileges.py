@@ -16,7 +16,7 @@ from pymysql.cursors import Cursor
 from support.servers.chain import Chain
 from support.servers.fixtures import Pool
 from support.servers.raw import file_command
-from support.servers.responses import tell
+from support.servers.responses import run_statements
 from support.servers.workload import Workload
 
 from kingbus_node.binlog.constants import Flavor
@@ -151,7 +151,7 @@ def test_a_user_is_told_its_grants_as_by_a_real_server(user: str, pair: Pair) ->
     """But for the password's hash, which MariaDB adds."""
     different = {}
     for statement in (one.format(user=user) for one in GRANTS):
-        theirs, ours = (tell(port, user, PASSWORD, statement) for port in pair.ports())
+        theirs, ours = (run_statements(port, user, PASSWORD, statement) for port in pair.ports())
         theirs.rows[:] = [(_HASH.sub("", str(row[0])),) for row in theirs.rows]
         if ours != theirs:
             different[statement] = (ours, theirs)

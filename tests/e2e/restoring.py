@@ -10,7 +10,7 @@ from contextlib import contextmanager
 import yaml
 from support.servers.documents import ROOT
 
-from e2e.world import Stage, environment, items, kubectl, told
+from e2e.world import Stage, environment, items, kubectl, try_kubectl
 from kingbus_operator.planning.observed import dig
 
 # What the entrypoint of the official image does with MYSQL_ALLOW_EMPTY_PASSWORD, reduced to what the drill needs.
@@ -87,7 +87,7 @@ def drill_output(stage: Stage) -> str:
     ended = stage.wait(outcome, "the drill to end")
     (pod,) = items("pods", stage.where, "job-name=drill")
     name = str(dig(pod, "metadata", "name"))
-    assert ended == {"Complete"}, told("logs", name, "-n", stage.where, "--all-containers", "--prefix")
+    assert ended == {"Complete"}, try_kubectl("logs", name, "-n", stage.where, "--all-containers", "--prefix")
     return stage.log(name, "-c", "drill")
 
 
@@ -100,7 +100,7 @@ def shell(script: str, stage: Stage, port: int, text: str = "") -> None:
     """
     command = ["bash", "-ec", prelude + script]
     done = subprocess.run(command, input=text, capture_output=True, text=True, timeout=240, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr + told("logs", "orders-restore", "-n", stage.where)
+    assert done.returncode == 0, done.stdout + done.stderr + try_kubectl("logs", "orders-restore", "-n", stage.where)
 
 
 def _without_registry(stage, volume, pod, server, client):

@@ -128,7 +128,7 @@ class Release:
             kubectl("rollout", "status", f"deployment/{self.deployment}", "-n", self.where, "--timeout=170s")
 
     def story(self) -> str:
-        return told("logs", "-n", self.where, "-l", "app.kubernetes.io/name=kingbus", "--tail=60") + told(
+        return try_kubectl("logs", "-n", self.where, "-l", "app.kubernetes.io/name=kingbus", "--tail=60") + try_kubectl(
             "describe", "pods", "-n", self.where
         )
 
@@ -147,7 +147,7 @@ def default_storage_class() -> str:
     raise AssertionError("these tests need a default StorageClass")
 
 
-def told(*arguments: str) -> str:
+def try_kubectl(*arguments: str) -> str:
     """Return kubectl's output or error under a heading, for failure reports."""
     try:
         return f"--- kubectl {' '.join(arguments)}\n{kubectl(*arguments)}\n"
@@ -281,7 +281,7 @@ class Stage:
         def found() -> datetime | None:
             for pod in self.pod_names():
                 for options in ([], ["--previous"]):
-                    for line in told("logs", pod, "-n", self.where, *options).splitlines():
+                    for line in try_kubectl("logs", pod, "-n", self.where, *options).splitlines():
                         entry: Json = json.loads(line) if line.startswith("{") else {"message": line}
                         if is_it(entry):
                             return datetime.fromisoformat(str(entry["time"]).replace("Z", "+00:00"))
@@ -340,11 +340,11 @@ class Stage:
 
     def story(self) -> str:
         """Return the objects, events and logs for a failure report."""
-        parts = [told("get", "blc,pods,pvc,svc", "-n", self.where, "-o", "wide")]
-        parts.append(told("describe", "blc", "-n", self.where))
-        parts.append(told("get", "events", "-n", self.where, "--sort-by=.lastTimestamp"))
-        parts += [told("logs", pod, "-n", self.where, "--tail=40") for pod in self.pod_names()]
-        parts.append(told("logs", "-n", SYSTEM, "-l", "app.kubernetes.io/name=kingbus", "--tail=40"))
+        parts = [try_kubectl("get", "blc,pods,pvc,svc", "-n", self.where, "-o", "wide")]
+        parts.append(try_kubectl("describe", "blc", "-n", self.where))
+        parts.append(try_kubectl("get", "events", "-n", self.where, "--sort-by=.lastTimestamp"))
+        parts += [try_kubectl("logs", pod, "-n", self.where, "--tail=40") for pod in self.pod_names()]
+        parts.append(try_kubectl("logs", "-n", SYSTEM, "-l", "app.kubernetes.io/name=kingbus", "--tail=40"))
         return "\n".join(parts)
 
     # Waiting

@@ -7,7 +7,7 @@ from contextlib import closing
 
 import pytest
 from support.failover.faults import promoted
-from support.failover.testbed import MYSQL, MYSQL_8_0, Refusal, Stage, quietly, send_command, wait_told
+from support.failover.testbed import MYSQL, MYSQL_8_0, Refusal, Stage, quietly, send_command, wait_unprotected_reason
 
 from kingbus_node.demo.servers.instance import connect
 from kingbus_node.demo.servers.managed import APPLICATION
@@ -71,7 +71,7 @@ def test_a_candidate_under_a_backup_lock_is_not_able_and_the_session_is_named(st
     with closing(candidate.connect()) as backup:
         backup.query("LOCK INSTANCE FOR BACKUP")
         reason = f"while session {backup.thread_id()} (root@127.0.0.1) holds LOCK INSTANCE FOR BACKUP"
-        wait_told(stage, reason)
+        wait_unprotected_reason(stage, reason)
         with pytest.raises(Refusal) as refused:
             stage.promote(candidate)
         assert reason in str(refused.value)
@@ -133,7 +133,7 @@ def test_a_source_that_is_not_read_is_not_protected(stage):
     node = stage.cluster.running[0]
     send_command(node, "POST", "/v1/source/stop")
     try:
-        wait_told(stage, "cannot acknowledge commits: run `kingbus source start`")
+        wait_unprotected_reason(stage, "cannot acknowledge commits: run `kingbus source start`")
     finally:
         send_command(node, "POST", "/v1/source/start")
 

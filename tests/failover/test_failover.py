@@ -15,7 +15,17 @@ import pymysql
 import pytest
 from stress.failovers import play
 from support.failover.faults import acknowledges, promoted
-from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, Refusal, Stage, quietly, send_command, wait_told, waits
+from support.failover.testbed import (
+    MARIADB,
+    MYSQL,
+    MYSQL_8_0,
+    Refusal,
+    Stage,
+    quietly,
+    send_command,
+    wait_unprotected_reason,
+    waits,
+)
 from support.servers.documents import blocks
 from support.servers.fixtures import Pool
 from support.servers.raw import dumping, file_command
@@ -72,7 +82,7 @@ def test_a_source_that_another_server_reaches_is_not_replaced_by_itself(
     source = stage.servers[0]
     stage.line(source).admits = b"kingbus_probe"
     stage.line(source).cut_now()
-    wait_told(stage, "reaches it: check the network")
+    wait_unprotected_reason(stage, "reaches it: check the network")
     wait_until(lambda: stage.view().get("open", True) is None, 60, "it to be called neither open nor closed")
     assert source.value("SELECT @@read_only") == 0
     stage.line(source).admits = b""
@@ -90,7 +100,7 @@ def test_a_source_that_refuses_the_cluster_is_not_replaced_by_itself(begin: Call
     )
     source.sql("SET sql_log_bin = 0", *lock)
     stage.line(source).cut_now()
-    wait_told(stage, "refuses the login")
+    wait_unprotected_reason(stage, "refuses the login")
     source.sql("SET sql_log_bin = 0", *unlock)
     stage.wait_protected()
     assert stage.source() is source
@@ -130,9 +140,9 @@ def test_a_source_that_was_not_protected_is_replaced_only_by_somebody_who_accept
     checksums = "SET @source_binlog_checksum = @@GLOBAL.binlog_checksum"
     command = file_command(source.binary_logs()[0], flags=0, server_id=77)
     with dumping(source.port, command, [checksums]):  # with the cluster's own account
-        wait_told(stage, "other readers")
+        wait_unprotected_reason(stage, "other readers")
         source.kill()
-    wait_told(stage, "cannot poll")
+    wait_unprotected_reason(stage, "cannot poll")
     with pytest.raises(Refusal, match=r"may be lost permanently\. To promote \S+ anyway, use --accept-loss"):
         stage.promote()
     assert stage.promote(accept_loss=True)["to"] == stage.name(other)
@@ -439,7 +449,7 @@ def test_a_source_that_would_come_back_without_rows_is_not_protected(begin: Call
     """Its binlog would still have their GTIDs after a crash, so it would be made writable again."""
     stage = begin(MARIADB)
     stage.servers[0].sql("SET GLOBAL innodb_flush_log_at_trx_commit = 2")
-    wait_told(stage, "may lose rows in a crash")
+    wait_unprotected_reason(stage, "may lose rows in a crash")
 
 
 def test_a_server_that_the_log_names_is_opened_though_a_later_order_is_refused(
@@ -472,7 +482,7 @@ def test_a_source_that_is_back_does_not_wait_for_a_server_that_is_held_up(
         backup.cursor().execute("FLUSH TABLES WITH READ LOCK")
         source.sql(f"INSERT INTO {TABLE} VALUES (1, 1)")
         source.kill()
-        wait_told(stage, "cannot poll")
+        wait_unprotected_reason(stage, "cannot poll")
         node = stage.cluster.running[0]
         order_until(lambda: "apply the whole log" in str(stage.view()), stage, node, other, "the promotion to wait")
         source.start()
@@ -499,7 +509,7 @@ def test_a_source_that_filters_its_binlog_is_not_protected(begin: Callable[..., 
     source.kill()
     source.options["binlog-ignore-db"] = "shop"
     source.start()
-    wait_told(stage, "filters writes out of its binlog (binlog_ignore_db = shop)")
+    wait_unprotected_reason(stage, "filters writes out of its binlog (binlog_ignore_db = shop)")
     with pytest.raises(Refusal, match=r"the filtered writes are on no other server\. To promote .* --accept-loss"):
         stage.promote()
 
@@ -539,7 +549,7 @@ def test_a_source_whose_events_are_locked_is_looked_at(begin: Callable[..., Stag
     with closing(source.connect()) as dump:
         dump.cursor().execute("LOCK TABLES mysql.event WRITE")
         source.sql("SET GLOBAL innodb_flush_log_at_trx_commit = 2")
-        wait_told(stage, "may lose rows in a crash")
+        wait_unprotected_reason(stage, "may lose rows in a crash")
 
 
 def test_a_server_that_is_lost_before_it_is_opened_is_replaced_by_itself(

@@ -9,7 +9,7 @@ from contextlib import closing
 
 import pytest
 from support.failover.faults import promoted
-from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, wait_told, waits
+from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, wait_unprotected_reason, waits
 from support.servers.documents import statements
 
 from kingbus_node.demo.servers.replication import executed, wait_caught_up
@@ -74,7 +74,7 @@ def test_a_server_that_ignores_its_persisted_settings_is_not_protected(begin, my
     stage.wait_protected()
     source.kill()
     source.start()
-    wait_told(stage, "restarted writable, because it ignores mysqld-auto.cnf")
+    wait_unprotected_reason(stage, "restarted writable, because it ignores mysqld-auto.cnf")
 
 
 @pytest.mark.long(but=MYSQL)

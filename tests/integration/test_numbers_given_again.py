@@ -6,7 +6,7 @@ import re
 
 from support.servers.chain import Chain
 from support.servers.fixtures import Pool
-from support.servers.source_commands import kingbus, wait_told
+from support.servers.source_commands import kingbus, wait_source_status
 from support.servers.switching import restart_receiver, restore, snapshot
 
 from kingbus_node.binlog.constants import Flavor
@@ -36,7 +36,7 @@ def test_a_restored_source_goes_on_behind_what_the_cluster_holds_before_it_is_re
     assert refused.returncode == 1, refused.stdout
     assert "would reuse GTIDs that the log holds" in refused.stderr
     assert chain.node.executed() == held
-    wait_told(chain.node, state="refused")
+    wait_source_status(chain.node, state="refused")
 
     statement = re.search(r"SET GLOBAL [a-z_]+ = '[^']+'", refused.stderr)
     assert statement is not None, refused.stderr
@@ -68,7 +68,7 @@ def test_numbers_that_a_restored_mysql_gives_again_are_not_passed_over_in_silenc
     done = kingbus(chain.node, "switch", f"127.0.0.1:{second.port}", "--force")
     assert done.returncode == 0, done.stderr
     replicated(second, 1, "new")
-    now = wait_told(chain.node, state="refused")
+    now = wait_source_status(chain.node, state="refused")
     assert now["missing"] == f"{RESTORED}:1"
     assert "which it lacked at the forced switch" in str(now["error"])
 
@@ -101,7 +101,7 @@ def test_a_restored_source_that_was_written_to_means_others_by_the_same_numbers(
         source.sql(f"INSERT INTO w.events (what) VALUES ('{what}')")
     assert second < until_the_next(source)
     chain.node.resume()
-    wait_told(chain.node, state="refused")
+    wait_source_status(chain.node, state="refused")
     for _ in range(2):  # by files and positions it is another server; by GTIDs it must not become the right one
         refused = kingbus(chain.node, "switch", endpoint)
         assert refused.returncode == 1, refused.stdout

@@ -16,7 +16,7 @@ from support.servers.chain import SOURCE, Chain
 from support.servers.compatibility import Reads
 from support.servers.fixtures import Pool
 from support.servers.ingest import Ingest
-from support.servers.source_commands import kingbus, told, wait_told
+from support.servers.source_commands import kingbus, source_status, wait_source_status
 from support.servers.switching import copy_of, promote, purge
 from support.servers.workload import Workload
 
@@ -115,7 +115,7 @@ def test_what_only_a_former_source_has_is_told_when_it_comes_back(pool: Pool) ->
     lost = f"{text(former.value('SELECT @@server_uuid'))}:{last_of(executed(former))}"
     promote(second)
     assert kingbus(node, "switch", f"127.0.0.1:{second.port}").returncode == 0
-    wait_told(node, state="connected")
+    wait_source_status(node, state="connected")
     replicate(former, Upstream(node.port))
 
     def seen() -> list[object]:
@@ -164,7 +164,10 @@ def test_endpoints_that_say_nothing_do_not_keep_a_switch_from_the_next_one(chain
         ports = one.getsockname()[1], other.getsockname()[1], second.port
         done = kingbus(chain.node, "switch", *(f"127.0.0.1:{port}" for port in ports))
         assert done.returncode == 0, done.stderr
-        assert (told(chain.node)["state"], told(chain.node)["endpoint"]) == ("connected", f"127.0.0.1:{second.port}")
+        assert (source_status(chain.node)["state"], source_status(chain.node)["endpoint"]) == (
+            "connected",
+            f"127.0.0.1:{second.port}",
+        )
 
 
 def replica_connections(node: NodeProcess) -> list[object]:
@@ -188,13 +191,13 @@ def test_a_switch_to_a_server_that_lacks_something_is_refused_with_exactly_that_
     assert refused.returncode == 1
     missing = f"{held.split(':')[0]}:{has + 1}-{has + 4}" if chain.source.flavor is Flavor.MYSQL else held
     assert f" lacks {missing}, which the log holds. " in refused.stderr
-    assert told(chain.node)["endpoint"] == f"127.0.0.1:{chain.source.port}"
+    assert source_status(chain.node)["endpoint"] == f"127.0.0.1:{chain.source.port}"
     chain.workload.small(1)
     chain.wait_node()
 
     done = kingbus(chain.node, "switch", f"127.0.0.1:{second.port}", "--force")
     assert done.returncode == 0, done.stderr
-    wait_told(chain.node, state="connected", endpoint=f"127.0.0.1:{second.port}")
+    wait_source_status(chain.node, state="connected", endpoint=f"127.0.0.1:{second.port}")
     shown = json.loads(kingbus(chain.node, "show", "-o", "json").stdout)
     assert shown["settings"]["accept_missing"] == (
         f"{held.split(':')[0]}:{has + 1}-{has + 5}" if chain.source.flavor is Flavor.MYSQL else chain.node.executed()
@@ -332,17 +335,19 @@ def test_purged_transactions_are_named_everywhere_until_another_endpoint_has_the
 
     node.start(ready=False)
     wanted = missing(chain, first, first + 4)
-    found = wait_told(node, state="refused", missing=wanted)
+    found = wait_source_status(node, state="refused", missing=wanted)
     assert f"has purged binary logs that Kingbus needs (missing: {wanted})" in str(found["error"])
     assert f"source {endpoints[0]}: the source has purged" in node.log.read_text()
     assert wanted in node.log.read_text()
     assert f'kingbus_source_missing{{gtids="{wanted}"}} 1.0' in metrics(node)
     assert 'kingbus_source_state{state="refused"} 1.0' in metrics(node)
-    wait_until(lambda: f"{endpoints[1]}: cannot connect" in str(told(node)["error"]), 30, "the other to be told of")
+    wait_until(
+        lambda: f"{endpoints[1]}: cannot connect" in str(source_status(node)["error"]), 30, "the other to be told of"
+    )
     assert node.log.read_text().count("the source has purged") == 1, "told once, not at each attempt"
 
     second.start()
-    wait_told(node, state="connected", endpoint=endpoints[1], missing=None, error=None)
+    wait_source_status(node, state="connected", endpoint=endpoints[1], missing=None, error=None)
     assert "kingbus_source_missing{" not in metrics(node)
     wait_caught_up(source, second)
     promote(second)
@@ -370,11 +375,11 @@ def test_the_next_endpoint_is_read_from_once_it_has_everything(pool: Pool, flavo
     wait_until(lambda: has_received(second, source), 60, "the second to have received what it does not execute")
     source.kill()
     lacking = f"{held.split(':')[0]}:{has + 1}-{has + 5}" if flavor is Flavor.MYSQL else held
-    wait_told(node, state="refused", missing=lacking)
+    wait_source_status(node, state="refused", missing=lacking)
     assert node.executed() == held
 
     second.sql(f"START {word} SQL_THREAD")
-    wait_told(node, state="connected", endpoint=endpoints[1], missing=None)
+    wait_source_status(node, state="connected", endpoint=endpoints[1], missing=None)
     promote(second)
     moved = Chain(pool, workload.at(second), node)
     moved.workload.small(3)

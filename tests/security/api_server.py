@@ -189,12 +189,12 @@ class _Handler(BaseHTTPRequestHandler):
         while not self.server.ended:
             if lies:
                 old = api.any_old(place.kind)
-                told = api.random.choice((
+                message = api.random.choice((
                     gone, {"type": "MODIFIED", "object": old}, {"type": "DELETED", "object": old}, {"type": "WHAT"},
                     {"type": "BOOKMARK", "object": {"metadata": {"resourceVersion": "1"}}},
                 ))  # fmt: skip
-                self.wfile.write(json.dumps(told).encode() + b"\n")
-                if told is gone or api.random.random() < 0.1:
+                self.wfile.write(json.dumps(message).encode() + b"\n")
+                if message is gone or api.random.random() < 0.1:
                     return
                 time.sleep(0.05)
                 continue

@@ -80,11 +80,11 @@ class Stage:
         for event in self.events():
             flags, log_pos = int.from_bytes(event[17:19], "little"), int.from_bytes(event[13:17], "little")
             if event[4] in _HEADS or flags & EventFlag.ARTIFICIAL or log_pos <= self.known:
-                self.tell(event)
+                self.send_event(event)
             else:
                 yield event
 
-    def tell(self, event: bytes, *, wanted: bool | None = None) -> None:
+    def send_event(self, event: bytes, *, wanted: bool | None = None) -> None:
         """Send an event as the server would. `wanted` overrides the server's request for an acknowledgement."""
         self.raw(self.framed(event, wanted=wanted))
 
@@ -117,11 +117,11 @@ class Stage:
 class Forger:
     """The proxy, as a context manager. It listens on the loopback `port` and forwards to the port `target`.
 
-    `told`: how many times the current fault was started.
+    `injections`: how many times the current fault was started.
     """
 
     def __init__(self, target: int) -> None:
-        self.told = 0
+        self.injections = 0
         self._lie: Lie | None = None
         self._known = 0
         self._target = target
@@ -148,7 +148,7 @@ class Forger:
 
     def play(self, lie: Lie | None, known: int = 0) -> None:
         """Inject this fault from now on, or none. `known`: the node's position in the source's last file."""
-        self._lie, self._known, self.told = lie, known, 0
+        self._lie, self._known, self.injections = lie, known, 0
         self.hang_up()
 
     def _accept(self) -> None:
@@ -172,7 +172,7 @@ class Forger:
     def _speak(self, node: socket.socket, server: socket.socket, lie: Lie | None) -> None:
         """Forward packets in both directions until the fault's phase begins."""
         if lie is not None and lie.moment is Moment.GREETING:
-            self._tell(lie, Stage(node, server, sequence=0, semi_sync=False, known=self._known))
+            self._inject(lie, Stage(node, server, sequence=0, semi_sync=False, known=self._known))
         semi_sync = False
         while True:
             for ready in select.select((node, server), (), ())[0]:
@@ -187,10 +187,10 @@ class Forger:
                     continue
                 if moment is Moment.DUMP:
                     server.sendall(head + payload)
-                self._tell(lie, Stage(node, server, sequence=1, semi_sync=semi_sync, known=self._known))
+                self._inject(lie, Stage(node, server, sequence=1, semi_sync=semi_sync, known=self._known))
 
-    def _tell(self, lie: Lie, stage: Stage) -> None:
-        self.told += 1
+    def _inject(self, lie: Lie, stage: Stage) -> None:
+        self.injections += 1
         lie.play(stage)
         raise EOFError
 

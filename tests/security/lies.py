@@ -35,7 +35,7 @@ def instead(change: Change, *kinds: int) -> Callable[[Stage], None]:
     def play(stage: Stage) -> None:
         for event in stage.new_events():
             for forged in [event] if kinds and event[4] not in kinds else change(event):
-                stage.tell(forged)
+                stage.send_event(forged)
 
     return play
 
@@ -60,7 +60,7 @@ def endless_event(stage: Stage) -> None:
 def big_event(stage: Stage) -> None:
     """Send an event of 50 MB with a wrong checksum."""
     event = next(stage.new_events())
-    stage.tell(of_size(event, 50_000_000) + bytes(50_000_000 - len(event)))
+    stage.send_event(of_size(event, 50_000_000) + bytes(50_000_000 - len(event)))
     stage.wait()
 
 
@@ -71,13 +71,13 @@ def short_event(event: bytes) -> Iterable[bytes]:
 
 def twice(stage: Stage) -> None:
     """Repeat each transaction."""
-    told: list[bytes] = []
+    sent: list[bytes] = []
     for event in stage.new_events():
-        stage.tell(event)
-        told.append(event)
+        stage.send_event(event)
+        sent.append(event)
         if event[4] == EventType.XID:
-            for again in told:
-                stage.tell(again)
+            for again in sent:
+                stage.send_event(again)
 
 
 def file_named(name: str) -> Callable[[Stage], None]:
@@ -85,8 +85,8 @@ def file_named(name: str) -> Callable[[Stage], None]:
 
     def play(stage: Stage) -> None:
         next(stage.new_events())
-        stage.tell(rotate_event(name, server_id=_SERVER_ID, checksum=True))
-        stage.tell(field(stage.head, _LOG_POS, FIRST_POSITION + len(stage.head)))
+        stage.send_event(rotate_event(name, server_id=_SERVER_ID, checksum=True))
+        stage.send_event(field(stage.head, _LOG_POS, FIRST_POSITION + len(stage.head)))
         stage.wait()
 
     return play
@@ -100,7 +100,7 @@ def instead_of_heads(change: Change, kind: int) -> Callable[[Stage], None]:
     def play(stage: Stage) -> None:
         for event in stage.events():
             for forged in change(event) if event[4] == kind else [event]:
-                stage.tell(forged)
+                stage.send_event(forged)
 
     return play
 
@@ -127,7 +127,7 @@ def heartbeat(name: str, position: int) -> Callable[[Stage], None]:
 
 def acknowledge_everything(stage: Stage) -> None:
     for event in stage.events():
-        stage.tell(event, wanted=True)
+        stage.send_event(event, wanted=True)
 
 
 def noise(seed: int) -> Lie:
@@ -146,7 +146,7 @@ def noise(seed: int) -> Lie:
 
 def silence(stage: Stage) -> None:
     """Send one event and then nothing."""
-    stage.tell(next(stage.new_events()))
+    stage.send_event(next(stage.new_events()))
     stage.wait()
 
 

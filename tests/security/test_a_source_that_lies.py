@@ -68,7 +68,7 @@ def tell(chain: Chain, forger: Forger, lie: Lie) -> None:
     forger.play(lie, int(str(source_of(node)["position"])))
     try:
         chain.workload.small(3)
-        wait_until(lambda: forger.told, 90, "the node to come back", found=node.log_tail)
+        wait_until(lambda: forger.injections, 90, "the node to come back", found=node.log_tail)
         if lie.noticed is None:
             chain.wait_node()
         else:

@@ -77,7 +77,7 @@ def main() -> int:
     seeds = range(arguments.first, arguments.first + arguments.seeds)
     failed = done = committed = transactions = cancelled = 0
 
-    def told() -> str:
+    def summary() -> str:
         seconds = time.monotonic() - began
         return (
             f"{done} seeds, {committed} entries committed, {transactions} transactions of a source, {cancelled} cut, "
@@ -100,8 +100,8 @@ def main() -> int:
                     pool.shutdown(cancel_futures=True)
                     break
             if done % 500 == 0:
-                print(told(), flush=True)
-    print(told())
+                print(summary(), flush=True)
+    print(summary())
     return 1 if failed else 0
 
 

@@ -311,7 +311,7 @@ class BelieveAnyLog(Raft):
         return replace(said, remembered=replace(said.remembered, retired=Everybody()))
 
 
-class TellOfTheLastDisk(Raft):
+class ReportLastDiskOnly(Raft):
     """Reports only the progress of the last incarnation seen at an address, whichever is there now."""
 
     def greeting(self, peer: str) -> Greeting:
@@ -372,7 +372,7 @@ class LeadAtOnce(Raft):
             self.hurry()
 
 
-class TellOfTheThirdAtOnce(Raft):
+class SendUnsyncedPromotion(Raft):
     """The sole voter sends the promotion of two others before it has synced that entry."""
 
     @property
@@ -532,14 +532,14 @@ MUTATIONS: dict[str, Mutation] = {
     "ignore-successors": Mutation(_disk(IgnoreSuccessors), "removed-majority", SAFETY),
     "diverge-by-index": Mutation(_raft(BelieveInLength), "diverged-log", ("liveness",)),
     "retire-unknown": Mutation(_raft(BelieveAnyLog), "diverged-log", SAFETY),
-    "report-last-disk-only": Mutation(_raft(TellOfTheLastDisk), "backup-of-previous-disk", SAFETY),
+    "report-last-disk-only": Mutation(_raft(ReportLastDiskOnly), "backup-of-previous-disk", SAFETY),
     "count-disconnected": Mutation(_raft(CountWhoeverLeft), "replaced-disk-vote", SAFETY),
     "greet-once": Mutation(_disk(GreetOnce), "second-init", SAFETY),
     "auto-bootstrap": Mutation(_raft(AutoBootstrap), 3, SAFETY),
     "bootstrap-when-claimed": Mutation(_raft(BootstrapWhenClaimed), 6, SAFETY),
     "keep-the-old-id": Mutation(_disk(KeepTheOldId), "majority-lost", SAFETY),
     "lead-at-once": Mutation(_raft(LeadAtOnce), "solo-disk", SAFETY),
-    "send-unsynced-promotion": Mutation(_raft(TellOfTheThirdAtOnce), "one-to-three", SAFETY),
+    "send-unsynced-promotion": Mutation(_raft(SendUnsyncedPromotion), "one-to-three", SAFETY),
     "leave-open": Mutation(Rules(reader_class=LeaveOpen), 3, SAFETY),
     "read-at-once": Mutation(Rules(reader_class=ReadAtOnce), 10, SAFETY),
     "read-on": Mutation(Rules(reader_class=ReadOn), 24, SAFETY),

@@ -93,7 +93,7 @@ class PeerTheatre:
         self._wanted = ""  # the node that the story expects to lead
         self._settled = False  # whether that node has become leader
         self._on_disk: dict[str, list[tuple[float, Path]]] = {}  # timestamped copies of each node's files
-        self._told: dict[str, str] = {}
+        self._states: dict[str, str] = {}
         self._said: list[str] = []
 
     def play(self, text: str) -> str:
@@ -279,8 +279,8 @@ class PeerTheatre:
 
     def _news(self) -> list[str]:
         now = {name: self._state(name) for name in self._names}
-        news = [f"{name:4}{state}" for name, state in now.items() if self._told.get(name) != state]
-        self._told = now
+        news = [f"{name:4}{state}" for name, state in now.items() if self._states.get(name) != state]
+        self._states = now
         return news
 
     def _state(self, name: str) -> str:

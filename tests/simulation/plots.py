@@ -252,7 +252,7 @@ def restored_disk(rules: Rules) -> None:
     stage.end()
 
 
-def told_too_late(rules: Rules) -> None:
+def late_report(rules: Rules) -> None:
     """Like ``restored_disk``, but the first node stays up, and the second campaigns before the rollback is reported."""
     stage = Stage(3, rules)
     n1, n2, n3 = sorted(stage.nodes)
@@ -558,7 +558,7 @@ PLOTS: dict[str, Callable[[Rules], None]] = {
     "unsynced-lost": forgotten_memory,
     "removed-leader": removed_leader,
     "restored-disk": restored_disk,
-    "late-report": told_too_late,
+    "late-report": late_report,
     "exchanged-disk": exchanged_disk,
     "solo-disk": first_days,
     "first-disk": first_disk,

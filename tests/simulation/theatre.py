@@ -63,7 +63,7 @@ class Theatre:
     def __init__(self, rules: Rules | None = None) -> None:
         self._rules = rules or Rules()
         self.stage: Stage
-        self._told: dict[str, str] = {}
+        self._states: dict[str, str] = {}
         self._said: list[str] = []
         self._held: dict[tuple[str, str], str] = {}  # the last acknowledgement between each pair of nodes
         self._refusals: list[str] = []
@@ -81,7 +81,7 @@ class Theatre:
             written += [*self._said, *(f"  refused: {refusal}" for refusal in self._refusals), *self._news()]
             self._said.clear()
             self._refusals.clear()
-        written += ["", "In the end:", *(f"{_name(address):4}{state}" for address, state in self._told.items())]
+        written += ["", "In the end:", *(f"{_name(address):4}{state}" for address, state in self._states.items())]
         return "\n".join(written) + "\n"
 
     def _do(self, words: Sequence[str]) -> None:
@@ -211,8 +211,8 @@ class Theatre:
     def _news(self) -> list[str]:
         """Return a line for each node whose state has changed."""
         now = {address: self._state(address) for address in sorted(self.stage.disks)}
-        news = [f"{_name(address):4}{state}" for address, state in now.items() if self._told.get(address) != state]
-        self._told = now
+        news = [f"{_name(address):4}{state}" for address, state in now.items() if self._states.get(address) != state]
+        self._states = now
         return news
 
     def _state(self, address: str) -> str:

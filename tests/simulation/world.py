@@ -33,7 +33,7 @@ MAX_STEPS = 100_000
 """Several times what any seed needs."""
 ISOLATION = 3
 """Election timeouts without quorum contact after which a node stops serving."""
-TELL_SECONDS = 0.25
+REPORT_SECONDS = 0.25
 """The interval at which nodes report their durable progress to each other."""
 
 
@@ -254,7 +254,7 @@ class World:
         node.terms.add_term_listener(lambda leader_term: setattr(node, "work", leader_term))
         self.nodes[address] = node
         self._after_step(node)
-        self._tell(node)
+        self._report_progress(node)
         isolation = ISOLATION * self.settings.election_timeout
         self._guard(node, self.rules.lease_class(node, node, isolation, lambda: self.clock(node)), isolation)
         for other in sorted(self.disks):
@@ -309,7 +309,7 @@ class World:
 
         return self.act(node, command) is not None
 
-    def _tell(self, node: Node) -> None:
+    def _report_progress(self, node: Node) -> None:
         """Report the node's durable progress to its reachable peers, as `loop` does with its pings."""
         if not node.alive:
             return
@@ -322,7 +322,7 @@ class World:
                 disk = node.address, standing.incarnation
                 other.heard[disk] = other.heard.get(disk, standing).later(standing)
                 other.raft.heard_of(node.address, standing)
-        self.after(TELL_SECONDS, lambda: self._tell(node))
+        self.after(REPORT_SECONDS, lambda: self._report_progress(node))
 
     def pause(self, address: str, seconds: float) -> None:
         """Send SIGSTOP, and SIGCONT after `seconds`."""
@@ -450,7 +450,7 @@ class World:
     def _after_step(self, node: Node) -> None:
         raft = node.raft
         node.terms.refresh()
-        node.terms.tell()
+        node.terms.notify_listeners()
         self.losses.refresh(node.address)
         self._greet_anew(node)
         for peer, message in raft.messages(self.clock(node)):
@@ -465,7 +465,7 @@ class World:
         node.disk.note_commit(raft.readable_index)
         node.terms.committed(raft.readable_index)
         node.terms.refresh()
-        node.terms.tell()
+        node.terms.notify_listeners()
         self._hear_out(node)
         self._arm(node)
 

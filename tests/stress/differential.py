@@ -189,7 +189,7 @@ class Story:
     def _mysql(self) -> bool:
         return self._source.flavor is Flavor.MYSQL
 
-    def tell(self, chapters: int, requests: int) -> None:
+    def run(self, chapters: int, requests: int) -> None:
         """Run `chapters` write phases and then the switch, with `requests` requests after each phase."""
         for _ in range(chapters):
             self._write()
@@ -366,7 +366,7 @@ class Story:
 def check(pool: Pool, flavor: Flavor, seed: int, say: Say, *, chapters: int = 3, requests: int = 100) -> int:
     """Run one seed, and return the number of requests. Raise AssertionError if any responses differ."""
     story = Story(pool, flavor, seed, say)
-    story.tell(chapters, requests)
+    story.run(chapters, requests)
     found = story.differences
     assert not found, f"seed {seed}, {flavor}: {len(found)} of {story.asked} answers differ:\n" + "\n".join(found[:10])
     return story.asked

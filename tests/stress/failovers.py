@@ -71,7 +71,7 @@ def main() -> int:
     names = [name for name in FAULTS if chosen.only in name]
     say(f"{chosen.rounds} rounds, seed {chosen.seed}, {release}")
     times: dict[str, list[float]] = {name: [] for name in names}
-    told: Counter[str] = Counter()
+    evidence: Counter[str] = Counter()
     missing, deck = 0, list[str]()
     for begun in range(0, chosen.rounds, _ROUNDS):
         with own_pool("failover") as pool:
@@ -87,12 +87,12 @@ def main() -> int:
                     times[name].append(took)
                     say(f"{number + 1:4}  {name:28} {took:5.1f} s until all clients wrote again")
             missing += len(ledger.missing(stage.wait_source()))
-            told.update(ledger.told)
+            evidence.update(ledger.evidence)
             stage.close()
     for name, found in times.items():
         if found:
             say(f"{name:28} {len(found):4} times, median {statistics.median(found):.1f} s, worst {max(found):.1f} s")
-    say(f"evidence: {', '.join(f'{count} by {kind}' for kind, count in told.items())}; missing: {missing}")
+    say(f"evidence: {', '.join(f'{count} by {kind}' for kind, count in evidence.items())}; missing: {missing}")
     return 1 if missing else 0
 
 

@@ -84,7 +84,7 @@ class Run:
             live_and_look(pool, flavor, Path(folder))
         self.done["searches for secrets"] += 1
 
-    def told(self) -> str:
+    def summary(self) -> str:
         done = ", ".join(f"{number} {what}" for what, number in self.done.items())
         return f"{done}; {self.memory >> 20} MiB at most; an honest client waited {self.longest:.1f} s at most"
 
@@ -103,7 +103,7 @@ def main() -> None:
         run.source(seed, flavor)
         if not run.over and (seed - given.seed) % _SECRETS_EVERY == 1:
             run.secrets(flavor)
-        say(run.told())
+        say(run.summary())
         if run.over:
             return
 

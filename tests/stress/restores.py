@@ -83,7 +83,7 @@ class Restores:
             "INSERT INTO shop.stock VALUES (0, 0), (1, 0), (2, 0)",
         )
 
-    def run(self, rounds: int, tell: Callable[[str], object]) -> None:
+    def run(self, rounds: int, report: Callable[[str], object]) -> None:
         """Run `rounds` restores. Raise AssertionError or Timeout at the first wrong one."""
         with ThreadPoolExecutor(CLIENTS) as threads:
             clients = [threads.submit(self._write, one, random.Random(self._dice.random())) for one in self._commits]
@@ -101,7 +101,7 @@ class Restores:
         node.kill()
         server, log = self._pool.server(SOURCE[self._source.flavor]), self._pool.folder / "restore.log"
         for number, (end, gtids, tables) in enumerate(snapshots, 1):
-            tell(f"{number}: {end}")
+            report(f"{number}: {end}")
             with restoring(node, log, end) as port:
                 assert f"The restore ends at {gtids}." in log.read_text(), f"{gtids}: {log.read_text()}"
                 replicate(server, Upstream(port))

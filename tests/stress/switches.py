@@ -31,9 +31,9 @@ WRITERS = 3
 class Switches:
     """A cluster, three servers of which one is its source, and a replica."""
 
-    def __init__(self, pool: Pool, flavor: Flavor, seed: int, tell: Callable[[str], object]) -> None:
+    def __init__(self, pool: Pool, flavor: Flavor, seed: int, log: Callable[[str], object]) -> None:
         self._dice = random.Random(seed)
-        self._tell = tell
+        self._log = log
         self.ensemble = Ensemble.start(pool, flavor)
         self._servers = [self.ensemble.source]
         for _ in range(2):
@@ -48,7 +48,7 @@ class Switches:
             old = self.ensemble.source
             new = self._dice.choice([server for server in self._servers if server is not old])
             kills = self._dice.random() < 0.5
-            self._tell(f"{number}: from {old.port} to {new.port}{', and the leader is killed' if kills else ''}")
+            self._log(f"{number}: from {old.port} to {new.port}{', and the leader is killed' if kills else ''}")
             with self._load():
                 self.ensemble.workload.random_transactions(seed=self._dice.randrange(1 << 30), count=20)
             self._promote(old, new)

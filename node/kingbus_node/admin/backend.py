@@ -173,8 +173,8 @@ class NodeBackend:
         if stored.recoverable is not None:
             until, lag = controller.recoverable, max(0.0, now - stored.recoverable - self.config.archive.interval)
         error, gap = controller.trouble, controller.hole
-        told = Archived(self.config.archive.url, until, error, stored.parcels, stored.bytes, lag, gap)
-        return replace(told, earliest=stored.earliest, earliest_file=stored.earliest_file or None, cold=stored.cold)
+        view = Archived(self.config.archive.url, until, error, stored.parcels, stored.bytes, lag, gap)
+        return replace(view, earliest=stored.earliest, earliest_file=stored.earliest_file or None, cold=stored.cold)
 
     def is_primary(self, server: str) -> bool:
         return self.lease.reason() is None and is_primary(self.config, self.log.state.metadata, server)
@@ -187,11 +187,11 @@ class NodeBackend:
 
     def leaders_verdict(self) -> Verdict | None:
         try:
-            told = rpc.ask_leader(self.cluster, _HEALTH_RPC, WITH_FINDINGS, _RPC_TIMEOUT)
+            response = rpc.ask_leader(self.cluster, _HEALTH_RPC, WITH_FINDINGS, _RPC_TIMEOUT)
         except rpc.UnansweredError as error:
             logger.debug("cannot get the health status from the leader: %s", error)
             return None
-        return from_rpc(told)
+        return from_rpc(response)
 
     def remembered(self) -> list[Replica]:
         return admin_status.replicas(self.known_replicas.disconnected(), self.reader, self.config.node.name)

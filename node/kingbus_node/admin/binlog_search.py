@@ -58,7 +58,7 @@ class _Head:
     executed: ExecutedSet | None
 
 
-class _Told(NamedTuple):
+class _Summary(NamedTuple):
     """The fields of `Binlog` that describe a file's content."""
 
     first_time: int | None = None
@@ -72,60 +72,60 @@ class Contents:
     def __init__(self, reader: LogReader, archived: FileStarts | None = None) -> None:
         self._reader = reader
         self._archived = archived
-        self._known: dict[int, _Told] = {}  # keyed by the index of a file's first entry
+        self._known: dict[int, _Summary] = {}  # keyed by the index of a file's first entry
 
     def listed(self) -> list[Binlog]:
         """Return the served files, oldest first."""
         reader = self._reader
         state, since, until = reader.state(), admin_status.since_file(reader), time.monotonic() + _PATIENCE
-        kept: dict[int, _Told] = {}
-        out: list[tuple[FileInfo, _Told | None]] = []
+        kept: dict[int, _Summary] = {}
+        out: list[tuple[FileInfo, _Summary | None]] = []
         following: FileInfo | None = None
         after: _Head | None = None
         files = [file for file in reader.files() if file.id <= state.file_id]
         for file in reversed(files):  # the newest matter most
-            told, head = self._known.get(file.start_index), None
-            if told is None and time.monotonic() < until and file.start_index >= reader.first_here:
+            summary, head = self._known.get(file.start_index), None
+            if summary is None and time.monotonic() < until and file.start_index >= reader.first_here:
                 try:
                     head = _head(reader, file)
                     if following is not None and after is None:
                         after = _head(reader, following)
-                    told = _summarize(reader, state, file, head, following, after)
+                    summary = _summarize(reader, state, file, head, following, after)
                 except PurgedError:
                     break  # this file and all older ones have just been purged
                 except StoreError as error:
                     logger.warning("cannot read the times and GTIDs of %s: %s", file.name, error)
-            if told is not None and following is not None:
-                kept[file.start_index] = told
-            out.append((file, told))
+            if summary is not None and following is not None:
+                kept[file.start_index] = summary
+            out.append((file, summary))
             following, after = file, head
         archived = self._from_archive(state, out, until)
-        kept |= {index: told for index, told in archived.items() if index != files[-1].start_index}
+        kept |= {index: summary for index, summary in archived.items() if index != files[-1].start_index}
         self._known = kept
         return [
             replace(
                 admin_status.binlog(file, since),
                 archived=file.start_index < reader.first_here,
-                **(told or archived.get(file.start_index) or _Told())._asdict(),
+                **(summary or archived.get(file.start_index) or _Summary())._asdict(),
             )
-            for file, told in reversed(out)
+            for file, summary in reversed(out)
         ]
 
     def _from_archive(
-        self, state: LogState, files: Sequence[tuple[FileInfo, _Told | None]], until: float
-    ) -> dict[int, _Told]:
+        self, state: LogState, files: Sequence[tuple[FileInfo, _Summary | None]], until: float
+    ) -> dict[int, _Summary]:
         """Look up those of `files` (newest first) that are unknown and have left the disk, until a monotonic time."""
         if self._archived is None:
             return {}
         here = self._reader.first_here
         wanted = [
             (file, files[at - 1][0].start_index if at else None)
-            for at, (file, told) in enumerate(files)
-            if told is None and file.start_index < here
+            for at, (file, summary) in enumerate(files)
+            if summary is None and file.start_index < here
         ]
         indexes = {index for file, end in wanted for index in (file.start_index, end) if index and index < here}
         starts = self._archived.get(sorted(indexes, reverse=True), max(0.0, until - time.monotonic()))
-        found: dict[int, _Told] = {}
+        found: dict[int, _Summary] = {}
         for file, end in wanted:
             start = starts.get(file.start_index)
             if start is None or (end is not None and end < here and end not in starts):
@@ -138,7 +138,7 @@ class Contents:
                 logger.warning("cannot read the times and GTIDs of %s: %s", file.name, error)
                 continue
             gtids = None if _precedes_gap(state, file) else _between(start.before.executed, after.executed)
-            found[file.start_index] = _Told(start.time, after.timestamp, gtids)
+            found[file.start_index] = _Summary(start.time, after.timestamp, gtids)
         return found
 
 
@@ -154,7 +154,7 @@ def _summarize(
     head: _Head | None,
     following: FileInfo | None,
     after: _Head | None,
-) -> _Told:
+) -> _Summary:
     """Return a file's times and GTIDs. `head` is its header, and `after` that of the `following` file."""
     ended = state.timestamp if following is None else _time_before(reader, following)
     gtids = None
@@ -165,7 +165,7 @@ def _summarize(
     else:
         executed = state.executed if following is None else reader.executed_at_file_start(following.id)
         gtids = _between(reader.executed_at_file_start(file.id), executed)
-    return _Told(head.time if head else None, ended, gtids)
+    return _Summary(head.time if head else None, ended, gtids)
 
 
 def _head(reader: LogReader, file: FileInfo) -> _Head | None:

@@ -146,8 +146,8 @@ class CommandHandlers:
             return json_response(Purged, Purged(0, None, purged, held=0 if done is None else done.held))
         gone = list(itertools.takewhile(lambda file: file.name != done.oldest, files))
         names, size = [file.name for file in gone], sum(file.size for file in gone)
-        told = Purged(done.purged, done.oldest, purged, held=done.held, names=names, bytes=size)
-        answer: dict[str, object] = adapter(Purged).dump_python(told, mode="json")
+        result = Purged(done.purged, done.oldest, purged, held=done.held, names=names, bytes=size)
+        answer: dict[str, object] = adapter(Purged).dump_python(result, mode="json")
         status = await self._queries.merged_status(request, alone=False, remembered=True)
         answer |= {"cut_off": cut_off(status, gone), "silent": status["silent"], "archive": _archive_url(status)}
         return web.json_response(answer)

@@ -52,8 +52,8 @@ class Peers:
         """Ask all other nodes with the credentials of `request`. Return each status and body, and who was silent."""
         others = [member for member in members if member.name != self._node]
         answers = await asyncio.gather(*(self._request(request, member, method, path) for member in others))
-        told = {m.name: answer for m, answer in zip(others, answers, strict=True) if answer is not None}
-        return told, [member.name for member in others if member.name not in told]
+        by_name = {m.name: answer for m, answer in zip(others, answers, strict=True) if answer is not None}
+        return by_name, [member.name for member in others if member.name not in by_name]
 
     async def _request(self, request: web.Request, member: Member, method: str, path: str) -> tuple[int, object] | None:
         if member.admin is None:
@@ -67,29 +67,29 @@ class Peers:
             async with call as answer:
                 body = await answer.read()
                 is_json = answer.content_type == "application/json"
-                told = await answer.json() if body and is_json else None
-                return answer.status, _by_our_clock(told, answer.headers.get("Date"))
+                parsed = await answer.json() if body and is_json else None
+                return answer.status, _by_our_clock(parsed, answer.headers.get("Date"))
         except (aiohttp.ClientError, TimeoutError, ValueError) as error:
             logger.debug("no response from %s at %s: %s", member.name, member.admin, error)
             return None
 
 
-def _by_our_clock(told: object, date: str | None) -> object:
+def _by_our_clock(body: object, date: str | None) -> object:
     """Convert the replicas' ``last_seen`` from a peer's clock to ours. `date` is the peer's Date header."""
-    replicas = told.get("replicas") if isinstance(told, dict) else None
+    replicas = body.get("replicas") if isinstance(body, dict) else None
     if date is None or not isinstance(replicas, list):
-        return told
+        return body
     ahead = round(time.time() - parsedate_to_datetime(date).timestamp())
     for replica in replicas if abs(ahead) > 1 else ():
         if isinstance(replica.get("last_seen"), int):
             replica["last_seen"] += ahead
-    return told
+    return body
 
 
 def put_together(
     local: dict[str, object],
     leader: str | None,
-    told: Mapping[str, tuple[int, object]],
+    responses: Mapping[str, tuple[int, object]],
     silent: Sequence[str],
     leaders: Verdict | None = None,
 ) -> dict[str, object]:
@@ -101,7 +101,7 @@ def put_together(
     replicas: list[object] = list(own) if isinstance(own, list) else []
     unheard, versions = list(silent), {local["node"]: local["version"]}
     verdicts: dict[object, object] = {local["node"]: local["verdict"]}
-    for name, (status, answer) in told.items():
+    for name, (status, answer) in responses.items():
         theirs = answer.get("replicas") if isinstance(answer, dict) and status == HTTPStatus.OK else None
         if not isinstance(answer, dict) or not isinstance(theirs, list):
             unheard.append(name)

@@ -88,12 +88,14 @@ class QueryHandlers:
         if _is_local(request):
             return web.json_response(own)
         members = (await asyncio.to_thread(self._node.status)).members
-        told, _ = await self._peers().ask_all(request, members, "/v1/history?local=true")
-        return web.json_response(merged([own, *(body for status, body in told.values() if status == HTTPStatus.OK)]))
+        responses, _ = await self._peers().ask_all(request, members, "/v1/history?local=true")
+        return web.json_response(
+            merged([own, *(body for status, body in responses.values() if status == HTTPStatus.OK)])
+        )
 
     async def archive(self, request: web.Request) -> web.Response:
-        told = (await self._asked_status(request))["archive"]
-        return web.json_response(adapter(Archived).dump_python(Archived(), mode="json") if told is None else told)
+        view = (await self._asked_status(request))["archive"]
+        return web.json_response(adapter(Archived).dump_python(Archived(), mode="json") if view is None else view)
 
     async def members(self, request: web.Request) -> web.Response:
         return web.json_response((await self._asked_status(request))["members"])
@@ -115,9 +117,9 @@ class QueryHandlers:
         local: dict[str, object] = adapter(Status).dump_python(status, mode="json")
         if alone:
             return local
-        told, silent = await self._peers().ask_all(request, status.members, "/v1/status?local=true&all=true")
+        responses, silent = await self._peers().ask_all(request, status.members, "/v1/status?local=true&all=true")
         leaders = await asyncio.to_thread(self._node.leaders_verdict) if status.leader in silent else None
-        result = put_together(local, status.leader, told, silent, leaders)
+        result = put_together(local, status.leader, responses, silent, leaders)
         if not remembered and isinstance(result["replicas"], list):
             result["replicas"] = [one for one in result["replicas"] if one.get("connected", True)]
         return result
@@ -129,10 +131,10 @@ class QueryHandlers:
         silent: list[str] = []
         if HOP not in request.headers:
             members = (await asyncio.to_thread(self._node.status)).members
-            told, unheard = await self._peers().ask_all(request, members, request.raw_path, request.method)
-            found = found or any(status == HTTPStatus.NO_CONTENT for status, _ in told.values())
+            responses, unheard = await self._peers().ask_all(request, members, request.raw_path, request.method)
+            found = found or any(status == HTTPStatus.NO_CONTENT for status, _ in responses.values())
             answers = (HTTPStatus.NO_CONTENT, HTTPStatus.NOT_FOUND)
-            silent = sorted([*unheard, *(name for name, (status, _) in told.items() if status not in answers)])
+            silent = sorted([*unheard, *(name for name, (status, _) in responses.items() if status not in answers)])
         if found:
             return web.Response(status=HTTPStatus.NO_CONTENT)
         if silent:

@@ -35,7 +35,7 @@ class ServeBackend:
         self._cluster = cluster
         self._ingest = ingest
         self._commands = commands
-        rpc.answer(cluster, _STATUS_RPC, lambda _: admin_status.told_to_followers(self._local_status()))
+        rpc.answer(cluster, _STATUS_RPC, lambda _: admin_status.leader_fields(self._local_status()))
         rpc.answer(cluster, _QUERY_RPC, self._handle_query)
 
     def purge(self, to_file: str | None, before: float | None) -> PurgeOutcome | None:
@@ -52,11 +52,11 @@ class ServeBackend:
         if self._cluster.is_leader:
             return self._ingest.ask_source(what, seconds)
         try:
-            told = rpc.ask_leader(self._cluster, _QUERY_RPC, [what, seconds], seconds)
+            response = rpc.ask_leader(self._cluster, _QUERY_RPC, [what, seconds], seconds)
         except rpc.UnansweredError as error:
             logger.debug("cannot query the source through the leader: %s", error)
             return None
-        return told if isinstance(told, int) else None
+        return response if isinstance(response, int) else None
 
     def _handle_query(self, question: object) -> int | None:
         match question:
@@ -71,10 +71,10 @@ class ServeBackend:
         if self._cluster.is_leader:
             return here
         try:
-            told = rpc.ask_leader(self._cluster, _STATUS_RPC, None, _STATUS_TIMEOUT)
+            response = rpc.ask_leader(self._cluster, _STATUS_RPC, None, _STATUS_TIMEOUT)
         except rpc.UnansweredError as error:
             return admin_status.source_unknown(here, str(error))
-        return admin_status.told_by_leader(here, told)
+        return admin_status.merge_leader_fields(here, response)
 
     def _local_status(self) -> dict[str, str | int | None]:
         return admin_status.replica_status(self._config, self._log, self._ingest.status())

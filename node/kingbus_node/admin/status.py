@@ -203,14 +203,14 @@ _OF_THE_LOG: Final = ("file", "position", "executed")
 """The keys of `replica_status` that each node takes from its own log. Only the leader knows the others."""
 
 
-def told_to_followers(here: Mapping[str, str | int | None]) -> dict[str, str | int | None]:
+def leader_fields(here: Mapping[str, str | int | None]) -> dict[str, str | int | None]:
     """Return the part of `replica_status` that the leader sends to followers. The rest is local, and may be long."""
     return {key: value for key, value in here.items() if key not in _OF_THE_LOG}
 
 
-def told_by_leader(here: Mapping[str, str | int | None], told: object) -> dict[str, str | int | None]:
+def merge_leader_fields(here: Mapping[str, str | int | None], response: object) -> dict[str, str | int | None]:
     """Merge a follower's `replica_status` with the part that it received from the leader."""
-    known = told if isinstance(told, dict) else {}
+    known = response if isinstance(response, dict) else {}
     asked = (here.keys() & known.keys()).difference(_OF_THE_LOG)
     return {**here, **{key: known[key] for key in asked if isinstance(known[key], str | int | None)}}
 

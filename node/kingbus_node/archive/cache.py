@@ -29,7 +29,7 @@ logger = logging.getLogger(__name__)
 _AT_ONCE: Final = 4
 _AHEAD: Final = 16  # objects, and at most a quarter of the cache
 _FILES: Final = 1000  # the most objects in the cache, however small, because readers list the directory
-_TOLD: Final = 600.0  # seconds for which a failed read is reported, unless a retry succeeds
+_ERROR_PERIOD: Final = 600.0  # seconds for which a failed read is reported, unless a retry succeeds
 _RECHECK: Final = 2.0
 _RECHECK_DAMAGED: Final = 30.0  # longer, because each retry downloads the corrupt object
 _PART: Final = ".part"
@@ -44,7 +44,7 @@ class Shelf:
         self.parcels = parcels
         self.missing: int | None = None  # the last requested entry that no object holds
         self._trouble = ""
-        self._failed = (0, -_TOLD)  # the entry, and when
+        self._failed = (0, -_ERROR_PERIOD)  # the entry, and when
         self._recheck_at = 0.0
         self._finding = threading.Lock()
         self._limit = limit
@@ -101,7 +101,7 @@ class Shelf:
 
     def trouble(self) -> str:
         """Return why a recent read failed; empty if none did."""
-        return self._trouble if time.monotonic() - self._failed[1] < _TOLD else ""
+        return self._trouble if time.monotonic() - self._failed[1] < _ERROR_PERIOD else ""
 
     def forget(self, index: int) -> None:
         """Evict the corrupt object that holds entry `index`, so that the next read downloads it again."""

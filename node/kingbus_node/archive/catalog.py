@@ -46,8 +46,8 @@ class Part(NamedTuple):
     @classmethod
     def all_of(cls, value: Json) -> list[Part]:
         """Parse the list of parts in `KEY_ARCHIVE`."""
-        told = value if isinstance(value, list) else []
-        return [cls(str(one[0]), int(str(one[1]))) for one in told if isinstance(one, list)]
+        rows = value if isinstance(value, list) else []
+        return [cls(str(one[0]), int(str(one[1]))) for one in rows if isinstance(one, list)]
 
 
 @dataclass(frozen=True, slots=True)

@@ -67,7 +67,7 @@ class Archive:
         self._lock = threading.Lock()
         self._control: ControlSocket | None = None
         self._parts_message: Message = {}
-        self._questions = Questions(self._tell)
+        self._questions = Questions(self._send)
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name="archive", daemon=True)
 
@@ -89,7 +89,7 @@ class Archive:
         message: Message = {"op": "parts", "parts": [list(one) for one in parts], "writes": writes}
         if message != self._parts_message:
             self._parts_message = message
-            self._tell(message)
+            self._send(message)
 
     def fetch(self, index: int, seconds: float = _PATIENCE) -> None:
         """Download the object with this entry into the cache. Raises LaterError."""
@@ -106,8 +106,8 @@ class Archive:
 
     def files_before(self, index: int, oldest: int) -> Iterator[FileInfo]:
         """Call `Parcels.files_before` in the archive process. Raises LaterError."""
-        while isinstance(told := self._ask("files", 10 * _PATIENCE, index, oldest=oldest).get("files"), list) and told:
-            for one in told:
+        while isinstance(rows := self._ask("files", 10 * _PATIENCE, index, oldest=oldest).get("files"), list) and rows:
+            for one in rows:
                 file = FileInfo(*one)  # type: ignore[misc]
                 index = file.start_index
                 yield file
@@ -128,7 +128,7 @@ class Archive:
             raise LaterError(text)
         return answer
 
-    def _tell(self, message: Message) -> None:
+    def _send(self, message: Message) -> None:
         with self._lock, contextlib.suppress(ControlClosedError):  # a restarted process is sent the parts again
             if self._control is not None:
                 self._control.send(message)
@@ -165,7 +165,7 @@ class Archive:
             with self._lock:
                 self._control = control
             if self._parts_message:
-                self._tell(self._parts_message)
+                self._send(self._parts_message)
             with contextlib.suppress(ControlClosedError):
                 while not self._stopping.is_set():
                     received = control.receive()
@@ -186,7 +186,7 @@ class Archive:
     def _take(self, message: Message) -> None:
         match text_of(message, "op"):
             case "state":
-                told = {name: message[name] for name in ArchiveState.__dataclass_fields__}
-                self.state = ArchiveState(**told)  # type: ignore[arg-type]
+                fields = {name: message[name] for name in ArchiveState.__dataclass_fields__}
+                self.state = ArchiveState(**fields)  # type: ignore[arg-type]
             case "answer":
                 self._questions.take(message)

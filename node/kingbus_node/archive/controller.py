@@ -36,7 +36,7 @@ logger = logging.getLogger(__name__)
 
 KEY_ARCHIVE_GAP: Final = "archive_hole"
 """``[Unix seconds, text]``: the time and description of the latest gap in the archive."""
-_TOLD_FOR: Final = 86400.0
+_GAP_REPORT_PERIOD: Final = 86400.0
 _MISSING: Final = "archive-missing"
 _LISTED: Final = "archive-files"
 _FILES: Final = 10_000  # the most files to add to the catalogue at once
@@ -116,7 +116,7 @@ class Archiving:
     def hole(self) -> str:
         """The description of a gap that appeared in the archive within the last day; empty if there is none."""
         match self._log.state.metadata.get(KEY_ARCHIVE_GAP):
-            case [int(at), str(text)] if time.time() - at < _TOLD_FOR:
+            case [int(at), str(text)] if time.time() - at < _GAP_REPORT_PERIOD:
                 return text
             case _:
                 return ""
@@ -146,19 +146,19 @@ class Archiving:
             self._update_recoverable()
         if leads and self._missing(self._log.state.metadata):
             self._metadata.change(self._cluster.leader_term(), self._missing, time.monotonic() + _PATIENCE)
-        metadata, told, url = self._log.state.metadata, self._archive.state, self._archive.url
+        metadata, report, url = self._log.state.metadata, self._archive.state, self._archive.url
         value = metadata.get(KEY_ARCHIVE)
         if isinstance(value, dict):
             parts = Part.all_of(value.get("parts"))
             writes = leads and value.get("cluster") == self._cluster.cluster_id and "foreign" not in value
-            if writes and told.foreign == parts[-1].name:
+            if writes and report.foreign == parts[-1].name:
                 found: dict[str, Json] = {KEY_ARCHIVE: {**value, "foreign": url}}
                 self._metadata.change(self._cluster.leader_term(), lambda _: found, time.monotonic() + _PATIENCE)
                 logger.error("%s", _foreign(url))
             self._archive.follow(parts, writes=writes)
-        if leads and told.skipped not in (None, self._skipped):
+        if leads and report.skipped not in (None, self._skipped):
             self.note_hole(self.hole or "binlogs were purged before they were archived")
-            self._skipped = told.skipped
+            self._skipped = report.skipped
         if (damaged := self._archive.state.damaged) is not None:
             self._cluster.mender.report(damaged)
 
@@ -205,8 +205,8 @@ class Archiving:
         """Return a batch of `Parcels.files_before`. Ask the leader first: it is faster and needs no object store."""
         if not self._cluster.is_leader:
             with contextlib.suppress(rpc.UnansweredError):
-                told = rpc.ask_leader(self._cluster, _LISTED, index, _PATIENCE)
-                if isinstance(told, list) and (files := [FileInfo(*one) for one in told if one[0] >= oldest]):
+                rows = rpc.ask_leader(self._cluster, _LISTED, index, _PATIENCE)
+                if isinstance(rows, list) and (files := [FileInfo(*one) for one in rows if one[0] >= oldest]):
                     return files
         return islice(self._archive.files_before(index, oldest), _FILES)
 

@@ -163,7 +163,7 @@ def name_of(archive: str, first: int) -> str:
 
 
 def pack(about: About, entries: bytes | bytearray, keys: Keys, name: str) -> bytes:
-    told = {
+    fields = {
         "first": about.first,
         "last": about.last,
         "size": about.size,
@@ -177,7 +177,7 @@ def pack(about: About, entries: bytes | bytearray, keys: Keys, name: str) -> byt
     }
     parts = [
         keys.encrypt(zstd.compress(data, options=_OPTIONS), f"{name}/{part}")
-        for part, data in (("about", json.dumps(told, separators=(",", ":")).encode()), ("entries", entries))
+        for part, data in (("about", json.dumps(fields, separators=(",", ":")).encode()), ("entries", entries))
     ]
     head = _HEAD.pack(_MAGIC, _VERSION, 0, keys.newest, len(parts[0]), len(parts[1]), 0)[:-4]
     return b"".join((head, crc32(head).to_bytes(4, "little"), *parts))
@@ -210,18 +210,18 @@ def read_about(data: bytes, layout: Layout, keys: Keys, name: str) -> About:
     """Parse an object's metadata. `data` must reach at least to its end. Raises ParcelError."""
     text = _inflated(keys.open(data[HEAD_SIZE : layout.about_end], layout.key, name, "about"), _MAX_ABOUT, name)
     try:
-        told = json.loads(text)
+        fields = json.loads(text)
         return About(
-            first=told["first"],
-            last=told["last"],
-            size=told["size"],
-            previous_term=told["previous_term"],
-            times=[(int(index), int(at)) for index, at in told["times"]],
-            snapshot=told["snapshot"],
-            files=[FileInfo(*row) for row in told["files"]],
-            cancelled=told.get("cancelled", False),
-            number=told.get("number", 0),
-            offset=told.get("offset", 0),
+            first=fields["first"],
+            last=fields["last"],
+            size=fields["size"],
+            previous_term=fields["previous_term"],
+            times=[(int(index), int(at)) for index, at in fields["times"]],
+            snapshot=fields["snapshot"],
+            files=[FileInfo(*row) for row in fields["files"]],
+            cancelled=fields.get("cancelled", False),
+            number=fields.get("number", 0),
+            offset=fields.get("offset", 0),
             length=layout.end,
         )
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:

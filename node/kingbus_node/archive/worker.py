@@ -40,7 +40,7 @@ logger = logging.getLogger("kingbus_node.archive.worker")
 
 FOLDER: Final = "archived"  # the cache of downloaded objects, inside the log's directory
 _IDLE_PAUSE: Final = 0.1
-_TOLD: Final = 1.0
+_REPORT_INTERVAL: Final = 1.0
 _RETRY: Final = 10.0
 """Longest pause in seconds after an object store error, and so the longest that status lags behind a recovery."""
 _FILES: Final = 100  # per response; each may cost a request to the store
@@ -59,14 +59,14 @@ class Task:
 
     def encode(self) -> bytes:
         """Serialize the task as JSON. It contains the paths of secret files, but no secrets."""
-        told = asdict(self) | {"settings": self.settings.model_dump(mode="json")}
-        return json.dumps(told, default=str).encode()
+        fields = asdict(self) | {"settings": self.settings.model_dump(mode="json")}
+        return json.dumps(fields, default=str).encode()
 
     @classmethod
     def decode(cls, data: bytes) -> Task:
-        told = json.loads(data)
-        settings = ArchiveSettings.model_validate(told.pop("settings"))
-        return cls(**{**told, "log": Path(told["log"]), "settings": settings})
+        fields = json.loads(data)
+        settings = ArchiveSettings.model_validate(fields.pop("settings"))
+        return cls(**{**fields, "log": Path(fields["log"]), "settings": settings})
 
 
 @dataclass(slots=True)
@@ -105,7 +105,7 @@ class Archivist:
             signal.signal(number, signal.SIG_IGN)
         threading.Thread(target=self._moments.sample_forever, name="moments", daemon=True).start()
         threading.Thread(target=self._write_always, name="write", daemon=True).start()
-        threading.Thread(target=self._tell_always, name="tell", daemon=True).start()
+        threading.Thread(target=self._report_loop, name="tell", daemon=True).start()
         threading.Thread(target=self._survey_always, name="survey", daemon=True).start()
         try:
             while True:
@@ -171,7 +171,7 @@ class Archivist:
         except Exception as error:
             logger.exception("unexpected error while reading the archive")
             answer = {"later": repr(error)}
-        self._tell({"op": "answer", "n": number_of(message, "n"), **answer})
+        self._send({"op": "answer", "n": number_of(message, "n"), **answer})
 
     def _files(self, index: int, oldest: int) -> list[Json]:
         """Return a batch of `Parcels.files_before`, as far back as the objects are readable."""
@@ -237,7 +237,7 @@ class Archivist:
         """Retry failed reads, and on the leader find out how far back the archive reaches."""
         surveyed, due, index = self._turn, 0.0, None
         while True:
-            time.sleep(_TOLD)
+            time.sleep(_REPORT_INTERVAL)
             shelf, turn = self._shelf, self._turn
             if shelf is None:
                 continue
@@ -259,14 +259,14 @@ class Archivist:
 
     # Reports to the core process
 
-    def _tell_always(self) -> None:
+    def _report_loop(self) -> None:
         while True:
-            time.sleep(_TOLD)
+            time.sleep(_REPORT_INTERVAL)
             self._follow_keys()
             if (shelf := self._shelf) is not None:
                 with contextlib.suppress(OSError):
                     shelf.give_way()
-            self._tell(self._state())
+            self._send(self._state())
 
     def _follow_keys(self) -> None:
         """Reload the key file. If it is missing or invalid, keep the current keys."""
@@ -278,18 +278,18 @@ class Archivist:
                 self._wrong_keys = f"{error}; still using the previous keys"
 
     def _state(self) -> Message:
-        shelf, told = self._shelf, asdict(self._turn)
-        stored, since = told["stored"], self._moments.oldest or told["stored_at"]
+        shelf, fields = self._shelf, asdict(self._turn)
+        stored, since = fields["stored"], self._moments.oldest or fields["stored_at"]
         if stored is not None and stored >= self._watermark.visible_index:
             since = time.time()
-        return told | {
+        return fields | {
             "op": "state",
             "recoverable": None if stored is None else since,
             "missing": None if shelf is None else shelf.missing,
             "unreadable": "" if shelf is None else self._wrong_keys or shelf.trouble(),
         }
 
-    def _tell(self, message: Message) -> None:
+    def _send(self, message: Message) -> None:
         try:
             with self._sending:
                 self._control.send(message)

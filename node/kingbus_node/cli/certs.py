@@ -7,7 +7,7 @@ from pathlib import Path
 import click
 
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.output import Format, output_option, tell
+from kingbus_node.cli.output import Format, output_option, print_result
 
 
 @click.command()
@@ -37,4 +37,4 @@ def certs(hosts: tuple[str, ...], directory: Path, form: Format) -> None:
     folders = {host: f"{directory / host}/" for host in hosts}
     lines = [f"{made}  for {host}: ca.crt, tls.crt, tls.key" for host, made in folders.items()]
     sentence = "\n".join([*lines, f"They are valid until {end:%Y-%m-%d}."])
-    tell({"folders": folders, "good_until": f"{end:%Y-%m-%d}"}, form, sentence)
+    print_result({"folders": folders, "good_until": f"{end:%Y-%m-%d}"}, form, sentence)

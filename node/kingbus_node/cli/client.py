@@ -67,9 +67,9 @@ class AdminClient:
     @property
     def silent(self) -> str:
         """The nodes that the last request skipped, with the reasons; empty if the first node responded."""
-        told = ", ".join(f"{url} ({error})" for url, error in self._silent.items())
+        errors = ", ".join(f"{url} ({error})" for url, error in self._silent.items())
         others = (f"{url} may be out of date ({why})" for url, why in self._cut_off.items())
-        return "; ".join([*([f"no answer from {told}"] if told else []), *others])
+        return "; ".join([*([f"no answer from {errors}"] if errors else []), *others])
 
     def refuse_if_others_lead(self) -> None:
         """Refuse to bootstrap on the first node if one of the other given nodes belongs to a working cluster."""

@@ -9,7 +9,7 @@ from urllib.parse import quote
 import click
 
 from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, asks_a_node
-from kingbus_node.cli.output import Format, Report, field, items, output_option, show, tell, text
+from kingbus_node.cli.output import Format, Report, field, items, output_option, print_result, show, text
 from kingbus_node.util.addresses import RAFT_PORT, with_port
 
 MEMBER_COLUMNS = ("member", "address", "role", "durable up to", "connected", "priority", "admin")
@@ -186,7 +186,7 @@ def transfer(client: AdminClient, form: Format, node: str | None) -> None:
     """Transfer leadership to NODE, or to the best follower. Replicas stay connected."""
     answer = client.send("POST", "/v1/leader/transfer", {"to": node}, COMMAND_TIMEOUT)
     leads = text(field(answer, "leader"))
-    tell(answer, form, f"{leads} is the leader")
+    print_result(answer, form, f"{leads} is the leader")
     priorities = {text(field(one, "name")): field(one, "priority") for one in items(client.get("/v1/members"))}
     higher = [name for name, priority in priorities.items() if _number(priority) > _number(priorities.get(leads))]
     if higher:

@@ -6,7 +6,7 @@ import click
 
 from kingbus_node.cli.client import AdminClient, asks_a_node
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.output import Format, field, output_option, tell, text, visible
+from kingbus_node.cli.output import Format, field, output_option, print_result, text, visible
 
 
 @click.group()
@@ -21,7 +21,9 @@ def _asked(client: AdminClient, form: Format, name: str) -> None:
     answer = {name: field(client.get("/v1/status?local=true"), "gtid", name)}
     if client.stale:
         click.echo(client.stale, err=True)
-    tell(answer, form, visible(str(answer[name] or "").replace("\n", "")))  # one line, for use in other commands
+    print_result(
+        answer, form, visible(str(answer[name] or "").replace("\n", ""))
+    )  # one line, for use in other commands
 
 
 @gtid.command("executed")
@@ -52,7 +54,7 @@ def subtract(a: str, b: str, form: Format) -> None:
         left = gtid_sets.subtract(a, b)
     except ValueError as error:
         raise click.UsageError(str(error)) from error
-    tell({"gtids": left}, form, left)
+    print_result({"gtids": left}, form, left)
 
 
 @gtid.command("contains")
@@ -68,5 +70,5 @@ def contains(context: click.Context, a: str, b: str, form: Format) -> None:
         found = gtid_sets.contains(a, b)
     except ValueError as error:
         raise click.UsageError(str(error)) from error
-    tell({"contains": found}, form, text(found))
+    print_result({"contains": found}, form, text(found))
     context.exit(0 if found else 1)

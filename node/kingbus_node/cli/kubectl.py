@@ -131,7 +131,7 @@ def _run(arguments: Sequence[str]) -> int:
         os.execvp("kubectl", [*kubectl, "logs", *pods, "--container=kingbus", *words[1:]])
     for pod in pods:
         if len(pods) > 1:
-            _tell(f"{pod}:")
+            _print_error(f"{pod}:")
         if code := _ask(kubectl, pod, words, verdict):
             return code
     return 0
@@ -155,12 +155,12 @@ def _ask(kubectl: Sequence[str], pod: str, words: Sequence[str], verdict: str) -
         tempfile.NamedTemporaryFile("w") as ca_file,
     ):
         try:
-            told = subprocess.run(credentials, stdout=subprocess.PIPE, text=True, check=False)
-            if told.returncode:  # kubectl has printed the error
+            result = subprocess.run(credentials, stdout=subprocess.PIPE, text=True, check=False)
+            if result.returncode:  # kubectl has printed the error
                 if verdict:
-                    _tell(f"{verdict}\n`kubectl describe blc,pod` and `kubectl kingbus logs` show details.")
-                return told.returncode
-            token, begin, certificates = told.stdout.partition("-----BEGIN")
+                    _print_error(f"{verdict}\n`kubectl describe blc,pod` and `kubectl kingbus logs` show details.")
+                return result.returncode
+            token, begin, certificates = result.stdout.partition("-----BEGIN")
             ca_file.write(begin + certificates)
             ca_file.flush()
             assert forwarding.stdout is not None
@@ -240,11 +240,11 @@ def _switch(kubectl: Sequence[str], cluster: _Cluster, words: Sequence[str]) -> 
             after = {"paused": after["paused"]}
     finally:
         if change(after):
-            _tell(f"{cluster.name} is still paused. Set this in its spec: {json.dumps(after)}")
+            _print_error(f"{cluster.name} is still paused. Set this in its spec: {json.dumps(after)}")
     return code
 
 
-def _tell(text: str) -> None:
+def _print_error(text: str) -> None:
     sys.stderr.write(f"{text}\n")
 
 

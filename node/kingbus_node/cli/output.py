@@ -145,7 +145,7 @@ def show(answer: object, form: Format, report: Callable[[object], Report]) -> No
             click.echo(report(answer).plain)
 
 
-def tell(answer: object, form: Format, sentence: str) -> None:
+def print_result(answer: object, form: Format, sentence: str) -> None:
     """Print `sentence` for the table format, or else `answer`. The caller must escape `sentence` with `visible`."""
     if form == "table":
         click.echo(sentence)

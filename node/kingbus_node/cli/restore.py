@@ -78,7 +78,7 @@ def restore(
         from kingbus_node.store.errors import StoreError
         from kingbus_node.util import logging_setup
         from kingbus_node.util.addresses import Address
-        from kingbus_node.util.signals import told_to_end
+        from kingbus_node.util.signals import catch_shutdown_signals
     if "" in (until_gtid, before_gtid):
         raise click.UsageError("expected a GTID")
     if sql is not None and os.path.lexists(sql):
@@ -98,7 +98,10 @@ def restore(
         logging_setup.configure("warning", "text")
         if config.archive.url is None:
             raise click.ClickException(f"{path} does not set archive.url")
-        with told_to_end() as ending, tempfile.TemporaryDirectory(prefix="kingbus-restore-", dir=cache_dir) as place:
+        with (
+            catch_shutdown_signals() as ending,
+            tempfile.TemporaryDirectory(prefix="kingbus-restore-", dir=cache_dir) as place,
+        ):
             click.echo(f"Searching for the stop position in {config.archive.url} …", err=True)
             recovery = Restore(parcels_of(config.archive, archive), Path(place) / "binlogs", config.archive.cache, end)
             with ExitStack() as stack:
@@ -145,17 +148,17 @@ class _Followed:
 
     def __init__(self, recovery: Restore) -> None:
         self._restore = recovery
-        self._told: dict[str, str] = {}
+        self._printed: dict[str, str] = {}
         self._begun: dict[str, int] = {}  # the log index at which each server was first seen
 
     def poll(self) -> None:
-        self._tell("the archive", self._restore.trouble)
+        self._print("the archive", self._restore.trouble)
         for one in self._restore.readers():
-            self._tell(f"{one.host} (server_id {one.server_id})", self._of(one), one.identity)
+            self._print(f"{one.host} (server_id {one.server_id})", self._of(one), one.identity)
 
-    def _tell(self, name: str, now: str, identity: str = "") -> None:
-        if now and self._told.get(name + identity) != now:
-            self._told[name + identity] = now
+    def _print(self, name: str, now: str, identity: str = "") -> None:
+        if now and self._printed.get(name + identity) != now:
+            self._printed[name + identity] = now
             click.echo(f"{time.strftime('%H:%M:%S')} {name}: {now}")
 
     def _of(self, one: ReplicaReport) -> str:

@@ -24,10 +24,10 @@ from kingbus_node.cli.output import (
     field,
     items,
     output_option,
+    print_result,
     seconds,
     show,
     size,
-    tell,
     text,
 )
 from kingbus_node.cli.replicas import add_connected
@@ -86,11 +86,13 @@ def _check(client: AdminClient, form: Format) -> NoReturn:
         answer = client.get("/v1/status")
     except click.ClickException as error:
         state, code = ("down", 2) if isinstance(error, NoAnswerError) else ("unknown", 3)
-        tell({"state": state, "text": error.message}, form, f"{state.capitalize()}: {break_first_line(error.message)}")
+        print_result(
+            {"state": state, "text": error.message}, form, f"{state.capitalize()}: {break_first_line(error.message)}"
+        )
         sys.exit(code)
     health = Health(field(answer, "verdict"), skipped=client.silent)
     lines = [health.headline, *(f"- {line}" for line in health.details)]
-    tell({"state": health.state, "text": health.text}, form, "\n".join(lines))
+    print_result({"state": health.state, "text": health.text}, form, "\n".join(lines))
     sys.exit({"healthy": 0, "degraded": 1}.get(health.state, 2))
 
 
@@ -185,9 +187,9 @@ def _missing(replicas: Sequence[object]) -> dict[str, str]:
     if not replicas:
         return {}
     refused = [text(field(replica, "id")) for replica in replicas if field(replica, "error")]
-    told = {"Refused": f"{', '.join(refused)}: fix the error, then restart replication there"} if refused else {}
+    errors = {"Refused": f"{', '.join(refused)}: fix the error, then restart replication there"} if refused else {}
     count = f"{len(replicas)} replica{'s' * (len(replicas) > 1)}"
-    return {"Disconnected": f"{count}: see `kingbus replicas list --all`", **told}
+    return {"Disconnected": f"{count}: see `kingbus replicas list --all`", **errors}
 
 
 def _ready(answer: object, health: Health) -> str:

@@ -392,8 +392,8 @@ class Cluster:
     def doubted(self, address: str, entry: int) -> None:
         self.mender.notify_peer(address, entry)
 
-    def tell(self) -> None:
-        self._terms.tell()
+    def notify_listeners(self) -> None:
+        self._terms.notify_listeners()
 
     def failed(self, error: Exception) -> None:
         self._contact = -math.inf

@@ -93,7 +93,7 @@ class ByLeader:
             raise LeaderlessError(text, None)
         question = [name, arguments, options, self._proof()]
         try:
-            told = rpc.ask_leader(cluster, self._stream, question, self._seconds, _Loss(cluster, leader))
+            response = rpc.ask_leader(cluster, self._stream, question, self._seconds, _Loss(cluster, leader))
         except rpc.UnfinishedError as error:
             raise _lost(str(error)) from error
         except rpc.RefusedQuestionError as error:
@@ -104,7 +104,7 @@ class ByLeader:
             ) from error
         except rpc.UnansweredError as error:
             raise LeaderlessError(f"cannot forward the command to the leader {leader}: {error}", leader) from error
-        match told:
+        match response:
             case {"answer": answer, "index": int(index)}:
                 cluster.wait_readable(index, time.monotonic() + _FOLLOW_SECONDS)
                 return adapter(self._answers[name]).validate_python(answer)

@@ -328,9 +328,9 @@ class LeaderTermTracker:
         self._telling = threading.RLock()  # serializes listener calls, and keeps them in order
         self._commit_listeners: list[CommitListener] = []
         self._term_listeners: list[TermListener] = []
-        self._to_tell: deque[LeaderTerm | None] = deque()
+        self._notifications: deque[LeaderTerm | None] = deque()
         self._last: LeaderTerm | None = None  # the last value appended to _to_tell
-        self._told: LeaderTerm | None = None
+        self._notified: LeaderTerm | None = None
 
     # Updates from the core
 
@@ -358,7 +358,7 @@ class LeaderTermTracker:
             if leadership is not None and self.current is None:
                 self.current = self.leader_term_class(self, leadership, raft.term)
             if knows_all and not raft.configuration.awaited:
-                self._tell_later(self.current)
+                self._queue_notification(self.current)
             self.changed.notify_all()
 
     def _end(self) -> None:
@@ -366,7 +366,7 @@ class LeaderTermTracker:
         if self.current is not None:
             self.current.over = True
             self.current = None
-        self._tell_later(None)
+        self._queue_notification(None)
 
     def committed(self, index: int) -> list[_Proposed]:
         """Publish the commit index, notify the listeners, and return this term's newly committed proposals."""
@@ -388,7 +388,7 @@ class LeaderTermTracker:
             self.leader = None
             self._end()
             self.changed.notify_all()
-        self.tell()
+        self.notify_listeners()
 
     def close(self, patience: float) -> bool:
         """Refuse new proposals, and give pending ones `patience` seconds to commit. Return False if already closing."""
@@ -451,20 +451,20 @@ class LeaderTermTracker:
     def add_term_listener(self, listener: TermListener) -> None:
         with self._telling:
             self._term_listeners.append(listener)
-            listener(self._told)
+            listener(self._notified)
 
-    def _tell_later(self, leader_term: LeaderTerm | None) -> None:
+    def _queue_notification(self, leader_term: LeaderTerm | None) -> None:
         """Queue a notification for the listeners. The caller holds ``changed``."""
         if leader_term is not self._last:
             self._last = leader_term
-            self._to_tell.append(leader_term)
+            self._notifications.append(leader_term)
 
-    def tell(self) -> None:
+    def notify_listeners(self) -> None:
         """Deliver queued notifications. Call it without the core's lock, and before anything more is committed."""
-        if not self._to_tell:
+        if not self._notifications:
             return
         with self._telling:
-            while self._to_tell:
-                self._told = self._to_tell.popleft()
+            while self._notifications:
+                self._notified = self._notifications.popleft()
                 for listener in self._term_listeners:
-                    listener(self._told)
+                    listener(self._notified)

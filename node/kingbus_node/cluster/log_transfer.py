@@ -310,15 +310,15 @@ class Copier:
         done, total = intake.done_bytes, intake.total_bytes
         self._progress = CopyProgress(peer, done, total)  # before the space check, so that retention sees the need
         self._journal.check_room(total - done)
-        begun, before, told = time.monotonic(), done, time.monotonic()
+        begun, before, logged = time.monotonic(), done, time.monotonic()
         while (needed := intake.next()) is not None:
             for count in _read(connection, answers, intake, *needed):
                 if self._stopping.is_set() or self._abandoned.is_set():
                     return None
                 done += count
                 self._progress = CopyProgress(peer, done, total)
-                if time.monotonic() - told > 5:
-                    told = time.monotonic()
+                if time.monotonic() - logged > 5:
+                    logged = time.monotonic()
                     logger.info("copied %d of %d MiB of the log", done >> 20, total >> 20)
         staged = intake.complete(self._log.segment_bytes)
         seconds = time.monotonic() - begun

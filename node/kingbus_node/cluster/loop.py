@@ -94,7 +94,7 @@ class Observer(Protocol):
     def committed(self, index: int) -> None:
         """Record that entries up to `index` are committed, and applied to this node's log state."""
 
-    def tell(self) -> None:
+    def notify_listeners(self) -> None:
         """Notify listeners. Called after ``changed``, without the lock."""
 
     def doubted(self, address: str, entry: int) -> None:
@@ -164,13 +164,13 @@ class Loop:
         self._ended = False
         self._trouble: Exception | None = None
         self._committed = log.commit_index  # the last index passed to `Journal.commit`
-        self._told_index = log.commit_index  # the last index passed to the observer
+        self._notified_index = log.commit_index  # the last index passed to the observer
         self._sync_begun: float | None = None
         self._last_poll = time.monotonic()
         self._next_beat = self._next_check = self._last_poll
         self._beat_interval = min(1.0, options.election_timeout / _BEATS)
         self._peers_of: object = None
-        self._told_term = (0, False)  # (term, is leader) as last reported to listeners
+        self._notified_term = (0, False)  # (term, is leader) as last reported to listeners
         self._greeted_as = raft.data_dir.label
         self.feed = FeedSlot(self._poll)
         self._review_due = False  # whether the observer has yet to see the result of the last round
@@ -303,7 +303,7 @@ class Loop:
 
     def _act(self, *, may_sync: bool) -> bool:
         """Act on the core's state, most urgent first. Returns whether the caller must now sync the log."""
-        self._tell_of_terms()
+        self._notify_term_change()
         leads = self.raft.is_leader
         proposed = self.feed.pull()
         if leads and not proposed:
@@ -321,24 +321,24 @@ class Loop:
             with self.lock:
                 self._follow_membership()
                 self._observer.changed(self.raft)
-            self._observer.tell()
+            self._observer.notify_listeners()
             self._log.flush_mark()
             if not may_sync:  # the round after a sync
                 self._next_review = self._last_poll + _REVIEW_SECONDS
         return must_sync
 
-    def _tell_of_terms(self) -> None:
+    def _notify_term_change(self) -> None:
         """Report a change of term or role to the listeners, before anything more is committed.
 
         After a lost leadership, another leader's entry may commit at an index that this node proposed. That requires a
         later term, so comparing terms is enough, however often the leader has changed in between.
         """
         term = self.raft.term, self.raft.is_leader
-        if term != self._told_term:
+        if term != self._notified_term:
             with self.lock:
                 self._observer.changed(self.raft)
-            self._observer.tell()
-            self._told_term = term
+            self._observer.notify_listeners()
+            self._notified_term = term
 
     def _tick(self) -> None:
         with self.lock:
@@ -630,8 +630,8 @@ class Loop:
         self._committed = min(target, begin + _COMMIT_SLICE)
         self._journal.commit(self._committed, defer_mark=True)
         folded = min(self._committed, self._log.commit_index)  # lower if the disk is too full to apply the rest
-        if folded > self._told_index:
-            self._told_index = folded
+        if folded > self._notified_index:
+            self._notified_index = folded
             self._observer.committed(folded)
 
     # Timers
@@ -659,7 +659,7 @@ class Loop:
             self._scale()
             if check:
                 self._check_disk(now)
-                self._tell_names(now)
+                self._record_names(now)
 
     def _scale(self) -> None:
         """Scale the election timeout with the round trip to a majority and to the leader.
@@ -690,7 +690,7 @@ class Loop:
         if reason != raft.suspended:
             raft.suspend(reason, now)
 
-    def _tell_names(self, now: float) -> None:
+    def _record_names(self, now: float) -> None:
         """On the leader, record the name and priority that each member reports in the configuration.
 
         A witness stays one unless its own settings give it a priority. A cluster that has only ever had one member
@@ -707,13 +707,13 @@ class Loop:
         for member in members:
             name, priority = member.name, member.priority
             if member.address == raft.address:
-                name, told = self.name, self.options.priority
+                name, reported = self.name, self.options.priority
             elif member.address in self.greetings:
-                name, told = self.greetings[member.address].name, self.greetings[member.address].priority
+                name, reported = self.greetings[member.address].name, self.greetings[member.address].priority
             else:
                 continue
-            if told or priority > 0:
-                priority = told
+            if reported or priority > 0:
+                priority = reported
             wanted = wanted.with_member(replace(member, name=name, priority=priority))
         if wanted != raft.configuration:
             try:

@@ -187,7 +187,7 @@ class Mender:
     def notify_peer(self, address: str, entry: int) -> None:
         """Ask a peer, in the background, to verify an entry that arrived corrupt from it."""
 
-        def tell() -> None:
+        def notify() -> None:
             try:
                 with segment_stream(address, self._open_stream) as (connection, _):
                     send_json(connection, {"op": "look", "entry": entry})
@@ -195,7 +195,7 @@ class Mender:
                 logger.info("cannot notify %s that its entry %d is corrupt: %s", address, entry, error)
 
         try:
-            threading.Thread(target=tell, name="doubt", daemon=True).start()
+            threading.Thread(target=notify, name="doubt", daemon=True).start()
         except RuntimeError as error:  # thread limit; the peer will detect the corruption by itself
             logger.info("cannot notify %s that its entry %d is corrupt: %s", address, entry, error)
 

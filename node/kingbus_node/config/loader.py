@@ -123,8 +123,8 @@ def _checked(model: type[_Whole], document: object, base: Path, environment: Map
     try:
         return model.model_validate(overridden, context={"base": base})
     except ValidationError as error:
-        told = [_problem(details, names) for details in error.errors(include_url=False)]
-        raise ConfigError(where, "\n".join(told).split("\n")) from None  # conflicts arrive as one multi-line error
+        problems = [_problem(details, names) for details in error.errors(include_url=False)]
+        raise ConfigError(where, "\n".join(problems).split("\n")) from None  # conflicts arrive as one multi-line error
 
 
 def with_source(config: Config, changes: Mapping[str, object]) -> SourceSettings:
@@ -140,8 +140,8 @@ def with_source(config: Config, changes: Mapping[str, object]) -> SourceSettings
     try:
         return Config.model_validate({**dict(config), "source": source}).source
     except ValidationError as error:
-        told = [_problem(details, {}) for details in error.errors(include_url=False)]
-        raise ConfigError("source settings", "\n".join(told).split("\n")) from None
+        problems = [_problem(details, {}) for details in error.errors(include_url=False)]
+        raise ConfigError("source settings", "\n".join(problems).split("\n")) from None
 
 
 def _apply_environment(

@@ -80,8 +80,8 @@ class _Demo:
             )
             time.sleep(self._seconds)
         missing = ledger.missing(replica)
-        told = ", ".join(f"{count} {_EVIDENCE[kind]}" for kind, count in sorted(ledger.told.items()))
-        self._say(f"checked the new source against what the clients saw: {told}")
+        summary = ", ".join(f"{count} {_EVIDENCE[kind]}" for kind, count in sorted(ledger.evidence.items()))
+        self._say(f"checked the new source against what the clients saw: {summary}")
         source.start()
         self._say(self._back(managed.name(source)))
         return missing
@@ -98,9 +98,9 @@ class _Demo:
 
         def is_decided() -> bool:
             nonlocal refusal
-            status, told = self._managed.post("/v1/source/readmit", {"server": name})
-            refusal = str(told.get("detail", ""))
-            return status == 204 or "own" in told  # `own` lists the errant transactions
+            status, body = self._managed.post("/v1/source/readmit", {"server": name})
+            refusal = str(body.get("detail", ""))
+            return status == 204 or "own" in body  # `own` lists the errant transactions
 
         try:
             wait_until(is_decided, _PATIENCE, "the old source to rejoin", interval=0.2)

@@ -186,7 +186,7 @@ class Failover:
                 HTTPStatus.GATEWAY_TIMEOUT,
                 f"the promotion is still running (current step: {progress.now}): see `kingbus source primary`",
             )
-        return _told(wanted.to, str(progress.former or wanted.former), progress)
+        return _result(wanted.to, str(progress.former or wanted.former), progress)
 
     def _running(self, to: str | None, *, lossy: bool) -> Promotion | None:
         """Return the promotion in progress if it does what this command asks for, and its server still answers."""
@@ -211,7 +211,7 @@ class Failover:
             return None
         with self._changed:
             progress = self._progresses.get(number, Progress())
-        return replace(_told(target, former, progress), already_done=True)
+        return replace(_result(target, former, progress), already_done=True)
 
     def _takes_writes(self, source: Address) -> bool:
         """Ask the source now: the last poll may be from just before it failed."""
@@ -260,8 +260,8 @@ class Failover:
         if to is None:
             able = [one for one in candidates if one.able]
             if not able:
-                told = "; ".join(f"{one.server} {one.reasons[0]}" for one in candidates) or "there are no candidates"
-                raise Declined(HTTPStatus.CONFLICT, f"no candidate can be promoted: {told}")
+                summary = "; ".join(f"{one.server} {one.reasons[0]}" for one in candidates) or "there are no candidates"
+                raise Declined(HTTPStatus.CONFLICT, f"no candidate can be promoted: {summary}")
             return Address.parse(able[0].server)
         target = self._servers.known(to)
         if target == self._servers.source():
@@ -402,6 +402,6 @@ class Failover:
         return None
 
 
-def _told(target: str, former: str, progress: Progress) -> Promoted:
+def _result(target: str, former: str, progress: Progress) -> Promoted:
     closed = None if progress.closed is None or progress.opened is None else round(progress.opened - progress.closed, 3)
     return Promoted(target, former, progress.steps, closed, progress.warnings)

@@ -185,5 +185,5 @@ def troubles(
     if not candidates:
         yield "no candidate can be promoted: add one to source.failover.candidates"
     elif not any(one.able for one in candidates):
-        told = "; ".join(f"{one.server} {one.reasons[0]}" for one in candidates)
-        yield f"no candidate can be promoted: {told}"
+        reasons = "; ".join(f"{one.server} {one.reasons[0]}" for one in candidates)
+        yield f"no candidate can be promoted: {reasons}"

@@ -199,9 +199,9 @@ class TopologyReconciler:
         known = self._servers.protected()
         if status is None:
             return  # keep the state from when it was last reachable
-        former, told = self._unacknowledged
+        former, last_count = self._unacknowledged
         self._unacknowledged = str(source), status.unacknowledged
-        has_lapsed = former == str(source) and status.unacknowledged > told  # between two polls
+        has_lapsed = former == str(source) and status.unacknowledged > last_count  # between two polls
         sure = str(source) in known and not has_lapsed
         opens = why_open(source, status, self._servers.state)
         safe = (
@@ -267,13 +267,13 @@ class TopologyReconciler:
         silent, own = True, self._cluster.address
         for member in (one for one in self._cluster.members() if one.address != own and one.role == "voter"):
             with contextlib.suppress(rpc.UnansweredError):
-                told = rpc.ask(self._cluster, member, _REACH, str(source), _REACH_SECONDS)
-                if told is True:
+                response = rpc.ask(self._cluster, member, _REACH, str(source), _REACH_SECONDS)
+                if response is True:
                     return member.name, False
-                if isinstance(told, str):
-                    text = f"{source} refuses the login: {told}. If it was replaced, run `kingbus source promote`"
+                if isinstance(response, str):
+                    text = f"{source} refuses the login: {response}. If it was replaced, run `kingbus source promote`"
                     raise Declined(HTTPStatus.CONFLICT, text)
-                silent = silent and told is not False
+                silent = silent and response is not False
         return None, silent
 
     def _reaches(self, question: object) -> object:

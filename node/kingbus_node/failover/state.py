@@ -48,8 +48,8 @@ class Promotion:
 
     @property
     def stored(self) -> dict[str, Json]:
-        told: dict[str, Json] = {"number": self.number, "to": self.to, "former": self.former}
-        return told | {"lossy": self.lossy, "automatic": self.automatic}
+        value: dict[str, Json] = {"number": self.number, "to": self.to, "former": self.former}
+        return value | {"lossy": self.lossy, "automatic": self.automatic}
 
 
 @dataclass(frozen=True, slots=True)

@@ -127,10 +127,10 @@ class Servers:
             raise Declined(HTTPStatus.UNPROCESSABLE_ENTITY, f"{name}: {error}") from error
         servers = self.settings().servers
         if endpoint not in servers:
-            told = ", ".join(map(str, servers))
+            names = ", ".join(map(str, servers))
             raise Declined(
                 HTTPStatus.NOT_FOUND,
-                f"{endpoint} is not one of the managed servers ({told}): add it to source.failover.candidates",
+                f"{endpoint} is not one of the managed servers ({names}): add it to source.failover.candidates",
             )
         return endpoint
 

@@ -90,9 +90,9 @@ def source_view(now: SourceStatus, state: LogState, *, leads: bool) -> Source:
 
 def _source_state(now: SourceStatus, state: LogState, *, leads: bool) -> StateName:
     """Return "stopped" only if an administrator stopped replication. Between readers or leaders it is "connecting"."""
-    told: StateName = now.state.value
-    if leads and told != "stopped":
-        return told
+    name: StateName = now.state.value
+    if leads and name != "stopped":
+        return name
     return "stopped" if is_stopped(state.metadata) else "connecting"
 
 

@@ -8,5 +8,5 @@ from collections.abc import Mapping
 
 def own_cluster(environ: Mapping[str, str] = os.environ) -> str | None:
     """Return the id, "" if the pod was created before bootstrap, or None if no operator manages this node."""
-    told = environ.get("KINGBUS_CLUSTER_ID", "")
-    return told if told or environ.get("KINGBUS_LEADER_SERVICE") else None
+    cluster_id = environ.get("KINGBUS_CLUSTER_ID", "")
+    return cluster_id if cluster_id or environ.get("KINGBUS_LEADER_SERVICE") else None

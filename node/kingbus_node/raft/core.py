@@ -190,7 +190,7 @@ class Raft:
     def contact(self) -> float:
         """A lower bound on the last time that this node had quorum contact, despite any message delay or pause.
 
-        A leader derives it from responses, and a follower from heartbeats (``_told_of_majority``). It is minus infinity
+        A leader derives it from responses, and a follower from heartbeats (``_record_quorum_contact``). It is minus infinity
         while there is no leader. A sole voter is its own quorum, even while it may not lead.
         """
         if self._is_alone:
@@ -216,10 +216,10 @@ class Raft:
 
     def is_behind(self, peer: str, greeting: Greeting) -> bool:
         """Return whether the peer's greeting shows that this node's state is rolled back, retired or diverged."""
-        told = greeting.remembered
+        history = greeting.remembered
         return (
-            self.data_dir.is_behind(told, self.term)
-            or self.data_dir.is_retired(told)
+            self.data_dir.is_behind(history, self.term)
+            or self.data_dir.is_retired(history)
             or self._is_beside(peer, greeting)
         )
 
@@ -729,7 +729,7 @@ class Raft:
         # Keep the commit index: it may arrive ahead of the entries, and it stays valid under any later leader.
         self._leader_commit = max(self._leader_commit, message.commit)
         if message.is_heartbeat:
-            self._told_of_majority(message.prev_term)
+            self._record_quorum_contact(message.prev_term)
         if not self._holds(message.prev_index, message.prev_term):
             self._reply(peer, rejected=message.prev_index, rejected_term=message.prev_term)
             return
@@ -790,7 +790,7 @@ class Raft:
         self._leader_contact = self.now
         self._election_deadline = self._draw_deadline()
 
-    def _told_of_majority(self, contact: int) -> None:
+    def _record_quorum_contact(self, contact: int) -> None:
         """Record the leader's last quorum contact, which a heartbeat gives in this node's clock: see
         `Append.prev_term`.
 

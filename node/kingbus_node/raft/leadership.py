@@ -353,7 +353,7 @@ class Leadership:
         Waiting would delay its replicas by half a heartbeat interval. Simulation: ``commit-with-heartbeat``, seed 2.
         """
         if progress.commit_sent < self._raft.commit_index:
-            self._tell(progress, 0)
+            self._send_empty_append(progress, 0)
 
     def _heartbeat(self, progress: Progress) -> None:
         """Send a heartbeat. It has no consistency check, so it may overtake entries in flight.
@@ -368,9 +368,9 @@ class Leadership:
         if progress.answered is not None and self.ready:
             here, there = progress.answered
             contact = there - max(0.0, here - self.contact())
-        self._tell(progress, self._clock(), max(1, int(contact * 1e6)))
+        self._send_empty_append(progress, self._clock(), max(1, int(contact * 1e6)))
 
-    def _tell(self, progress: Progress, clock: int, contact: int = 0) -> None:
+    def _send_empty_append(self, progress: Progress, clock: int, contact: int = 0) -> None:
         raft = self._raft
         progress.commit_sent = raft.commit_index
         raft.send(progress.address, Append(raft.term, clock, 0, contact, raft.commit_index))

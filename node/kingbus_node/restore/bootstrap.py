@@ -246,10 +246,10 @@ def _warnings(config: Config, state: LogState, moment: float) -> list[str]:
         f"from {settings.first_endpoint(config, state.metadata)}; if that server is lost too, they may be lost even if "
         "they were acknowledged"
     )
-    told = [reaches]
+    warnings = [reaches]
     if settings.is_stopped(state.metadata):
-        told.append(
+        warnings.append(
             f"replication is stopped. The last known source is {settings.first_endpoint(config, state.metadata)}: if it "
             "still is the source, run `kingbus source start`. If another was promoted, run `kingbus source switch`"
         )
-    return told
+    return warnings

@@ -27,12 +27,12 @@ class Room:
 
     def __call__(self) -> int | None:
         voters = [one for one in self._cluster.members() if one.role != "learner"]
-        told: list[object] = [self._own()]
+        responses: list[object] = [self._own()]
         for member in voters:
             if member.address != self._cluster.address and member.reachable:
                 with contextlib.suppress(rpc.UnansweredError):
-                    told.append(rpc.ask(self._cluster, member, _STREAM, None, _SECONDS))
-        sizes = sorted((one for one in told if isinstance(one, int)), reverse=True)
+                    responses.append(rpc.ask(self._cluster, member, _STREAM, None, _SECONDS))
+        sizes = sorted((one for one in responses if isinstance(one, int)), reverse=True)
         return next(iter(sizes[len(voters) // 2 :]), None)
 
     def _own(self) -> int:

@@ -90,7 +90,7 @@ class Complaints:
     def __init__(self) -> None:
         self._attempts = Attempts()
 
-    def tell(self, host: str, level: int, text: str, *values: object) -> None:
+    def log(self, host: str, level: int, text: str, *values: object) -> None:
         """Log at `level`, or at DEBUG if a line about `host` was logged recently."""
         verdict = self._attempts.failed(host)
         logger.log(level if verdict.log else logging.DEBUG, f"{text}%s", *values, verdict.more)

@@ -85,9 +85,9 @@ class RememberedFile:
 
     def hear(self) -> None:
         """Fetch and merge the other nodes' lists now. Thread-safe."""
-        for told in self._others():
+        for exported in self._others():
             try:
-                match told:
+                match exported:
                     case [int() | float() as clock, list(replicas)]:
                         self._take_in(adapter(_Reports).validate_python(replicas), time.time() - clock)
             except ValueError as problem:  # the node may run another release

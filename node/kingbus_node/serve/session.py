@@ -161,7 +161,7 @@ class Session:
 
     def run(self) -> None:
         """Serve the connection until it ends, then close it. No client behavior makes this raise."""
-        told = False
+        error_sent = False
         try:
             self._connect()
             self._commands()
@@ -171,19 +171,19 @@ class Session:
             logger.debug("connection %d from %s ended: %s", self.info.connection_id, self._peer, gone)
         except PeerTimeoutError as stalled:
             self._complain(logging.INFO, "connection %d from %s: %s", stalled)
-            told = self._tell(self._timeout_error())
+            error_sent = self._send_error(self._timeout_error())
         except MySQLError as problem:
             level = logging.INFO if isinstance(problem, MalformedError) or not self.info.dumping else logging.WARNING
             if problem.code == ErrorCode.ACCESS_DENIED:
                 level = logging.DEBUG  # `_failed` has already logged or rate-limited it
             self._complain(level, "connection %d from %s refused: %s", problem)
-            told = self._tell(problem)
+            error_sent = self._send_error(problem)
         except Exception:
             # A bug in the node. Log it, but do not let it affect the other connections of the process.
             logger.exception("connection %d from %s failed", self.info.connection_id, self._peer)
-            told = self._tell(error(ErrorCode.UNKNOWN_ERROR, "Internal error: see the log of the node"))
+            error_sent = self._send_error(error(ErrorCode.UNKNOWN_ERROR, "Internal error: see the log of the node"))
         finally:
-            if told:
+            if error_sent:
                 self._channel.close_after_error()
             else:
                 self._channel.close()
@@ -195,7 +195,7 @@ class Session:
         if self.info.user or level == logging.DEBUG:
             logger.log(level, text, *values)
         else:
-            self._server.complaints.tell(self.info.host, level, text, *values)
+            self._server.complaints.log(self.info.host, level, text, *values)
 
     @property
     def _peer(self) -> str:
@@ -212,7 +212,7 @@ class Session:
             )
         return error(ErrorCode.NET_READ_INTERRUPTED, "Got timeout reading communication packets")
 
-    def _tell(self, problem: MySQLError) -> bool:
+    def _send_error(self, problem: MySQLError) -> bool:
         """Send a final error packet. Return False if the client is gone."""
         self._channel.set_deadline(self._server.timeouts.connect)
         try:

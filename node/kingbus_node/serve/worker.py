@@ -123,7 +123,7 @@ class Worker:
         self._unserved: deque[int] = deque()  # connections that could not be started; sent with the next report
         self._not_serving: str | None = "starting"
         self._stopping: float | None = None
-        self._questions = Questions(self._try_tell)
+        self._questions = Questions(self._try_send)
         self._server = Shared(
             view=self._view,
             users=Users(options.users_file),
@@ -149,8 +149,8 @@ class Worker:
         poll.register(self._wake_fd, select.POLLIN)
         threading.Thread(target=self._report_always, name="reports", daemon=True).start()
         try:
-            self._tell({"op": "ready"})
-            told = time.monotonic()
+            self._send({"op": "ready"})
+            last_heartbeat = time.monotonic()
             while True:
                 for fd, _ in poll.poll(self._patience() if self._stopping is None else _DRAIN_STEP_MS):
                     if fd == self._wake_fd:
@@ -158,10 +158,10 @@ class Worker:
                         self._registry.wake_all()
                     else:
                         self._listen()
-                if time.monotonic() >= told + _ALIVE_SECONDS:
-                    self._tell({"op": "alive"})
+                if time.monotonic() >= last_heartbeat + _ALIVE_SECONDS:
+                    self._send({"op": "alive"})
                     self._reader.let_go()
-                    told = time.monotonic()
+                    last_heartbeat = time.monotonic()
                 self._watch_contact()
                 if self._stopping is not None and self._drained(self._stopping):
                     return 0
@@ -223,7 +223,7 @@ class Worker:
             threading.Thread(target=self._serve, args=(session,), name=f"connection-{number}", daemon=True).start()
         except (OSError, RuntimeError, MemoryError) as problem:  # RuntimeError: no thread can be started
             text = "connection %d from %s:%d cannot be served: %s"
-            self._server.complaints.tell(host, logging.WARNING, text, number, host, port, problem)
+            self._server.complaints.log(host, logging.WARNING, text, number, host, port, problem)
             with self._sessions_lock:
                 self._sessions.pop(number, None)
             if sock is not None:
@@ -236,7 +236,7 @@ class Worker:
         finally:
             with self._sessions_lock:
                 self._sessions.pop(session.info.connection_id, None)
-            self._try_tell({"op": "closed", "id": session.info.connection_id})
+            self._try_send({"op": "closed", "id": session.info.connection_id})
 
     def _unready(self) -> str | None:
         return self._not_serving or self._out_of_contact() or self._view.missing()
@@ -267,7 +267,7 @@ class Worker:
             self._registry.stop_all(StopReason.NOT_SERVING)
 
     def _logged_in(self, info: ConnectionInfo, database: str | None) -> None:
-        self._try_tell({"op": "login", "id": info.connection_id, "user": info.user, "database": database})
+        self._try_send({"op": "login", "id": info.connection_id, "user": info.user, "database": database})
 
     def _pass_through(self, sql: SqlSession, channel: Channel) -> PassThrough:
         from kingbus_node.serve.passthrough.session import PassThrough, Services  # slow to import, and often unused
@@ -277,7 +277,7 @@ class Worker:
             self._reader,
             self._view,
             admit=lambda: self.ask("query", id=number),
-            release=lambda: self._try_tell({"op": "query_closed", "id": number}),
+            release=lambda: self._try_send({"op": "query_closed", "id": number}),
         )
         return PassThrough(sql, channel, services)
 
@@ -319,7 +319,7 @@ class Worker:
             raise
         finally:
             ended: Message = {"op": "undump", "id": info.connection_id, "code": code, "error": why}
-            self._try_tell({**ended, "sent": channel.sent_bytes})
+            self._try_send({**ended, "sent": channel.sent_bytes})
 
     def source_catch_up_index(self, seconds: float) -> int | None:
         return self._ask_source("level", seconds)
@@ -348,7 +348,7 @@ class Worker:
         if self._progress is not None and (slot := self._progress.allocate()) is not None:
             self._progress_slots[dump.id] = slot
             dump.index_cell = self._progress.cell(slot)
-        self._try_tell(
+        self._try_send(
             {
                 "op": "dump",
                 "id": dump.id,
@@ -367,7 +367,7 @@ class Worker:
 
     def _dump_ends(self, dump: Dump) -> None:
         """Send a dump's final position, from its own thread. Only the report thread may compute its GTID set."""
-        self._try_tell(_progress(dump))
+        self._try_send(_progress(dump))
         if self._progress is not None and (slot := self._progress_slots.pop(dump.id, None)) is not None:
             dump.index_cell = private_cell(dump.index)
             self._progress.release(slot)
@@ -382,7 +382,7 @@ class Worker:
     def _report(self, known: _Places) -> _Places:
         """Send the core the progress of dumps that have moved since `known`, and return the new positions."""
         while self._unserved:
-            self._try_tell({"op": "closed", "id": self._unserved.popleft()})
+            self._try_send({"op": "closed", "id": self._unserved.popleft()})
         # Reload even without logins, so that an invalid edit falls back to the last valid users, not older ones.
         self._server.users.problem()
         with self._sessions_lock:
@@ -402,7 +402,7 @@ class Worker:
     def _report_latency(self) -> None:
         latency = self._registry.live.take_latency()
         if any(latency.counts):
-            self._try_tell({"op": "latency", **latency.to_message()})
+            self._try_send({"op": "latency", **latency.to_message()})
 
     def _report_dumps(self, dumps: Sequence[Dump], known: _Places, state: LogState | None) -> _Places:
         end = self._reader.visible_index if state is None else state.index
@@ -420,21 +420,21 @@ class Worker:
             except Exception as problem:  # noqa: BLE001 - this and the other dumps' positions must still be reported
                 failure = problem
                 del now[dump.id]  # retry at the next report
-            self._try_tell({**_progress(dump), "gtid_sent": gtid_sent})
+            self._try_send({**_progress(dump), "gtid_sent": gtid_sent})
         if failure is not None:
             logger.warning("cannot compute a replica's GTID set for the status; will retry", exc_info=failure)
         return now
 
     # -- the core
 
-    def _tell(self, message: Message) -> None:
+    def _send(self, message: Message) -> None:
         with self._send_lock:
             self._control.send(message)
 
-    def _try_tell(self, message: Message) -> None:
+    def _try_send(self, message: Message) -> None:
         """Send a message unless the core is gone, which the main thread handles."""
         try:
-            self._tell(message)
+            self._send(message)
         except ControlClosedError:
             logger.debug("the core process is gone: message %s not sent", message.get("op"))
 

@@ -123,8 +123,10 @@ def changed(config: Config, metadata: Metadata, changes: Mapping[str, Json]) -> 
     base: dict[str, Json] = {key: known[key] for key in KEYS if key in known}
     settings = with_source(config, {**base, **_merged(base, changes)})
     if tls is not None and _is_laxer(settings, config.source):
-        told = f"tls.mode: {settings.tls.mode}: expected {config.source.tls.mode} or stricter, as in the configuration"
-        raise ConfigError("source settings", [told])
+        problem = (
+            f"tls.mode: {settings.tls.mode}: expected {config.source.tls.mode} or stricter, as in the configuration"
+        )
+        raise ConfigError("source settings", [problem])
     kept = "" if "endpoints" in changes else accepted_missing(metadata)
     return _to_stored(settings, metadata) | {"accept_missing": kept}
 

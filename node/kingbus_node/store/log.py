@@ -55,7 +55,7 @@ logger = logging.getLogger(__name__)
 DEFAULT_SEGMENT_BYTES = 128 << 20
 SEGMENT_ENTRIES = 32768  # bounds the work of replaying a segment when a slow source produces tiny entries
 LOCK_NAME = "lock"
-_TELL_SECONDS = 60.0  # minimum interval between warnings about a full disk
+_WARN_INTERVAL = 60.0  # minimum interval between warnings about a full disk
 
 
 @dataclass(frozen=True, slots=True)
@@ -728,7 +728,7 @@ class Log:
         if error.errno not in durable.NO_SPACE:
             return self._failed(error, doing)
         now = time.monotonic()
-        if now - self._refused > _TELL_SECONDS:
+        if now - self._refused > _WARN_INTERVAL:
             logger.warning("out of disk space while %s in %s: %s", doing, self._directory, error)
         self._refused = now
         return LogFullError(f"out of disk space while {doing} in {self._directory}: {error}")

@@ -91,8 +91,8 @@ class Scrub:
                 self._process = process
                 if self._stopping.is_set():
                     process.kill()
-                for told in process.stdout or ():
-                    line = told
+                for output in process.stdout or ():
+                    line = output
         except OSError as error:
             logger.warning("cannot run the log scrub; retrying in an hour: %s", error)
             return False

@@ -95,7 +95,7 @@ class _Verifier:
         self._checksums = False  # whether the current source file's events have checksums
         self._events = BlockVerifier()
         self._total = 0
-        self._told = 0
+        self._reported_bytes = 0
 
     def run(self) -> Report:
         segments = [first for first in list_segments(self._directory) if first <= self._last]
@@ -227,9 +227,9 @@ class _Verifier:
             early = self._begun + self._report.bytes / self._rate - time.monotonic()
             if early > _SHORTEST_PAUSE:
                 time.sleep(early)
-        if self._progress is not None and self._report.bytes - self._told >= _STEP:
-            self._told = self._report.bytes
-            self._progress(self._told, self._total)
+        if self._progress is not None and self._report.bytes - self._reported_bytes >= _STEP:
+            self._reported_bytes = self._report.bytes
+            self._progress(self._reported_bytes, self._total)
 
 
 def _has_checksums(payload: memoryview) -> bool:
@@ -272,11 +272,11 @@ def main() -> None:
     directory, rate = Path(sys.argv[1]), int(sys.argv[2]) if len(sys.argv) > 2 else 0
     os.nice(19 if rate else 10)  # serving and Raft come first; the rate-limited scrub comes last
 
-    def tell(checked: int, total: int) -> None:
+    def print_progress(checked: int, total: int) -> None:
         sys.stdout.write(json.dumps({"checked": checked, "total": total}) + "\n")
         sys.stdout.flush()
 
-    report = verify(directory, tell, rate)
+    report = verify(directory, print_progress, rate)
     sys.stdout.write(json.dumps(dataclasses.asdict(report)) + "\n")
 
 

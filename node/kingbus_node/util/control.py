@@ -121,8 +121,8 @@ class ControlSocket:
 class Questions:
     """Requests to the other process that are waiting for a response. Thread-safe."""
 
-    def __init__(self, tell: Callable[[Message], None]) -> None:
-        self._tell = tell
+    def __init__(self, send: Callable[[Message], None]) -> None:
+        self._send = send
         self._numbers = itertools.count(1)
         self._waiting: dict[int, tuple[threading.Event, list[Message]]] = {}
 
@@ -131,7 +131,7 @@ class Questions:
         number, event, answers = next(self._numbers), threading.Event(), list[Message]()
         self._waiting[number] = event, answers
         try:
-            self._tell({"op": "ask", "n": number, "what": what, **more})
+            self._send({"op": "ask", "n": number, "what": what, **more})
             event.wait(seconds)
         finally:
             del self._waiting[number]

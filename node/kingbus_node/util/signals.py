@@ -23,24 +23,24 @@ class Ending:
     """A flag that a shutdown signal sets. Main thread only."""
 
     def __init__(self) -> None:
-        self._told = False
+        self._received = False
 
     def wait(self, seconds: float) -> bool:
         """Wait up to `seconds` for a shutdown signal, and return whether one has arrived."""
         ends = time.monotonic() + seconds
-        while not self._told and (left := ends - time.monotonic()) > 0:
+        while not self._received and (left := ends - time.monotonic()) > 0:
             time.sleep(min(left, _POLL_INTERVAL))
-        return self._told
+        return self._received
 
     def receive(self, number: int, _frame: FrameType | None) -> None:
         """Handle a signal. A second one exits at once, with the shell's code of 128 + the signal number."""
-        if self._told:
+        if self._received:
             os._exit(128 + number)
-        self._told = True
+        self._received = True
 
 
 @contextlib.contextmanager
-def told_to_end() -> Iterator[Ending]:
+def catch_shutdown_signals() -> Iterator[Ending]:
     """Catch SIGTERM and SIGINT inside the context. Main thread only."""
     ending = Ending()
     before = {number: signal.signal(number, ending.receive) for number in (signal.SIGTERM, signal.SIGINT)}

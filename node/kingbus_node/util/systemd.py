@@ -7,7 +7,7 @@ import os
 import socket
 
 
-def tell_service_manager(state: str) -> None:
+def sd_notify(state: str) -> None:
     """Send a state such as ``READY=1``. Does nothing without a service manager."""
     address = os.environ.get("NOTIFY_SOCKET", "")
     if not address:

@@ -51,7 +51,7 @@ _RESTARTS_NOBODY: Final[dict[str, bool | set[str] | dict[str, bool | set[str]]]]
     "access": {"users": True, "tls": {"dns_names"}},
     "storage": {"reclaim"},
 }
-_TOLD_APART_BY = {"volumeMounts": "mountPath", "hostAliases": "ip", "topologySpreadConstraints": "topologyKey"}
+_MERGE_KEYS = {"volumeMounts": "mountPath", "hostAliases": "ip", "topologySpreadConstraints": "topologyKey"}
 
 
 def statefulset(inputs: Inputs) -> Json:
@@ -129,7 +129,7 @@ def beside(ours: object, theirs: object, key: str = "") -> object:
         return {**theirs, **{name: beside(value, theirs.get(name), name) for name, value in ours.items()}}
     if not isinstance(ours, list) or not isinstance(theirs, list):
         return ours
-    field = _TOLD_APART_BY.get(key, "name")
+    field = _MERGE_KEYS.get(key, "name")
     added = {str(one.get(field)) if isinstance(one, dict) else str(one): one for one in theirs}
     further = [added.pop(str(one.get(field)), None) for one in ours]
     joined = [beside(one, more) for one, more in zip(ours, further, strict=True)] if key == "containers" else ours

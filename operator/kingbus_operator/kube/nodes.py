@@ -231,19 +231,19 @@ def node_view(status: Mapping[str, object], settings: Mapping[str, object], host
     )
 
 
-def _protected(told: object) -> tuple[str, str] | None:
-    state, reasons = _text(dig(told, "state")), dig(told, "reasons")
+def _protected(status: object) -> tuple[str, str] | None:
+    state, reasons = _text(dig(status, "state")), dig(status, "reasons")
     why = "; ".join(map(str, reasons[:20])) if isinstance(reasons, list) else ""
     return None if state is None else (state, why[:_LONGEST])
 
 
-def _archive(told: object) -> ArchiveView | None:
-    if not isinstance(told, Mapping):
+def _archive(status: object) -> ArchiveView | None:
+    if not isinstance(status, Mapping):
         return None
-    until, moment = told.get("recoverable"), None
+    until, moment = status.get("recoverable"), None
     if isinstance(until, int | float) and 0 < until < _LAST_SECOND:
         moment = datetime.fromtimestamp(int(until), UTC)
-    return ArchiveView(_text(told.get("url")), moment, _text(told.get("trouble")) or _text(told.get("hole")))
+    return ArchiveView(_text(status.get("url")), moment, _text(status.get("trouble")) or _text(status.get("hole")))
 
 
 def _member(member: Mapping[str, object], host: str) -> MemberView:

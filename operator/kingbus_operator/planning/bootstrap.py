@@ -92,9 +92,9 @@ def volume_problems(desired: Desired, observed: Observed, view: Quorum | None) -
         )
         yield Problem("VolumeNotAsked", text)
     own, others = own_cluster(observed), strangers(observed)
-    told = ", ".join(f"{pod}: {cluster}" for pod, cluster in others.items())
+    listing = ", ".join(f"{pod}: {cluster}" for pod, cluster in others.items())
     if others and own:
-        text = f"this is cluster {own}, but some pods have volumes of other clusters and are not used ({told})"
+        text = f"this is cluster {own}, but some pods have volumes of other clusters and are not used ({listing})"
         if led or not any(goes_on(cluster, own) for cluster in others.values()):
             text += ": if their data is not needed, delete their PersistentVolumeClaims and pods, and they rejoin empty"
         else:
@@ -107,7 +107,7 @@ def volume_problems(desired: Desired, observed: Observed, view: Quorum | None) -
         yield Problem("DiskOfAnotherCluster", text)
     elif others:
         text = (
-            f"the volumes belong to different clusters ({told}): choose one, and delete the PersistentVolumeClaims "
+            f"the volumes belong to different clusters ({listing}): choose one, and delete the PersistentVolumeClaims "
             "and pods of the others"
         )
         yield Problem("SeveralClusters", text)

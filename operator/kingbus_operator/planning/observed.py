@@ -95,7 +95,7 @@ class PodView:
     image: str | None = None
     role_label: str | None = None
     cluster_label: str | None = OWN
-    told: str = ""
+    env_cluster: str = ""
     """The cluster id in its environment. It leads no other cluster."""
     stuck: str | None = None
     """Why its container cannot start or keeps crashing; None if it is running or starting."""

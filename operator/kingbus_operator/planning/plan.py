@@ -543,12 +543,12 @@ def _restart_for_cluster_id(observed: Observed, view: Quorum | None, last: set[s
     """
     own, others = own_cluster(observed), strangers(observed)
     for pod in observed.pods:
-        if not own or pod.node is None or pod.terminating or pod.name in last or pod.told == own:
+        if not own or pod.node is None or pod.terminating or pod.name in last or pod.env_cluster == own:
             continue
         if pod.name in others and pod.node.leader is not None:
             reason = f"it takes part in another cluster, {others[pod.name]}"
-        elif pod.told and not goes_on(own, pod.told) and (view is None or view.can_lose(pod.name)):
-            reason = f"it was started for cluster {pod.told}"
+        elif pod.env_cluster and not goes_on(own, pod.env_cluster) and (view is None or view.can_lose(pod.name)):
+            reason = f"it was started for cluster {pod.env_cluster}"
         else:
             continue
         yield Step(f"restarting pod {pod.name}: {reason}", RestartPod(pod.name, pod.uid, reason, useless=True))

@@ -115,7 +115,7 @@ def failing(present: Json, generation: int, why: str, now: str) -> Json:
 
 
 def notes(before: Json, after: Json) -> list[Note]:
-    told = []
+    result = []
     old = _by_type(before)
     for kind, condition in _by_type(after).items():
         was = old.get(kind, {})
@@ -126,12 +126,12 @@ def notes(before: Json, after: Json) -> list[Note]:
             continue  # normal for a new cluster
         good = (condition["status"] == "True") == (kind in _GOOD or kind == "Progressing") or kind == "Progressing"
         reason = f"{kind}{condition['status']}" if condition["status"] != "Unknown" else f"{kind}Unknown"
-        told.append(Note("Normal" if good else "Warning", reason, f"{condition['reason']}: {condition['message']}"))
+        result.append(Note("Normal" if good else "Warning", reason, f"{condition['reason']}: {condition['message']}"))
     leader, former = after.get("leader"), before.get("leader")
     if leader and leader != former:
         text = f"pod {leader} is the leader in term {after.get('term')}" + (f", after {former}" if former else "")
-        told.append(Note("Normal", "LeaderElected", text))
-    return told
+        result.append(Note("Normal", "LeaderElected", text))
+    return result
 
 
 _GOOD = ("Ready", "QuorumHealthy", "SourceConnected", "Protected", "SourceRoutable", "Archived")
@@ -239,20 +239,20 @@ def _archived(desired: Desired, view: Quorum | None, now: str) -> Iterator[_Cond
     wanted = desired.cluster.spec.archive
     if wanted is None:
         return
-    told = None if view is None else view.node.archive
-    if told is None:
+    archive = None if view is None else view.node.archive
+    if archive is None:
         yield _Condition("Archived", None, "NoLeader", "no leader reports the state of the archive")
-    elif told.trouble is not None:
-        yield _Condition("Archived", False, "NotStored", told.trouble)
-    elif told.url is None or told.recoverable is None:
+    elif archive.trouble is not None:
+        yield _Condition("Archived", False, "NotStored", archive.trouble)
+    elif archive.url is None or archive.recoverable is None:
         yield _Condition(
             "Archived", None, "Pending", "the leader has not started archiving, or has not listed the archive yet"
         )
-    elif datetime.fromisoformat(now) - told.recoverable > _BEHIND + _duration(wanted.interval):
+    elif datetime.fromisoformat(now) - archive.recoverable > _BEHIND + _duration(wanted.interval):
         text = "binlogs after lastRecoverableTime are not archived yet: the store is slow, or the source is unreachable"
         yield _Condition("Archived", False, "Behind", text)
     else:
-        yield _Condition("Archived", True, "Stored", f"binlogs are archived to {told.url}")
+        yield _Condition("Archived", True, "Stored", f"binlogs are archived to {archive.url}")
 
 
 def _duration(text: str) -> timedelta:
@@ -403,8 +403,8 @@ def _members(observed: Observed, view: Quorum | None) -> list[Json]:
     result: list[Json] = []
     for pod in sorted(observed.pods, key=lambda pod: pod.ordinal):
         member = members.get(pod.name) if pod.name not in others else None
-        told = pod.node.role if pod.node is not None and pod.name not in others else "unknown"
-        role = member.role if member is not None else told
+        reported = pod.node.role if pod.node is not None and pod.name not in others else "unknown"
+        role = member.role if member is not None else reported
         index = member.index if member is not None else None
         result.append(
             _drop_nones(

@@ -63,11 +63,11 @@ def as_before(manifest: Json, observed: Observed, cluster: str) -> Json:
         return manifest
     containers, image = dig(present, "spec", "containers"), of_node(dig(wanted, "spec", "containers"), "image")
     assert isinstance(containers, list)
-    told = [_told(one, cluster, image) if one.get("name") == CONTAINER else one for one in containers]
-    return {**manifest, "spec": {**spec, "template": {**present, "spec": {**present["spec"], "containers": told}}}}
+    updated = [_with_cluster_id(one, cluster, image) if one.get("name") == CONTAINER else one for one in containers]
+    return {**manifest, "spec": {**spec, "template": {**present, "spec": {**present["spec"], "containers": updated}}}}
 
 
-def _told(container: Json, cluster: str, image: object) -> Json:
+def _with_cluster_id(container: Json, cluster: str, image: object) -> Json:
     """Return the node's container with the correct image and cluster id, in case they were edited."""
     if not cluster:
         return {**container, "image": image}

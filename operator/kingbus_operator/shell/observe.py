@@ -184,7 +184,7 @@ def pod_view(body: Json, ordinal: int, now: datetime) -> PodView:
         image=_text(of_node(dig(body, "spec", "containers"), "image")),
         role_label=_text(dig(body, "metadata", "labels", ROLE_LABEL)),
         cluster_label=_text(dig(body, "metadata", "labels", CLUSTER_LABEL)),
-        told=_told(of_node(dig(body, "spec", "containers"), "env")),
+        env_cluster=_env_cluster(of_node(dig(body, "spec", "containers"), "env")),
         stuck=_stuck(body, by_type),
         has_run=_has_run(body),
         answers_kubelet=of_node(dig(body, "status", "containerStatuses"), "started") is True,
@@ -210,7 +210,7 @@ def _has_run(body: Json) -> bool:
     return any(dig(state, key) is not None for state in states for key in ("running", "terminated"))
 
 
-def _told(variables: object) -> str:
+def _env_cluster(variables: object) -> str:
     given = variables if isinstance(variables, list) else []
     return next((str(dig(one, "value")) for one in given if dig(one, "name") == CLUSTER_VARIABLE), "")
 

@@ -82,7 +82,7 @@ class _Memory:
     """The cached state of one cluster. It only saves work, and is lost on restart."""
 
     status_written: datetime | None = None
-    told_of_crd: bool = False
+    old_crd_reported: bool = False
     switch_refused: tuple[tuple[str, ...], Problem, datetime] | None = None
     applied: Applied = field(default_factory=Applied)
     updated: datetime | None = None  # when the current operator update started
@@ -132,7 +132,7 @@ class Reconciler:
         except Exception as error:
             why = _failure(error) or self._long_in_vain(namespace, name, error)
             if why is not None:
-                await self._tell_failure(body, why)
+                await self._report_failure(body, why)
             if not isinstance(error, ValidationError):
                 raise
             log.error("%s/%s: %s", namespace, name, why)
@@ -182,17 +182,17 @@ class Reconciler:
         view = quorum(observed)
         leader = view.leader if view is not None else None
         actor = Actor(self._api, self._nodes, cluster, sight.targets, leader, memory.applied.noting(now))
-        told: list[Note] = []
+        emitted: list[Note] = []
         try:
-            made, refused = await self._act(actor, made, memory, now, told)
+            made, refused = await self._act(actor, made, memory, now, emitted)
             made = _with_standstill(made, observed, name, memory, now)
             if not (made.actions or cluster.spec.paused):
                 tries = memory.applied.to_try(observed, now)
                 ours = (one for one in tries if is_ours(desired, observed.objects.get((one.kind, one.name))))
-                await self._act(actor, Plan(tuple(ours)), memory, now, told)
+                await self._act(actor, Plan(tuple(ours)), memory, now, emitted)
         finally:
-            for note in told:
-                await self._tell(cluster, note, now)
+            for note in emitted:
+                await self._emit_event(cluster, note, now)
         phase = await self._write_status(desired, observed, made, body, now)
         self._metrics.set_phase(namespace, name, phase)
         calm = TROUBLED if made.problems else RESYNC
@@ -208,7 +208,7 @@ class Reconciler:
                 busy += now - other.moved[1] < _STANDSTILL and now - other.updated < _TURN
         return busy >= self._settings.updates_at_once
 
-    async def _tell_failure(self, body: Json, why: str) -> None:
+    async def _report_failure(self, body: Json, why: str) -> None:
         """Report a failed reconciliation in the status, which would otherwise stay outdated."""
         metadata, found, now = body["metadata"], body.get("status"), self._clock()
         assert isinstance(metadata, dict)
@@ -236,7 +236,7 @@ class Reconciler:
         return self._kinds[1]
 
     async def _act(
-        self, actor: Actor, made: Plan, memory: _Memory, now: datetime, told: list[Note]
+        self, actor: Actor, made: Plan, memory: _Memory, now: datetime, emitted: list[Note]
     ) -> tuple[Plan, ApiError | None]:
         """Execute a plan. Return it with the problems found, and the API server's first rejection.
 
@@ -285,7 +285,7 @@ class Reconciler:
             else:
                 if note is not None:
                     log.info("%s: %s", note.reason, note.message)
-                    told.append(note)
+                    emitted.append(note)
         return replace(made, problems=tuple(problems)), refused
 
     def _without_refused(self, made: Plan, memory: _Memory, now: datetime) -> Plan:
@@ -314,20 +314,20 @@ class Reconciler:
             try:
                 await self._apply_status(metadata, wanted)
             except ApiError as error:
-                if "not declared in schema" in error.message and not memory.told_of_crd:
-                    memory.told_of_crd = True
+                if "not declared in schema" in error.message and not memory.old_crd_reported:
+                    memory.old_crd_reported = True
                     log.error("%s/%s: %s", cluster.namespace, cluster.name, _OLD_CRD)
-                    await self._tell(cluster, Note("Warning", "OldDefinition", _OLD_CRD), now)
+                    await self._emit_event(cluster, Note("Warning", "OldDefinition", _OLD_CRD), now)
                 if not error.conflict:
                     raise
                 log.info("the status update will be retried: %s", error)
                 return str(wanted["phase"])
             memory.status_written = now
             for note in notes(present, wanted):
-                await self._tell(cluster, note, now)
+                await self._emit_event(cluster, note, now)
         return str(wanted["phase"])
 
-    async def _tell(self, cluster: Cluster, note: Note, now: datetime) -> None:
+    async def _emit_event(self, cluster: Cluster, note: Note, now: datetime) -> None:
         try:
             await self._api.create(event(cluster, note, now, self._settings.instance))
         except ApiError as error:

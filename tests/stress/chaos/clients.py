@@ -14,7 +14,7 @@ from pymysql.cursors import Cursor
 from support.servers.repeating import repeating
 
 from kingbus_node.demo.servers.instance import Server, text
-from stress.chaos.record import Row, Told, Transaction
+from stress.chaos.record import Outcome, Row, Transaction
 
 TABLE = "CREATE TABLE chaos.told (client INT, number INT, part INT, t VARCHAR(4000), KEY (client, number))"
 """No unique key, so that duplicates show up as rows."""
@@ -89,7 +89,7 @@ def _write(connection: Connection[Cursor], client: int, number: int, dice: rando
     """Write one transaction of a few rows. After a connection error, `connection` is left closed."""
     size = dice.choice((10, 100, 1_000))
     rows = tuple(Row(client, number, part, dice.randbytes(size).hex()) for part in range(dice.choice((1, 1, 2, 5))))
-    told, sent = Told.REFUSED, time.monotonic()
+    outcome, sent = Outcome.REFUSED, time.monotonic()
     try:
         with connection.cursor() as cursor:
             cursor.execute("BEGIN")
@@ -99,13 +99,13 @@ def _write(connection: Connection[Cursor], client: int, number: int, dice: rando
                     cursor.execute(f"INSERT INTO told VALUES (%s, %s, 9, {_TOO_LONG})", (client, number))
                 cursor.execute("ROLLBACK")
             else:
-                told, sent = Told.UNKNOWN, time.monotonic()
+                outcome, sent = Outcome.UNKNOWN, time.monotonic()
                 cursor.execute("COMMIT")
-                told = Told.COMMITTED
+                outcome = Outcome.COMMITTED
     except _GONE:
         if connection.open:  # the source returned an error, but kept the connection
             connection.close()
-    return Transaction(rows, told, sent, time.monotonic())
+    return Transaction(rows, outcome, sent, time.monotonic())
 
 
 class Arrivals:
@@ -150,7 +150,7 @@ class Arrivals:
             seen = self._seen[row.client]
             while places[row.client] < len(seen) and seen[places[row.client]][0] < row.number:
                 places[row.client] += 1
-            if transaction.told is Told.COMMITTED and places[row.client] < len(seen):
+            if transaction.outcome is Outcome.COMMITTED and places[row.client] < len(seen):
                 waits.append(seen[places[row.client]][1] - transaction.sent)
         return waits
 

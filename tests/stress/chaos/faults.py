@@ -23,7 +23,7 @@ from kingbus_node.demo.nodes.node_process import NodeFailed, NodeProcess
 from kingbus_node.demo.waiting import wait_until
 from stress.chaos import clocks, disks
 from stress.chaos.clients import rows_of
-from stress.chaos.record import Told
+from stress.chaos.record import Outcome
 from stress.chaos.stage import PATIENCE, Stage, members
 
 
@@ -145,10 +145,10 @@ def _source_and_leader_killed(scene: Scene) -> Iterator[None]:
     for kill in victims:
         kill()
     yield
-    told = {one.rows[0][:2] for one in list(stage.clients.record) if one.told is Told.COMMITTED}
+    acknowledged = {one.rows[0][:2] for one in list(stage.clients.record) if one.outcome is Outcome.COMMITTED}
 
     def missing() -> set[tuple[int, int]]:
-        return {(client, number) for client, number in told} - {
+        return {(client, number) for client, number in acknowledged} - {
             row[:2] for row in rows_of(stage.replica, stage.clients.numbers)
         }
 

@@ -10,7 +10,7 @@ from contextlib import ExitStack
 from kingbus_node.demo.waiting import wait_until
 from stress.chaos.clients import rows_of
 from stress.chaos.faults import FAULTS, Scene, Touches
-from stress.chaos.record import Told, Verdict, compare
+from stress.chaos.record import Outcome, Verdict, compare
 from stress.chaos.report import Round
 from stress.chaos.stage import PATIENCE, Stage
 
@@ -92,7 +92,7 @@ def _wait_arrived(stage: Stage, result: Round) -> None:
 
     def arrived() -> bool:
         result.restarts += stage.restart_replica()
-        committed = [one for one in list(clients.record) if one.told is Told.COMMITTED]
+        committed = [one for one in list(clients.record) if one.outcome is Outcome.COMMITTED]
         last = {one.rows[0].client: one for one in committed}
         return (
             len(committed) >= _LEAST

@@ -14,7 +14,7 @@ from typing import NamedTuple
 _EXAMPLES = 5
 
 
-class Told(Enum):
+class Outcome(Enum):
     """The outcome of a transaction, as its client saw it."""
 
     COMMITTED = "committed"
@@ -40,13 +40,13 @@ class Transaction:
     """One transaction of a client.
 
     :param sent: when COMMIT was sent, by `time.monotonic`
-    :param told_at: when the client learned the outcome
+    :param finished: when the client learned the outcome
     """
 
     rows: tuple[Row, ...]
-    told: Told
+    outcome: Outcome
     sent: float
-    told_at: float
+    finished: float
 
 
 @dataclass(slots=True)
@@ -93,21 +93,21 @@ def compare(record: Iterable[Transaction], rows: Iterable[Row]) -> Verdict:
 
 def _judge(verdict: Verdict, transaction: Transaction, there: list[Row]) -> str:
     """Count the transaction, and describe what is wrong with it, if anything."""
-    told = transaction.told
-    verdict.written += told is not Told.REFUSED
-    verdict.acknowledged += told is Told.COMMITTED
-    verdict.unknown += told is Told.UNKNOWN
-    verdict.refused += told is Told.REFUSED
+    outcome = transaction.outcome
+    verdict.written += outcome is not Outcome.REFUSED
+    verdict.acknowledged += outcome is Outcome.COMMITTED
+    verdict.unknown += outcome is Outcome.UNKNOWN
+    verdict.refused += outcome is Outcome.REFUSED
     written, distinct = set(transaction.rows), set(there)
     wrong = []
-    if told is Told.COMMITTED and {row.part for row in there} != {row.part for row in written}:
+    if outcome is Outcome.COMMITTED and {row.part for row in there} != {row.part for row in written}:
         verdict.lost += 1
         wrong.append("lost")
     if len(there) > len(distinct):
         verdict.repeated += 1
         wrong.append("repeated")
-    half = told is Told.UNKNOWN and 0 < len(distinct) < len(written)
-    if distinct - written or half or (there and told is Told.REFUSED):
+    half = outcome is Outcome.UNKNOWN and 0 < len(distinct) < len(written)
+    if distinct - written or half or (there and outcome is Outcome.REFUSED):
         verdict.differing += 1
         wrong.append("differing")
     return " and ".join(wrong)

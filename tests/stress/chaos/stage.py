@@ -146,9 +146,9 @@ def _is_ready(node: NodeProcess) -> bool:
 
 def members(node: NodeProcess) -> list[dict[str, object]]:
     """Return the cluster's members as this node sees them."""
-    told = node.status(local=True)["members"]
-    assert isinstance(told, list)
-    return told
+    listed = node.status(local=True)["members"]
+    assert isinstance(listed, list)
+    return listed
 
 
 def _all_vote(node: NodeProcess) -> bool:

@@ -137,9 +137,9 @@ class Stage:
 
         def is_protected() -> bool:
             view = self.view()
-            told, candidates = view.get("protected"), view.get("candidates")
+            protection, candidates = view.get("protected"), view.get("candidates")
             all_able = isinstance(candidates, list) and all(one["able"] for one in candidates)
-            return isinstance(told, dict) and told["state"] == "protected" and all_able
+            return isinstance(protection, dict) and protection["state"] == "protected" and all_able
 
         wait_until(is_protected, timeout, "the source to be protected", interval=0.1, found=lambda: str(self.view()))
 
@@ -215,16 +215,16 @@ def send_command(
     node: NodeProcess, method: str, path: str, body: Mapping[str, object] | None = None
 ) -> dict[str, object]:
     """Return a node's response. Raises ``Refusal``, or ``OSError`` if it does not respond."""
-    status, told = node.ask(method, path, body)
+    status, response = node.ask(method, path, body)
     if not status:
         raise OSError(f"{node!r} does not answer")
-    found = told if isinstance(told, dict) else {}
+    found = response if isinstance(response, dict) else {}
     if status >= 300:
         raise Refusal(found.get("detail"))
     return found
 
 
-def wait_told(stage, text):
+def wait_unprotected_reason(stage, text):
     """Wait until this text is among the reasons why the source is not protected."""
     wait_until(lambda: text in str(stage.view().get("protected")), 90, text, found=lambda: str(stage.view()))
 

@@ -183,13 +183,13 @@ class Pods:
             return True
         if running.ending is None:
             running.ending = time.monotonic()
-            threading.Thread(target=self._tell, args=(running.process.pid,)).start()
+            threading.Thread(target=self._stop_gracefully, args=(running.process.pid,)).start()
         elif time.monotonic() - running.ending > 60:
             self._end(name)
             return True
         return False
 
-    def _tell(self, pid: int) -> None:
+    def _stop_gracefully(self, pid: int) -> None:
         try:
             entries = Path(f"/proc/{pid}/environ").read_text().split("\0")
         except (FileNotFoundError, ProcessLookupError):

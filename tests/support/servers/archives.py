@@ -18,8 +18,8 @@ LITTLE = {"segment_bytes": "64KiB", "retention": {"max_bytes": "200KB"}, "min_fr
 
 
 def archived(node: NodeProcess) -> dict[str, object]:
-    _, told = node.ask("GET", "/v1/archive")
-    return told if isinstance(told, dict) else {}
+    _, response = node.ask("GET", "/v1/archive")
+    return response if isinstance(response, dict) else {}
 
 
 def wait_stored(node: NodeProcess) -> None:

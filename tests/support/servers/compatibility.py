@@ -133,7 +133,7 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Deselect `thorough` tests unless requested, and with --compatibility those that add nothing to the page."""
     if config.getoption("--compatibility"):
-        _keep(config, items, _is_told_of)
+        _keep(config, items, _contributes)
     if config.getoption("--all-clients"):
         return
     _keep(config, items, lambda item: item.get_closest_marker("thorough") is None)
@@ -146,7 +146,7 @@ def _keep(config: pytest.Config, items: list[pytest.Item], wanted: Callable[[pyt
         items[:] = [item for item in items if wanted(item)]
 
 
-def _is_told_of(item: pytest.Item) -> bool:
+def _contributes(item: pytest.Item) -> bool:
     """Return whether the test contributes to the page."""
     return item.path.parent.name == "clients" or "reads" in getattr(item, "fixturenames", ())
 

@@ -12,8 +12,8 @@ def peak_memory(node: NodeProcess) -> dict[int, int]:
     """Return the peak resident memory (VmHWM) of each of the node's processes in bytes, by pid."""
     found = {}
     for process in Path("/proc").glob("[0-9]*"):
-        fields = _told(process / "stat").rpartition(b") ")[2].split()
-        status = _told(process / "status") if fields and int(fields[3]) == node.pid else b""
+        fields = _read_proc(process / "stat").rpartition(b") ")[2].split()
+        status = _read_proc(process / "status") if fields and int(fields[3]) == node.pid else b""
         for line in status.decode().splitlines():
             if line.startswith("VmHWM:"):
                 found[int(process.name)] = int(line.split()[1]) * 1024
@@ -29,12 +29,12 @@ def forget_peaks(node: NodeProcess) -> None:
 def children(pid: int) -> list[int]:
     """Return the running children of all threads of `pid`."""
     lists = Path(f"/proc/{pid}/task").glob("*/children")
-    return sorted(int(child) for children in lists for child in _told(children).split())
+    return sorted(int(child) for children in lists for child in _read_proc(children).split())
 
 
 def command_line(pid: int) -> bytes:
     """Return a process's NUL-separated command line, or b"" if it has exited."""
-    return _told(Path(f"/proc/{pid}/cmdline"))
+    return _read_proc(Path(f"/proc/{pid}/cmdline"))
 
 
 def processor_seconds(pid: int) -> float:
@@ -43,7 +43,7 @@ def processor_seconds(pid: int) -> float:
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
-def _told(path: Path) -> bytes:
+def _read_proc(path: Path) -> bytes:
     """Read a file in /proc. Return b"" if its process or thread has exited."""
     try:
         return path.read_bytes()

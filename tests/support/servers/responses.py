@@ -11,7 +11,7 @@ from kingbus_node.demo.servers.instance import connect
 
 
 @dataclass(frozen=True, slots=True)
-class Told:
+class SqlResponse:
     """A response. Each column is (name, type, nullable), and `error` has the error number and message."""
 
     columns: list[tuple[str, int, bool]]
@@ -19,16 +19,16 @@ class Told:
     error: str = ""
 
 
-def tell(port: int, user: str, password: str, statements: str) -> Told:
-    told = Told([], [])
+def run_statements(port: int, user: str, password: str, statements: str) -> SqlResponse:
+    response = SqlResponse([], [])
     with closing(connect(port, user=user, password=password)) as connection, connection.cursor() as cursor:
         for statement in statements.split("; "):
             try:
                 cursor.execute(statement)
                 rows = list(cursor.fetchall())
             except pymysql.MySQLError as refused:
-                told = Told([], [], str(refused))
+                response = SqlResponse([], [], str(refused))
             else:
                 columns = [(str(column[0]), int(column[1]), bool(column[6])) for column in cursor.description or ()]
-                told = Told(columns, rows)
-    return told
+                response = SqlResponse(columns, rows)
+    return response

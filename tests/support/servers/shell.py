@@ -43,10 +43,10 @@ class Shell:
                 stdin=subprocess.DEVNULL, stdout=file, stderr=file, start_new_session=True,
             )  # fmt: skip
         self._processes.append(process)
-        told = output.read_text
-        assert wait_until(lambda: process.poll() is not None, 120, f"{text!r} to be done", found=told)
-        assert process.returncode == 0, f"{text}\n{told()}"
-        return told()
+        read_output = output.read_text
+        assert wait_until(lambda: process.poll() is not None, 120, f"{text!r} to be done", found=read_output)
+        assert process.returncode == 0, f"{text}\n{read_output()}"
+        return read_output()
 
     def use_files(self, token: str, ca: str) -> None:
         """Use HTTPS for the admin API, with these token and CA files."""

@@ -15,19 +15,19 @@ def kingbus(node: NodeProcess, *arguments: str) -> subprocess.CompletedProcess[s
     return subprocess.run(command, capture_output=True, text=True, timeout=240, check=False)
 
 
-def told(node: NodeProcess) -> dict[str, object]:
+def source_status(node: NodeProcess) -> dict[str, object]:
     """Return the `source` part of the node's status."""
     source = node.status()["source"]
     assert isinstance(source, dict)
     return source
 
 
-def wait_told(node: NodeProcess, **wanted: object) -> dict[str, object]:
+def wait_source_status(node: NodeProcess, **wanted: object) -> dict[str, object]:
     """Wait until the node's source status has the `wanted` values, and return it."""
     wait_until(
-        lambda: all(told(node)[key] == value for key, value in wanted.items()),
+        lambda: all(source_status(node)[key] == value for key, value in wanted.items()),
         90,
         f"the source to be {wanted}",
-        found=lambda: str(told(node)),
+        found=lambda: str(source_status(node)),
     )
-    return told(node)
+    return source_status(node)

@@ -102,16 +102,16 @@ def browser(log: Path) -> Iterator[Page]:
     (commands, to), (answers, back) = os.pipe(), os.pipe()
     script = f"exec 3<&{commands} 4>&{back}; {_START}"
     options = ("--no-sandbox", "--disable-gpu", "--remote-debugging-pipe", "--user-data-dir=/tmp/user")
-    with log.open("wb") as told:
+    with log.open("wb") as output:
         process = subprocess.Popen(
             ["unshare", "--mount", "--pid", "--fork", "--kill-child", "bash", "-c", script, root, _PROGRAM, *options],
-            stdin=subprocess.DEVNULL, stdout=told, stderr=told, pass_fds=(commands, back), env={"LANG": "C.UTF-8"},
+            stdin=subprocess.DEVNULL, stdout=output, stderr=output, pass_fds=(commands, back), env={"LANG": "C.UTF-8"},
         )  # fmt: skip
     os.close(commands)
     os.close(back)
     try:
-        with os.fdopen(answers, "rb") as told_back:
-            yield Page(to, told_back)
+        with os.fdopen(answers, "rb") as reader:
+            yield Page(to, reader)
     finally:
         process.kill()
         process.wait()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kingbus_node.admin.status import bytes_after, ends_of, source_unknown, told_by_leader, told_to_followers
+from kingbus_node.admin.status import bytes_after, ends_of, leader_fields, merge_leader_fields, source_unknown
 from kingbus_node.admin.views import Binlog
 from kingbus_node.ingest.status import source_view
 from kingbus_node.source.reader import SourceState, SourceStatus
@@ -64,18 +64,18 @@ def test_a_follower_tells_of_the_source_what_the_leader_knows_and_of_the_log_wha
         "lag_seconds": 3,
         "of a later release": 1,
     }
-    assert told_by_leader(HERE, told) == {**HERE, "io_running": "Yes", "lag_seconds": 3}
+    assert merge_leader_fields(HERE, told) == {**HERE, "io_running": "Yes", "lag_seconds": 3}
 
 
 def test_a_leader_tells_nothing_that_each_node_knows_of_itself() -> None:
-    told = told_to_followers(HERE)
+    told = leader_fields(HERE)
     assert told.keys() == HERE.keys() - {"file", "position", "executed"}
-    assert told_by_leader({**HERE, "error": "?"}, told) == HERE
+    assert merge_leader_fields({**HERE, "error": "?"}, told) == HERE
 
 
 @pytest.mark.parametrize("told", [None, "what?", [1], {"io_running": ["Yes"]}])
 def test_an_answer_of_a_leader_that_is_none_changes_nothing(told: object) -> None:
-    assert told_by_leader(HERE, told) == HERE
+    assert merge_leader_fields(HERE, told) == HERE
 
 
 def test_without_a_leader_nobody_reads_from_the_source() -> None:

@@ -43,7 +43,7 @@ class Source:
     begin: int = BEGIN
     file_id: int = 0
     position: int = 4
-    told: list[tuple[str, int]] = field(default_factory=list)
+    commits: list[tuple[str, int]] = field(default_factory=list)
     tracker: TransactionTracker = field(init=False)
 
     def __post_init__(self) -> None:
@@ -51,7 +51,7 @@ class Source:
 
     @property
     def now(self) -> int:
-        return self.begin + len(self.told) * MINUTE
+        return self.begin + len(self.commits) * MINUTE
 
     def event(self, kind: EventType, body: bytes) -> bytes:
         size = 19 + len(body) + 4
@@ -82,16 +82,16 @@ class Source:
                           SourceFile(name, name))  # fmt: skip
 
     def transaction(self) -> list[bytes]:
-        number, at = len(self.told) + 1, self.now
+        number, at = len(self.commits) + 1, self.now
         query = struct.pack("<IIBHH", 1, 0, 0, 0, 0) + b"\0"
         if self.flavor is Flavor.MARIADB:
             begin = self.event(EventType.MARIADB_GTID, struct.pack("<QIB", number, 0, 0) + bytes(6))
             events = [begin, self.event(EventType.QUERY, query + b"INSERT x")]
-            self.told.append((f"0-1-{number}", at))
+            self.commits.append((f"0-1-{number}", at))
         else:
             gtid = struct.pack("<B16sqBqq", 1, WHO.bytes, number, 2, 0, 1) + at.to_bytes(7, "little") + b"\x50"
             events = [self.event(EventType.GTID, gtid), self.event(EventType.QUERY, query + b"BEGIN")]
-            self.told.append((f"{WHO}:{number}", at))
+            self.commits.append((f"{WHO}:{number}", at))
         return [*events, self.event(EventType.XID, struct.pack("<Q", number))]
 
     def batch(self, count: int) -> Entry:
@@ -100,14 +100,14 @@ class Source:
 
     def long(self, *, cancelled: bool) -> Iterator[Entry]:
         """Build a transaction of two entries, which may be left unfinished."""
-        start, told = self.position, list(self.told)
+        start, commits = self.position, list(self.commits)
         first, query, end = self.transaction()
         middle = start + len(first) + len(query)
         behind, self.position = self.position, middle
         yield self.entry([first, query], Flag.FIRST, start)
         if cancelled:
             self.tracker.reset()
-            self.position, self.told = start, told
+            self.position, self.commits = start, commits
             yield CANCEL
         else:
             self.position = behind
@@ -165,8 +165,8 @@ def archived(flavor: Flavor, plan: list[str]) -> Iterator[tuple[ArchiveSettings,
             case "anew":  # from the first transaction on
                 anew = Meta(json={"anew": source.file_id + 1, "purged": expected(source, 1)})
                 noted.append((write(log, Entry(Kind.STATE, meta=anew), source.file()), source.now // 1000))
-                source.begin += len(source.told) * MINUTE
-                del source.told[1:]
+                source.begin += len(source.commits) * MINUTE
+                del source.commits[1:]
             case "gap":  # accepted long after what follows it was committed
                 gap = f"{uuid.UUID(int=1)}:1"
                 accepted = Meta(json={"accepted_purged": {str(source.file_id + 1): gap}})
@@ -178,7 +178,7 @@ def archived(flavor: Flavor, plan: list[str]) -> Iterator[tuple[ArchiveSettings,
                 noted.append((write(log, file, source.batch(1)), at // 1000))
                 source.begin = begin
             case "force":
-                forced = Meta(json={"source": {}, "source_settings": {"accept_missing": source.told[-1][0]}})
+                forced = Meta(json={"source": {}, "source_settings": {"accept_missing": source.commits[-1][0]}})
                 noted.append((write(log, Entry(Kind.STATE, meta=forced), source.file()), source.now // 1000 - 20_000))
             case "quiet":
                 write(log, NOOP)

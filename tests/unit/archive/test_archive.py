@@ -16,7 +16,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from unit.archive.buckets import KEY, parcels_in, stored, writer_of
 from unit.store.samples import examples, executed, started, write
-from unit.store.stories import check_block, plans, told, within
+from unit.store.stories import check_block, generated_log, plans, within
 
 from kingbus_node.archive import uploader
 from kingbus_node.archive.bucket import Bucket
@@ -47,7 +47,7 @@ def shelved(directory: Path, parcels: Parcels) -> Iterator[Shelf]:
 def test_what_is_in_the_archive_alone_is_read_as_if_it_were_here(
     plan: list[tuple[str, int]], segment_bytes: int, most: int, data: st.DataObject
 ) -> None:
-    with told(plan, segment_bytes) as (directory, story), pytest.MonkeyPatch.context() as patch:
+    with generated_log(plan, segment_bytes) as (directory, story), pytest.MonkeyPatch.context() as patch:
         patch.setattr(uploader, "MAX_OBJECT_BYTES", most)
         parcels = parcels_in(directory / "bucket")
         assert stored(directory, parcels) == story.log.visible_index

@@ -30,12 +30,12 @@ from kingbus_node.source.settings import accepted_missing
 )
 def test_a_restore_ends_where_a_plain_look_says(flavor: Flavor, plan: list[str], data: st.DataObject) -> None:
     with archived(flavor, ["one", *plan]) as (settings, source, folder):
-        number = data.draw(st.integers(1, len(source.told)))
-        gtid, at = source.told[number - 1]
+        number = data.draw(st.integers(1, len(source.commits)))
+        gtid, at = source.commits[number - 1]
         assert served(settings, folder, Until(gtid=gtid)) == expected(source, number)
         assert served(settings, folder, Until(gtid=gtid, before=True)) == expected(source, number - 1)
         assert served(settings, folder, Until(moment=at + MINUTE // 2)) == expected(source, number)
-        assert served(settings, folder, Until()) == expected(source, len(source.told))
+        assert served(settings, folder, Until()) == expected(source, len(source.commits))
 
 
 @pytest.mark.parametrize("flavor", Flavor)
@@ -55,7 +55,7 @@ def test_what_the_oldest_objects_held_is_not_needed() -> None:
     ):
         oldest = min((folder / "bucket" / "a").iterdir())
         oldest.unlink()
-        assert served(settings, folder, Until(gtid=source.told[2][0])) == expected(source, 3)
+        assert served(settings, folder, Until(gtid=source.commits[2][0])) == expected(source, 3)
 
 
 def test_a_long_transaction_of_a_mariadb_counts_from_its_end() -> None:
@@ -81,13 +81,13 @@ def test_only_an_end_in_what_is_lost_is_refused(flavor: Flavor, left: int | None
             third.unlink()
         else:
             third.write_bytes(third.read_bytes()[:left])
-        gtid, at = source.told[2]
+        gtid, at = source.commits[2]
         for until in (Until(gtid=gtid), Until(moment=at), Until(moment=at - 1)):
             with pytest.raises(RestoreError, match="lists the gaps"):
                 served(settings, folder, until)
-        assert served(settings, folder, Until(gtid=source.told[1][0])) == expected(source, 2)
+        assert served(settings, folder, Until(gtid=source.commits[1][0])) == expected(source, 2)
         for number in (1, 4, 5):
-            assert served(settings, folder, Until(moment=source.told[number - 1][1])) == expected(source, number)
+            assert served(settings, folder, Until(moment=source.commits[number - 1][1])) == expected(source, number)
         before, problem, missing, behind = Check().run(parcels_of(settings))
         assert f"up to {expected(source, 2)} (2026-" in before
         assert problem.startswith("Problem")
@@ -107,7 +107,7 @@ def test_whole_objects_are_read_near_the_end_alone(flavor: Flavor, monkeypatch: 
             return entries(index)
 
         monkeypatch.setattr(parcels, "entries", noted)
-        gtid, at = source.told[8]
+        gtid, at = source.commits[8]
         for until in (Until(gtid=gtid), Until(moment=at)):
             assert Finder(parcels, flavor, 42).find(until) == (12, None)
         assert set(read) <= {10, 11, 12, 13}
@@ -116,10 +116,12 @@ def test_whole_objects_are_read_near_the_end_alone(flavor: Flavor, monkeypatch: 
 @pytest.mark.parametrize(("flavor", "doubt"), [(Flavor.MARIADB, "unnoted"), (Flavor.MYSQL, "slow clock")])
 def test_no_end_is_guessed(flavor: Flavor, doubt: str) -> None:
     with archived(flavor, [*["one", "store"] * 3, "one", doubt, *["store", "one"] * 3]) as (settings, source, folder):
-        with pytest.raises(RestoreError, match=f"cannot tell whether {source.told[3][0]} was committed by that time"):
-            served(settings, folder, Until(moment=source.told[3][1] - 1))
+        with pytest.raises(
+            RestoreError, match=f"cannot tell whether {source.commits[3][0]} was committed by that time"
+        ):
+            served(settings, folder, Until(moment=source.commits[3][1] - 1))
         for number in (1, 2, 5, 7):
-            assert served(settings, folder, Until(moment=source.told[number - 1][1])) == expected(source, number)
+            assert served(settings, folder, Until(moment=source.commits[number - 1][1])) == expected(source, number)
 
 
 @pytest.mark.parametrize("apart", [[], ["store"]])
@@ -127,10 +129,10 @@ def test_no_end_is_guessed(flavor: Flavor, doubt: str) -> None:
 def test_two_histories_are_not_mixed(flavor: Flavor, apart: list[str]) -> None:
     with archived(flavor, [*["one", *apart] * 5, "anew", *[*apart, "one"] * 2]) as (settings, source, folder):
         assert served(settings, folder, Until(moment=BEGIN + 4 * MINUTE + 1)) == expected(source, 5)
-        assert served(settings, folder, Until(moment=source.told[1][1])) == expected(source, 2)
-        assert served(settings, folder, Until(gtid=source.told[0][0][:-1] + "4")) == expected(source, 4)
+        assert served(settings, folder, Until(moment=source.commits[1][1])) == expected(source, 2)
+        assert served(settings, folder, Until(gtid=source.commits[0][0][:-1] + "4")) == expected(source, 4)
         with pytest.raises(RestoreError, match="used more than once"):
-            served(settings, folder, Until(gtid=source.told[2][0]))
+            served(settings, folder, Until(gtid=source.commits[2][0]))
         assert [line.split()[0] for line in Check().run(parcels_of(settings))] == ["Can", "Break:", "Can"]
 
 
@@ -144,24 +146,24 @@ def test_an_archive_without_the_beginning_of_its_binlog_has_a_problem() -> None:
 
 def test_a_moment_in_an_accepted_gap_is_refused_and_one_in_the_backlog_behind_it_is_found() -> None:
     with archived(Flavor.MYSQL, ["three", "gap", "three"]) as (settings, source, folder):
-        assert served(settings, folder, Until(moment=source.told[4][1])) == expected(source, 5)
+        assert served(settings, folder, Until(moment=source.commits[4][1])) == expected(source, 5)
         with pytest.raises(RestoreError, match="transactions that the new source had purged"):
-            served(settings, folder, Until(moment=source.told[3][1] - 1))
+            served(settings, folder, Until(moment=source.commits[3][1] - 1))
 
 
 @pytest.mark.parametrize("count", range(2, 7))
 def test_an_old_transaction_of_the_next_source_moves_no_end(count: int) -> None:
     with archived(Flavor.MYSQL, [*["one", "store"] * count, "errant", "store", "one"]) as (settings, source, folder):
         for number in range(1, count):
-            assert served(settings, folder, Until(moment=source.told[number - 1][1])) == expected(source, number)
-        assert served(settings, folder, Until(moment=source.told[-1][1])) == expected(source, count + 2)
+            assert served(settings, folder, Until(moment=source.commits[number - 1][1])) == expected(source, number)
+        assert served(settings, folder, Until(moment=source.commits[-1][1])) == expected(source, count + 2)
 
 
 @pytest.mark.parametrize("flavor", Flavor)
 @pytest.mark.parametrize("behind", [[], ["one"]])
 def test_before_a_switch_by_force_nothing_is_given_up(flavor: Flavor, behind: list[str]) -> None:
     with archived(flavor, ["one", "one", "force", *behind]) as (settings, source, folder):
-        lost, at = source.told[1]
+        lost, at = source.commits[1]
         for moment, given_up in ((at + MINUTE // 2, ""), (at + 10 * MINUTE, lost)):
             with closing(Restore(parcels_of(settings), folder / "restore", 1 << 30, Until(moment=moment))) as found:
                 assert accepted_missing(found.state.metadata) == given_up
@@ -175,7 +177,7 @@ def test_verify_shows_a_break_at_a_forced_switch(flavor: Flavor, apart: list[str
         before, switch, after = check.run(parcels_of(settings))
         assert f"any backup, up to {expected(source, 2)} (" in before
         assert switch.startswith("Break: at 2026-")
-        assert f"a forced source switch gave up {source.told[1][0]}," in switch
+        assert f"a forced source switch gave up {source.commits[1][0]}," in switch
         assert f"a backup with {expected(source, 2)} (" in after
         assert check.problems == 0
 
@@ -186,11 +188,11 @@ def test_the_archive_reaches_no_further_for_a_cluster_that_was_behind(came: list
         with closing(Restore(parcels_of(settings), folder / "restore", 1 << 30, Until())) as found:
             told = found.reaches()
         written = source.now // 1000  # the events of a batch have the time at which the next one begins
-        assert told.startswith(when(written if came else source.told[-1][1] // 1000))
+        assert told.startswith(when(written if came else source.commits[-1][1] // 1000))
 
 
 @pytest.mark.parametrize("apart", [[], ["store"]])
 def test_a_range_ends_when_its_last_binlog_came_and_not_with_a_later_election(apart: list[str]) -> None:
     with archived(Flavor.MARIADB, ["one", *apart, "elected"]) as (settings, source, _):
         (told,) = Check().run(parcels_of(settings))
-        assert told.endswith(f"up to 0-1-1 ({when(source.told[0][1] // 1000)})")
+        assert told.endswith(f"up to 0-1-1 ({when(source.commits[0][1] // 1000)})")

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import pytest
-from stress.chaos.record import Row, Told, Transaction, Verdict, compare
+from stress.chaos.record import Outcome, Row, Transaction, Verdict, compare
 
 ROWS = (Row(1, 7, 0, "a"), Row(1, 7, 1, "b"))
 BAD = ("lost", "repeated", "differing")
 
 
-def judged(told: Told, *there: Row) -> dict[str, int]:
+def judged(told: Outcome, *there: Row) -> dict[str, int]:
     """What is wrong, by name."""
     verdict = compare([Transaction(ROWS, told, 0.0, 1.0)], there)
     return {name: getattr(verdict, name) for name in BAD if getattr(verdict, name)}
@@ -18,25 +18,27 @@ def judged(told: Told, *there: Row) -> dict[str, int]:
 @pytest.mark.parametrize(
     ("told", "there", "wrong"),
     [
-        (Told.COMMITTED, ROWS, {}),
-        (Told.COMMITTED, (), {"lost": 1}),
-        (Told.COMMITTED, ROWS[:1], {"lost": 1}),
-        (Told.COMMITTED, ROWS * 2, {"repeated": 1}),
-        (Told.COMMITTED, (*ROWS, ROWS[1]), {"repeated": 1}),
-        (Told.COMMITTED, (ROWS[0], Row(1, 7, 1, "c")), {"differing": 1}),
-        (Told.COMMITTED, (*ROWS, Row(1, 8, 0, "a")), {"differing": 1}),
-        (Told.UNKNOWN, ROWS, {}),
-        (Told.UNKNOWN, (), {}),
-        (Told.UNKNOWN, ROWS[:1], {"differing": 1}),
-        (Told.REFUSED, (), {}),
-        (Told.REFUSED, ROWS, {"differing": 1}),
+        (Outcome.COMMITTED, ROWS, {}),
+        (Outcome.COMMITTED, (), {"lost": 1}),
+        (Outcome.COMMITTED, ROWS[:1], {"lost": 1}),
+        (Outcome.COMMITTED, ROWS * 2, {"repeated": 1}),
+        (Outcome.COMMITTED, (*ROWS, ROWS[1]), {"repeated": 1}),
+        (Outcome.COMMITTED, (ROWS[0], Row(1, 7, 1, "c")), {"differing": 1}),
+        (Outcome.COMMITTED, (*ROWS, Row(1, 8, 0, "a")), {"differing": 1}),
+        (Outcome.UNKNOWN, ROWS, {}),
+        (Outcome.UNKNOWN, (), {}),
+        (Outcome.UNKNOWN, ROWS[:1], {"differing": 1}),
+        (Outcome.REFUSED, (), {}),
+        (Outcome.REFUSED, ROWS, {"differing": 1}),
     ],
 )
-def test_what_was_told_decides_what_has_to_be_there(told: Told, there: tuple[Row, ...], wrong: dict[str, int]) -> None:
+def test_what_was_told_decides_what_has_to_be_there(
+    told: Outcome, there: tuple[Row, ...], wrong: dict[str, int]
+) -> None:
     assert judged(told, *there) == wrong
 
 
 def test_all_are_counted() -> None:
-    record = [Transaction((Row(1, number, 0, ""),), told, 0.0, 1.0) for number, told in enumerate(Told)]
+    record = [Transaction((Row(1, number, 0, ""),), told, 0.0, 1.0) for number, told in enumerate(Outcome)]
     verdict = compare(record, [Row(1, 0, 0, "")])
     assert verdict == Verdict(written=2, acknowledged=1, unknown=1, refused=1)

@@ -6,7 +6,7 @@ import asyncio
 from dataclasses import replace
 
 import pytest
-from unit.operator.statuses import condition, told
+from unit.operator.statuses import condition, status_of
 from unit.operator.world import World, desired
 
 from kingbus_operator.api.types import Source
@@ -44,7 +44,7 @@ def status_with(host, mode="Manual"):
     spec = wanted.cluster.spec.model_copy(update={"source": Source.model_validate(source)})
     world = World(replace(wanted, cluster=replace(wanted.cluster, spec=spec)))
     found = asyncio.run(source_services(Services(), world.wanted.cluster, "k8s.example"))
-    return told(world, replace(world.observed(), source_services=found))
+    return status_of(world, replace(world.observed(), source_services=found))
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 import pytest
-from unit.operator.statuses import LATER, NOW, condition, told
+from unit.operator.statuses import LATER, NOW, condition, status_of
 from unit.operator.world import World, desired, name, running
 
 from kingbus_operator.api.status import Status
@@ -34,7 +34,7 @@ def with_source(world: World, source: SourceView) -> Observed:
 
 def test_a_settled_cluster_is_ready_and_nothing_else() -> None:
     world = running()
-    found = told(world)
+    found = status_of(world)
     states = {one["type"]: one["status"] for one in found["conditions"]}  # type: ignore[attr-defined]
     assert states == {
         "Ready": "True",
@@ -48,7 +48,7 @@ def test_a_settled_cluster_is_ready_and_nothing_else() -> None:
 
 
 def test_a_new_cluster_is_pending() -> None:
-    found = told(World(desired()))
+    found = status_of(World(desired()))
     assert (found["ready"], found["phase"]) == ("0/3", "Pending")
     assert condition(found, "SourceConnected")["status"] == "Unknown"
 
@@ -58,7 +58,7 @@ def test_progress_is_told_in_words() -> None:
     world.change(image="kingbus:2")
     world.operate()
     world.controller()
-    found = told(world)
+    found = status_of(world)
     assert "restarting pod" in str(condition(found, "Progressing")["message"])
     assert found["currentImage"] == "kingbus:1"
     assert found["phase"] == "Progressing"
@@ -66,11 +66,11 @@ def test_progress_is_told_in_words() -> None:
 
 def test_transition_times_move_with_the_status_only() -> None:
     world = running()
-    first = told(world)
-    again = told(world, present=first, now=LATER)
+    first = status_of(world)
+    again = status_of(world, present=first, now=LATER)
     assert again == first
     world.raft.leader = None
-    lost = told(world, present=first, now=LATER)
+    lost = status_of(world, present=first, now=LATER)
     assert condition(lost, "QuorumHealthy")["lastTransitionTime"] == LATER
     assert condition(lost, "Degraded")["lastTransitionTime"] == NOW
     assert notes(first, first) == []
@@ -78,14 +78,14 @@ def test_transition_times_move_with_the_status_only() -> None:
 
 def test_a_lost_quorum_is_a_warning_and_its_return_is_none() -> None:
     world = running()
-    first = told(world)
+    first = status_of(world)
     leader, world.raft.leader = world.raft.leader, None
-    lost = told(world, present=first)
+    lost = status_of(world, present=first)
     assert [(n.type, n.reason) for n in notes(first, lost) if "Quorum" in n.reason] == [
         ("Warning", "QuorumHealthyFalse")
     ]
     world.raft.leader = leader
-    back = told(world, present=lost)
+    back = status_of(world, present=lost)
     found = notes(lost, back)
     assert ("Normal", "QuorumHealthyTrue") in [(n.type, n.reason) for n in found]
     assert "LeaderElected" in [n.reason for n in found]
@@ -94,7 +94,7 @@ def test_a_lost_quorum_is_a_warning_and_its_return_is_none() -> None:
 def test_a_source_that_lacks_transactions_is_told_with_them() -> None:
     world = running()
     source = SourceView("db:3306", "refused", "it lacks transactions", configured=("db:3306",), missing="uuid:7-9")
-    found = told(world, with_source(world, source))
+    found = status_of(world, with_source(world, source))
     connected = condition(found, "SourceConnected")
     assert (connected["status"], connected["reason"]) == ("False", "SourceMissesTransactions")
     assert "uuid:7-9" in str(connected["message"])
@@ -104,7 +104,7 @@ def test_a_source_that_lacks_transactions_is_told_with_them() -> None:
 def test_what_will_go_wrong_with_the_source_is_told_before() -> None:
     world = running()
     source = SourceView("db:3306", "connected", configured=("db:3306",), warnings=("db will ask for a key",))
-    connected = condition(told(world, with_source(world, source)), "SourceConnected")
+    connected = condition(status_of(world, with_source(world, source)), "SourceConnected")
     assert (connected["status"], connected["message"]) == ("True", "replicating from db:3306. db will ask for a key")
 
 
@@ -129,25 +129,25 @@ def with_archive(world: World, archive: ArchiveView | None) -> Observed:
 )
 def test_whether_binlogs_are_archived_is_told(archive: ArchiveView | None, said: tuple[str, str]) -> None:
     world = running()
-    found = condition(told(world, with_archive(world, archive)), "Archived")
+    found = condition(status_of(world, with_archive(world, archive)), "Archived")
     assert (found["status"], found["reason"]) == said
-    Status.model_validate(told(world))
+    Status.model_validate(status_of(world))
 
 
 def test_the_moment_up_to_which_all_is_archived_stays_when_nobody_leads() -> None:
     world = running()
     seen = with_archive(world, ArchiveView("s3://b", AT))
-    found = told(world, seen)
+    found = status_of(world, seen)
     assert found["lastRecoverableTime"] == NOW
-    assert told(world, replace(seen, pods=[]), present=found)["lastRecoverableTime"] == NOW
+    assert status_of(world, replace(seen, pods=[]), present=found)["lastRecoverableTime"] == NOW
     world.change(archive=None)
-    assert "lastRecoverableTime" not in told(world, seen, present=found)
+    assert "lastRecoverableTime" not in status_of(world, seen, present=found)
 
 
 def test_a_moment_that_moves_and_how_long_an_error_took_are_not_worth_a_write() -> None:
     world = running()
     one, other, well = (
-        told(world, with_archive(world, ArchiveView("s3://b", AT + timedelta(seconds=seconds), trouble)))
+        status_of(world, with_archive(world, ArchiveView("s3://b", AT + timedelta(seconds=seconds), trouble)))
         for seconds, trouble in (
             (0, "no answer in 107.02ms, after 2 retries"),
             (9, "no answer in 1.1s, after 2 retries"),
@@ -167,14 +167,14 @@ def test_ready_pods_without_a_leader_are_said_to_lack_one() -> None:
         return replace(pod, node=replace(pod.node, role="follower")) if isinstance(pod.node, NodeView) else pod
 
     seen = world.observed()
-    found = told(world, replace(seen, pods=[leaderless(pod) for pod in seen.pods]))
+    found = status_of(world, replace(seen, pods=[leaderless(pod) for pod in seen.pods]))
 
     assert condition(found, "Ready")["message"] == "3 of 3 pods are ready; there is no leader"
 
 
 def test_a_new_leader_is_said_to_begin_with_its_source() -> None:
     world = running()
-    found = told(world, with_source(world, SourceView(state="stopped", endpoint="mysql-0.mysql:3306")))
+    found = status_of(world, with_source(world, SourceView(state="stopped", endpoint="mysql-0.mysql:3306")))
     assert condition(found, "SourceConnected")["message"] == "the leader is not replicating from mysql-0.mysql:3306 yet"
 
 
@@ -182,7 +182,7 @@ def test_a_secret_that_is_missing_explains_why_there_is_no_source() -> None:
     world = running()
     problem = Problem("SourceCredentialsKeyMissing", "Secret orders-source has no key password")
     seen = with_source(world, SourceView("db:3306", "connecting", "access denied", configured=("db:3306",)))
-    found = told(world, replace(seen, problems=[problem]))
+    found = status_of(world, replace(seen, problems=[problem]))
     assert condition(found, "SourceConnected")["message"] == problem.message
     assert condition(found, "Degraded")["reason"] == problem.reason
     assert found["phase"] == "Degraded"
@@ -197,7 +197,7 @@ def test_a_stuck_pod_is_named() -> None:
             replace(pod, ready=False, stuck="ImagePullBackOff: no") if pod.ordinal == 2 else pod for pod in seen.pods
         ],
     )
-    found = told(world, stuck)
+    found = status_of(world, stuck)
     assert condition(found, "Degraded")["message"] == f"pod {name(2)}: ImagePullBackOff: no"
 
 
@@ -206,19 +206,19 @@ def test_nodes_that_the_operator_cannot_reach_are_a_problem_after_a_minute() -> 
     seen = World(desired()).observed()
     pods = [PodView(name(ordinal), ordinal, "uid", answers_kubelet=True) for ordinal in range(3)]
     silent = replace(seen, pods=pods)
-    first = told(running(), silent)
+    first = status_of(running(), silent)
     assert condition(first, "Degraded")["status"] == "False"
-    later = told(running(), silent, present=first, now=LATER)
+    later = status_of(running(), silent, present=first, now=LATER)
     assert condition(later, "Degraded")["reason"] == "NodesUnreachable"
     starting = replace(seen, pods=[replace(pod, answers_kubelet=False) for pod in pods])
-    assert condition(told(running(), starting, present=first, now=LATER), "Degraded")["status"] == "False"
+    assert condition(status_of(running(), starting, present=first, now=LATER), "Degraded")["status"] == "False"
 
 
 def test_a_pod_that_waits_for_a_dead_machine_is_named_with_what_to_do() -> None:
     world = running()
     seen = world.observed()
     pods = [replace(pod, terminating=True, overdue=True, node=None) if pod.ordinal == 2 else pod for pod in seen.pods]
-    degraded = condition(told(world, replace(seen, pods=pods)), "Degraded")
+    degraded = condition(status_of(world, replace(seen, pods=pods)), "Degraded")
     assert degraded["reason"] == "PodDoesNotEnd"
     assert "`kubectl delete pod orders-2 --force`" in str(degraded["message"])
 
@@ -233,7 +233,7 @@ def test_a_paused_cluster_says_so() -> None:
 
 def test_the_verdict_is_what_the_nodes_say_and_what_only_the_operator_knows() -> None:
     world = running()
-    assert told(world)["verdict"] == "Healthy: all is well"
+    assert status_of(world)["verdict"] == "Healthy: all is well"
     seen = world.observed()
     away = replace(
         seen,
@@ -242,17 +242,17 @@ def test_the_verdict_is_what_the_nodes_say_and_what_only_the_operator_knows() ->
             for pod in seen.pods
         ],
     )
-    said = told(world, away)
+    said = status_of(world, away)
     assert said["verdict"] == "Degraded: orders-1 is away: 12 s"
     assert restless(said) == restless({**said, "verdict": "Degraded: orders-1 is away: 13 s"})
     stuck = replace(seen, pods=[replace(pod, stuck="ImagePullBackOff: no") for pod in seen.pods[:1]] + [*seen.pods[1:]])
-    assert str(told(world, stuck)["verdict"]).startswith("Degraded: pod orders-0: ImagePullBackOff")
-    assert str(told(world, replace(seen, pods=[]))["verdict"]).startswith("Down: no pod reports being a leader")
+    assert str(status_of(world, stuck)["verdict"]).startswith("Degraded: pod orders-0: ImagePullBackOff")
+    assert str(status_of(world, replace(seen, pods=[]))["verdict"]).startswith("Down: no pod reports being a leader")
 
 
 def test_numbers_that_always_move_are_not_worth_a_write() -> None:
     world = running()
-    one = told(world)
+    one = status_of(world)
     source, members = one["source"], one["members"]
     assert isinstance(source, dict)
     assert isinstance(members, list)
@@ -270,7 +270,7 @@ def test_very_long_gtid_sets_are_cut() -> None:
     world = running()
     seen = world.observed()
     pods = [replace(pod, node=replace(pod.node, executed="x" * 100_000)) for pod in seen.pods if pod.node is not None]
-    gtid = told(world, replace(seen, pods=pods))["gtid"]
+    gtid = status_of(world, replace(seen, pods=pods))["gtid"]
     assert isinstance(gtid, dict)
     assert len(gtid["executed"]) < 5000
 
@@ -334,7 +334,7 @@ def stood_still(world: World) -> Json:
     """What the status says after a while in which nobody could do anything."""
     for _ in range(10):
         world.turn()
-    return condition(told(world, present=told(world), now=LATER), "Degraded")
+    return condition(status_of(world, present=status_of(world), now=LATER), "Degraded")
 
 
 def test_a_cluster_that_is_on_a_volume_which_is_away_says_so_and_not_how_to_begin_another() -> None:
@@ -349,7 +349,7 @@ def test_a_cluster_that_is_on_a_volume_which_is_away_says_so_and_not_how_to_begi
     assert degraded["reason"] == "PodStuck"
     needs = f"{world.raft.id} has no leader, because too few of its pods respond: the volumes of orders-2 are needed"
     assert needs in str(degraded["message"])
-    assert "kingbus init" not in str(told(world))
+    assert "kingbus init" not in str(status_of(world))
 
     # As it says, if it is gone for good. What to do next stands there then.
     world.claims[2].terminating = True
@@ -367,9 +367,9 @@ def test_a_majority_that_depends_on_a_silent_pod_is_a_problem_after_a_minute() -
     world.crash(1)
     world.rafts.go_on()
     seen = world.observed()
-    first = told(world, seen)
+    first = status_of(world, seen)
     assert condition(first, "Degraded")["status"] == "False", "it may be on its way"
-    later = condition(told(world, seen, present=first, now=LATER), "Degraded")
+    later = condition(status_of(world, seen, present=first, now=LATER), "Degraded")
     assert later["reason"] == "VolumesAway"
     assert "permanently lost, run `kubectl delete pvc data-orders-1 --wait=false; kubectl delete pod" in str(
         later["message"]
@@ -377,7 +377,7 @@ def test_a_majority_that_depends_on_a_silent_pod_is_a_problem_after_a_minute() -
 
 
 def test_a_round_that_fails_does_not_leave_the_status_as_if_all_were_well() -> None:
-    first = told(running())
+    first = status_of(running())
     failed = failing(first, 2, "it fails", LATER)
     assert (condition(failed, "Degraded")["message"], failed["phase"]) == ("it fails", "Degraded")
     assert condition(failed, "Progressing")["status"] == "Unknown"
@@ -390,7 +390,7 @@ def test_a_node_that_has_no_room_is_named_with_what_to_do() -> None:
     full: Json = {"role": "learner", "suspended": "the disk is full"}
     seen = running().observed()
     pods = [replace(pod, node=node_view(full, {})) if pod.ordinal == 2 else pod for pod in seen.pods]
-    degraded = condition(told(running(), replace(seen, pods=pods)), "Degraded")
+    degraded = condition(status_of(running(), replace(seen, pods=pods)), "Degraded")
     assert degraded["reason"] == "NodeSuspended"
     assert "pod orders-2 has stopped storing binlogs: the disk is full. For more free space, raise" in str(
         degraded["message"]

@@ -193,7 +193,7 @@ class World:
             image="kingbus:1",
             role_label=pod.label,
             cluster_label=pod.cluster_label,
-            told=pod.cluster,
+            env_cluster=pod.cluster,
             stuck="it cannot be scheduled" if ordinal in self.unschedulable and not pod.alive else None,
             has_run=pod.has_run or pod.alive,
             unready_seconds=pod.unready,
@@ -210,8 +210,8 @@ class World:
         return {own: disk for own, disk in alive.items() if own not in self.cut}
 
     def _may_lead(self, pod: str, cluster: str) -> bool:
-        told = self._pod(pod).cluster
-        return not told or cluster == told or goes_on(cluster, told)
+        expected = self._pod(pod).cluster
+        return not expected or cluster == expected or goes_on(cluster, expected)
 
     @property
     def raft(self) -> Raft:

@@ -29,7 +29,7 @@ class Story:
     ends: dict[int, int] = field(default_factory=dict)  # end position by file id
     executed_at: dict[int, int] = field(default_factory=dict)  # number of earlier transactions by file id
 
-    def tell(self, plan: list[tuple[str, int]]) -> None:
+    def generate(self, plan: list[tuple[str, int]]) -> None:
         self.put(self.source.flavor(), events=False)
         self.begin_file()
         for what, size in plan:
@@ -80,10 +80,10 @@ plans = st.lists(
 
 
 @contextmanager
-def told(plan: list[tuple[str, int]], segment_bytes: int) -> Iterator[tuple[Path, Story]]:
+def generated_log(plan: list[tuple[str, int]], segment_bytes: int) -> Iterator[tuple[Path, Story]]:
     directory = Path(tempfile.mkdtemp())
     story = Story(Log.open(directory, segment_bytes=segment_bytes))
-    story.tell(plan)
+    story.generate(plan)
     try:
         yield directory, story
     finally:

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from unit.store.samples import MAX_PACKET, NOOP, UUID, append, examples, executed, started, write
-from unit.store.stories import check_block, plans, told, within
+from unit.store.stories import check_block, generated_log, plans, within
 
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.store import cursor as cursor_module
@@ -39,7 +39,7 @@ from kingbus_node.store.segment import list_segments, log_path
 def test_a_cursor_gives_every_committed_event_once_in_order(
     plan: list[tuple[str, int]], segment_bytes: int, max_bytes: int, gather: bool
 ) -> None:
-    with told(plan, segment_bytes) as (directory, story), pytest.MonkeyPatch.context() as patch:
+    with generated_log(plan, segment_bytes) as (directory, story), pytest.MonkeyPatch.context() as patch:
         patch.setattr(cursor_module, "_SMALL", 1 << 30 if gather else 0)
         cursor = LogReader(directory).cursor(1)
         data = bytearray()
@@ -73,7 +73,7 @@ def test_a_cursor_gives_every_committed_event_once_in_order(
 @examples(5)
 @given(plans, st.sampled_from([4096, 1 << 20]))
 def test_every_event_is_found_by_file_and_position(plan: list[tuple[str, int]], segment_bytes: int) -> None:
-    with told(plan, segment_bytes) as (directory, story):
+    with generated_log(plan, segment_bytes) as (directory, story):
         reader = LogReader(directory)
         starts: dict[int, list[int]] = {}
         for index, entry in story.served:
@@ -99,7 +99,7 @@ def test_every_event_is_found_by_file_and_position(plan: list[tuple[str, int]], 
 @examples(5)
 @given(plans, st.data())
 def test_reading_from_a_position_gives_what_is_behind_it(plan: list[tuple[str, int]], data: st.DataObject) -> None:
-    with told(plan, 4096) as (directory, story):
+    with generated_log(plan, 4096) as (directory, story):
         reader = LogReader(directory)
         number = data.draw(st.integers(0, len(story.served) - 1))
         index, entry = story.served[number]
@@ -121,7 +121,7 @@ def test_reading_from_a_position_gives_what_is_behind_it(plan: list[tuple[str, i
 @examples(5)
 @given(plans, st.sampled_from([4096, 20_000]))
 def test_files_and_their_executed_sets(plan: list[tuple[str, int]], segment_bytes: int) -> None:
-    with told(plan, segment_bytes) as (directory, story):
+    with generated_log(plan, segment_bytes) as (directory, story):
         reader = LogReader(directory)
         files = list(reader.files())
         assert [info.id for info in files] == list(range(1, story.source.file_id + 1))

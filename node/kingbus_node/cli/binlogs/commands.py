@@ -13,7 +13,19 @@ import click
 from kingbus_node.cli.binlogs.find import find
 from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, asks_a_node
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.output import Format, Report, as_json, field, items, output_option, show, size, tell, text, utc
+from kingbus_node.cli.output import (
+    Format,
+    Report,
+    as_json,
+    field,
+    items,
+    output_option,
+    print_result,
+    show,
+    size,
+    text,
+    utc,
+)
 from kingbus_node.cli.replicas import add_replicas
 from kingbus_node.cli.times import moment
 
@@ -255,7 +267,7 @@ def export(
     else:
         copied = binlogs_export.to_folder(client, wanted, target, _path, overwrite=overwrite)
         answer = {"folder": target, "files": list(wanted), "bytes": copied}
-        tell(answer, form, f"{len(wanted)} files, {size(copied)}, in {target}")
+        print_result(answer, form, f"{len(wanted)} files, {size(copied)}, in {target}")
     if client.stale:
         raise click.ClickException(client.stale)
 

@@ -137,7 +137,7 @@ def setup(
     joining = [str(Address(host, common.raft_port)) for host in (hosts if known else hosts[1:]) if not again]
     ports = {host: parts.common_of(directory / host).admin_port for host in (*known, *hosts)}
     commands += f"kingbus members add {' '.join(joining)}\n" if joining else ""
-    told = commands.format(
+    script = commands.format(
         hosts=" ".join(hosts),
         count=len(hosts),
         first=first,
@@ -145,7 +145,7 @@ def setup(
         install=_INSTALL,
         nodes=",".join(f"https://{Address(host, port)}" for host, port in ports.items()),
     )
-    click.echo(told + "kingbus status")
+    click.echo(script + "kingbus status")
 
 
 def _ask_source(

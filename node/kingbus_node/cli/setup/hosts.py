@@ -99,7 +99,7 @@ def ask_source(endpoint: Address, user: str, password: Path, port: int) -> tuple
     if keys and keys[0][1]:
         source["public_key_file"] = "source.pem"
         written["source.pem"] = keys[0][1].encode()
-    told = "; ".join((f"{info.flavor} {info.version}", *info.warnings))
+    description = "; ".join((f"{info.flavor} {info.version}", *info.warnings))
     common: dict[str, Mapping[str, object]] = {
         "node": {"data_dir": "/var/lib/kingbus"},
         "raft": {"tls": _TLS},
@@ -107,7 +107,7 @@ def ask_source(endpoint: Address, user: str, password: Path, port: int) -> tuple
         "admin": {"token_file": "token", "tls": dict(_TLS)},
         "source": source | {"server_id": settings.server_id},
     }
-    return told, Common(port, common, written)
+    return description, Common(port, common, written)
 
 
 def _taken(connection: SourceConnection) -> set[int]:

@@ -204,7 +204,7 @@ class Transport:
                 try:
                     thread.start()
                 except RuntimeError as error:  # thread limit; `tidy` tries again
-                    self._complaints.tell("cannot connect to %s: %s", address, error)
+                    self._complaints.warn("cannot connect to %s: %s", address, error)
                 else:
                     peer.thread = thread
 
@@ -423,7 +423,7 @@ class Transport:
             try:
                 thread.start()
             except RuntimeError as error:  # the thread limit is temporary
-                self._complaints.tell("closed a connection from %s: %s", where[0], error)
+                self._complaints.warn("closed a connection from %s: %s", where[0], error)
                 with self._changed:
                     self._threads.discard(thread)
                     self._strangers.pop(attempt, None)
@@ -468,7 +468,7 @@ class Transport:
             logger.debug("closed a connection from %s: %s", where, error)
         except (OSError, RaftError) as error:
             if not self._closing:
-                self._complaints.tell("closed a connection from %s: %s", where, _text(error))
+                self._complaints.warn("closed a connection from %s: %s", where, _text(error))
         finally:
             with self._changed:
                 self._strangers.pop(attempt, None)
@@ -580,7 +580,7 @@ class _Complaints:
         self._since = time.monotonic()
         self._count = 0
 
-    def tell(self, text: str, *values: object) -> None:
+    def warn(self, text: str, *values: object) -> None:
         with self._lock:
             now = time.monotonic()
             if now - self._since >= 60:

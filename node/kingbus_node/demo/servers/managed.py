@@ -118,8 +118,8 @@ class Managed:
 
     def post(self, path: str, body: Mapping[str, object]) -> tuple[int, Mapping[str, object]]:
         """POST a command to a running node, and return the response's status and body."""
-        status, told = self.cluster.running[0].ask("POST", path, body)
-        return status, told if isinstance(told, dict) else {}
+        status, response = self.cluster.running[0].ask("POST", path, body)
+        return status, response if isinstance(response, dict) else {}
 
     def _state(self) -> object:
         leader = self.cluster.leader()

@@ -51,7 +51,7 @@ class Ledger:
         self._end = threading.Event()
         self._lock = threading.Lock()
         self._known: Counter[int] = Counter()  # the highest confirmed number of each list
-        self.told: Counter[str] = Counter()
+        self.evidence: Counter[str] = Counter()
         """The number of confirmations, by kind of evidence."""
         self._threads = [threading.Thread(target=self._run, args=(n,), daemon=True) for n in range(len(self._ports))]
 
@@ -104,7 +104,7 @@ class Ledger:
     def _note(self, one: int, entry: int, kind: str) -> None:
         with self._lock:
             self._known[one] = max(self._known[one], entry)
-            self.told[kind] += 1
+            self.evidence[kind] += 1
 
     def _run(self, one: int) -> None:
         entry, doubtful = 1, False

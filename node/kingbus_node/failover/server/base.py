@@ -252,8 +252,8 @@ class ManagedServer(ABC):
             if error.code != _SYNTAX:
                 raise
             rows = self._statements.table("SHOW BINARY LOG STATUS")  # since MySQL 8.4
-        told = [f"{name.lower()} = {row[name]}" for row in rows for name in _BINLOG_FILTERS if row[name]]
-        return (f"{FILTERED} ({', '.join(told)}): remove the filter and restart it",) if told else ()
+        filters = [f"{name.lower()} = {row[name]}" for row in rows for name in _BINLOG_FILTERS if row[name]]
+        return (f"{FILTERED} ({', '.join(filters)}): remove the filter and restart it",) if filters else ()
 
     def _named(self, what: str) -> dict[str, str]:
         """Return global VARIABLES or STATUS values by lower-case name, with source/replica for master/slave."""
@@ -262,19 +262,19 @@ class ManagedServer(ABC):
         return {_newer(str(row["Variable_name"])): str(row["Value"]) for row in rows}
 
     def _lapses(self, variables: Mapping[str, str], status: Mapping[str, str]) -> Iterable[str]:
-        told = {name.removeprefix(SEMI_SYNC): value for name, value in (*variables.items(), *status.items())}
-        if "enabled" not in told:
+        values = {name.removeprefix(SEMI_SYNC): value for name, value in (*variables.items(), *status.items())}
+        if "enabled" not in values:
             yield "has no semi-sync plugin"
             return
-        if told["enabled"] != "ON":
+        if values["enabled"] != "ON":
             yield "has semi-sync off"
-        elif told.get("status") != "ON":
+        elif values.get("status") != "ON":
             yield "has fallen back from semi-sync to asynchronous replication"
-        if int(told["timeout"]) < LASTING:
-            yield f"has a semi-sync timeout of only {int(told['timeout']) / 1000:g} s"
-        if told["wait_point"] != "AFTER_SYNC":
-            yield f"shows transactions before they are acknowledged (semi-sync's wait point is {told['wait_point']})"
-        if told["wait_no_replica"] != "ON":
+        if int(values["timeout"]) < LASTING:
+            yield f"has a semi-sync timeout of only {int(values['timeout']) / 1000:g} s"
+        if values["wait_point"] != "AFTER_SYNC":
+            yield f"shows transactions before they are acknowledged (semi-sync's wait point is {values['wait_point']})"
+        if values["wait_no_replica"] != "ON":
             yield "skips semi-sync while no replica is connected (wait_no_replica or wait_no_slave is OFF)"
 
     def _other_readers(self) -> tuple[str, ...]:

@@ -36,7 +36,7 @@ class MysqlFilter:
         self._clears_created = clears_created
         self._skipping = False  # the last event was skipped
         self._reached = 0  # the end position of that event
-        self._told = True  # the replica has been sent that position
+        self._position_sent = True  # the replica has been sent that position
 
     @property
     def done(self) -> bool:
@@ -48,7 +48,7 @@ class MysqlFilter:
 
     @property
     def shareable(self) -> bool:
-        return self._told and not self._skipping
+        return self._position_sent and not self._skipping
 
     @property
     def omits_annotations(self) -> bool:
@@ -65,7 +65,7 @@ class MysqlFilter:
 
     def start_file(self) -> None:
         self._skipping = False
-        self._told = True
+        self._position_sent = True
 
     def plan(self, view: BlockView) -> Choice | None:
         anonymous = view.types == EventType.ANONYMOUS_GTID
@@ -75,7 +75,7 @@ class MysqlFilter:
             plan = self._plan(view) or Choice(np.ones(len(view), np.bool_), True)
             plan.refusal = row, anonymous_transaction(self._artificial.file, position)
             return plan
-        if not self._held and not self._skipping and self._told:
+        if not self._held and not self._skipping and self._position_sent:
             return None
         return self._plan(view)
 
@@ -91,23 +91,23 @@ class MysqlFilter:
             if found.any():
                 skip[1:][gtids] = found
                 self._held -= groups.take(np.flatnonzero(found)).gtids()
-        if not skip.any() and self._told:
+        if not skip.any() and self._position_sent:
             return None
         # A row decides for the events up to the next row, skip[0] for those before the first.
         skipped = np.repeat(skip, np.diff(rows, prepend=0, append=len(view)))
         plan = Choice(~skipped, carried=not self._skipping)
         if len(view):
-            self._tell(plan, view, skipped)
+            self._insert_heartbeats(plan, view, skipped)
         return plan
 
-    def _tell(self, plan: Choice, view: BlockView, skipped: Bools) -> None:
+    def _insert_heartbeats(self, plan: Choice, view: BlockView, skipped: Bools) -> None:
         """Insert the heartbeats of rule 2, and record whether the block ends while skipping."""
-        if not self._told and not skipped[0]:
+        if not self._position_sent and not skipped[0]:
             plan.inserts.append((0, self._artificial.heartbeat(self._reached)))
         for row in (np.flatnonzero(skipped[:-1] & ~skipped[1:]) + 1).tolist():
             plan.inserts.append((row, self._artificial.heartbeat(view.end_position(row - 1))))
         self._skipping = bool(skipped[-1])
-        self._told = not self._skipping
+        self._position_sent = not self._skipping
         if self._skipping:
             self._reached = view.end_position(len(view) - 1)
 
@@ -118,7 +118,7 @@ class MysqlFilter:
         return event
 
     def overdue(self) -> bytes | None:
-        if self._told:
+        if self._position_sent:
             return None
-        self._told = True
+        self._position_sent = True
         return self._artificial.heartbeat(self._reached)

@@ -491,8 +491,8 @@ class _Stream:
             file = self._reader.file(block.file_id)
             self._check_log_reset()
             self._cross(file)
-            told = self._dump.info.text(CLUSTERS)
-            if told is not None and told != passed_through(self._reader.metadata()):
+            chain = self._dump.info.text(CLUSTERS)
+            if chain is not None and chain != passed_through(self._reader.metadata()):
                 self._flush()
                 raise shutting_down()  # the client is another cluster, and must repeat its check for a replication loop
             self._enter(file, FIRST_POSITION)
