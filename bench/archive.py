@@ -29,7 +29,7 @@ from support.servers.gate import Gate
 from support.servers.object_store import ObjectStore
 from support.servers.processes import children, command_line, processor_seconds
 from support.servers.raw import Socket, dumping, file_command
-from support.servers.running import Say, own_pool, teller
+from support.servers.running import Report, own_pool, teller
 from support.servers.workload import Workload
 from unit.store.samples import Source, write
 
@@ -74,12 +74,12 @@ def _settings(store: ObjectStore, port: int = 0) -> Settings:
     return {"archive": store.settings(port, url=f"s3://binlogs/{os.urandom(4).hex()}", interval="10s")}
 
 
-def _print_medians(samples: dict[str, list[float]], say: Say) -> None:
+def _print_medians(samples: dict[str, list[float]], log: Report) -> None:
     for name, values in sorted(samples.items()):
-        say(f"{name}: median {statistics.median(values):.2f} ({min(values):.2f} to {max(values):.2f})")
+        log(f"{name}: median {statistics.median(values):.2f} ({min(values):.2f} to {max(values):.2f})")
 
 
-def restore(pool: Pool, store: ObjectStore, say: Say) -> None:
+def restore(pool: Pool, store: ObjectStore, log: Report) -> None:
     """Time a restore from the bucket, including start-up, against ``mysqlbinlog | mysql`` from local files."""
     source = _filled(pool, 20_000, 3)
     node = pool.node(source, _settings(store))
@@ -101,12 +101,12 @@ def restore(pool: Pool, store: ObjectStore, say: Say) -> None:
         subprocess.run(["sh", "-c", f"{files} | {client}"], check=True)
         piped = time.monotonic() - begun
         assert differences(source, ours) == differences(source, theirs) == []
-        say(f"restore, {name} durability: {took:.1f} s, mysqlbinlog | mysql {piped:.1f} s: {piped / took:.1f} x")
+        log(f"restore, {name} durability: {took:.1f} s, mysqlbinlog | mysql {piped:.1f} s: {piped / took:.1f} x")
         ours.kill()
         theirs.kill()
 
 
-def ingest(pool: Pool, store: ObjectStore, say: Say) -> None:
+def ingest(pool: Pool, store: ObjectStore, log: Report) -> None:
     """Time the catch-up of one node, with and without an archive."""
     source = _filled(pool, 4_000, 400)
     size = sum(int(text(row[1])) for row in source.sql("SHOW BINARY LOGS"))
@@ -129,13 +129,13 @@ def ingest(pool: Pool, store: ObjectStore, say: Say) -> None:
                 (pid,) = (one for one in children(node.pid) if b"archive.process" in command_line(one))
                 samples["processor seconds a GB"].append(processor_seconds(pid) / size * 1e9)
                 samples["stored, of the binlog's bytes"].append(int(str(archived(node)["bytes"])) / size)
-                say(f"{size / 1e6:.0f} MB in {archived(node)['parcels']} objects by {_kinds(gate)}")
+                log(f"{size / 1e6:.0f} MB in {archived(node)['parcels']} objects by {_kinds(gate)}")
             node.kill()
             shutil.rmtree(node.data)
-    _print_medians(samples, say)
+    _print_medians(samples, log)
 
 
-def requests(pool: Pool, store: ObjectStore, say: Say) -> None:
+def requests(pool: Pool, store: ObjectStore, log: Report) -> None:
     """Extrapolate a day's S3 requests from one minute. The idle case uses a shorter interval and is scaled to match."""
     source = pool.server(_MYSQL)
     source.sql("CREATE DATABASE sink", "CREATE TABLE sink.t (data MEDIUMBLOB) ENGINE=BLACKHOLE")
@@ -152,7 +152,7 @@ def requests(pool: Pool, store: ObjectStore, say: Say) -> None:
                 time.sleep(max(0.0, begun + second - time.monotonic()))
             took = time.monotonic() - begun
             daily = {kind: round(count * 86400 / took * interval / 10) for kind, count in _kinds(gate).items()}
-            say(f"{rate * _MINUTE / took:.1f} MB/s: {daily} a day")
+            log(f"{rate * _MINUTE / took:.1f} MB/s: {daily} a day")
             node.kill()
 
 
@@ -160,7 +160,7 @@ def _kinds(gate: Gate) -> dict[str, int]:
     return dict(Counter("LIST" if "?" in one.path else one.method for one in gate.requests))
 
 
-def cluster(pool: Pool, store: ObjectStore, say: Say) -> None:
+def cluster(pool: Pool, store: ObjectStore, log: Report) -> None:
     """Measure semi-sync commits and the loss of the leader on three nodes, with and without an archive."""
     samples: dict[str, list[float]] = defaultdict(list)
     for name in ("without", "with", "with", "without"):
@@ -179,10 +179,10 @@ def cluster(pool: Pool, store: ObjectStore, say: Say) -> None:
             samples[f"commits/s of {_CLIENTS} clients, {name}"].append(commits(source.port, _CLIENTS))
         nodes.kill()
         source.kill()
-    _print_medians(samples, say)
+    _print_medians(samples, log)
 
 
-def crowd(pool: Pool, store: ObjectStore, say: Say) -> None:
+def crowd(pool: Pool, store: ObjectStore, log: Report) -> None:
     """Measure a replica's lag while 200 readers read an old 30 MB file, from disk or from the archive."""
     source, replica = _filled(pool, 400, 400), pool.server(_MYSQL)
     Workload(source).create().blobs()
@@ -220,10 +220,10 @@ def crowd(pool: Pool, store: ObjectStore, say: Say) -> None:
             for one in reading:
                 one.result()
         node.kill()
-    _print_medians(samples, say)
+    _print_medians(samples, log)
 
 
-def files(pool: Pool, _store: ObjectStore, say: Say) -> None:
+def files(pool: Pool, _store: ObjectStore, report: Report) -> None:
     """Time a node's start with one binlog, and with 100,000 synthetic ones, each in its own object in a directory."""
     (folder := pool.folder / "bucket").mkdir()
     archive = {"url": f"file://{folder}", "interval": "100ms"}
@@ -237,7 +237,9 @@ def files(pool: Pool, _store: ObjectStore, say: Say) -> None:
         ready = time.monotonic() - begun
         wait_until(lambda: int(str(archived(node)["parcels"])) >= count, 120, "the archive's end", interval=0.02)
         known, memory = time.monotonic() - begun, usage(node).resident / 2**20
-        say(f"{count} files: ready after {ready:.1f} s, stores after {known:.1f} s, {memory:.0f} MiB in all processes")
+        report(
+            f"{count} files: ready after {ready:.1f} s, stores after {known:.1f} s, {memory:.0f} MiB in all processes"
+        )
         node.stop()
 
     node.stop()
@@ -257,18 +259,18 @@ def files(pool: Pool, _store: ObjectStore, say: Say) -> None:
 
 
 def main() -> None:
-    known: dict[str, Callable[[Pool, ObjectStore, Say], None]]
+    known: dict[str, Callable[[Pool, ObjectStore, Report], None]]
     known = {one.__name__: one for one in (restore, ingest, requests, cluster, crowd, files)}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("what", nargs="*", help=", ".join(known))
-    chosen, say = parser.parse_args(), teller()
+    chosen, log = parser.parse_args(), teller()
     with own_pool("store") as outer:
         store = ObjectStore(outer.folder)
         try:
             store.start()
             for name in chosen.what or known:
                 with own_pool(name) as pool:
-                    known[name](pool, store, say)
+                    known[name](pool, store, log)
         finally:
             store.stop()
 

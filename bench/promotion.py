@@ -29,7 +29,7 @@ _SECONDS = 5.0
 _SEMI_SYNC = "plugin-load-add"
 
 
-def say(text: str) -> None:
+def log(text: str) -> None:
     """Print a line and flush it."""
     sys.stdout.write(text + "\n")
     sys.stdout.flush()
@@ -52,9 +52,9 @@ def promotions(managed: Managed, rounds: int) -> None:
         source = managed.source()
         assert source is not None
         assert ledger.missing(source) == []
-    say(f"{rounds} promotions while 8 clients write; seconds:")
+    log(f"{rounds} promotions while 8 clients write; seconds:")
     for name, found in steps.items():
-        say(f"  {name:62} median {statistics.median(found):.3f}, worst {max(found):.3f}")
+        log(f"  {name:62} median {statistics.median(found):.3f}, worst {max(found):.3f}")
 
 
 def _add(steps: dict[str, list[float]], response: Mapping[str, object]) -> None:
@@ -112,7 +112,7 @@ def main() -> int:
                     server.sql("TRUNCATE TABLE ledger.entries")
                 ours, theirs = commits(source.port, clients), commits(other.port, clients)
                 text = f"{ours:.0f} commits/s wait for the cluster, {theirs:.0f} for a MySQL semi-sync replica"
-                say(f"{clients:3} clients: {text}: {ours / theirs:.2f} x")
+                log(f"{clients:3} clients: {text}: {ours / theirs:.2f} x")
     return 0
 
 

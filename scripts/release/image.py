@@ -67,7 +67,7 @@ class Buildah:
             if not self._tools.is_dir():
                 partial = self._tools.with_suffix(".new")
                 try:
-                    unpack(_TOOLS_SUITE, (), _PACKAGES, partial, _say)
+                    unpack(_TOOLS_SUITE, (), _PACKAGES, partial, _log)
                 except PackageError as error:
                     raise ToolMissing(f"neither Docker nor Debian's buildah can be had: {error}") from error
                 partial.rename(self._tools)
@@ -111,7 +111,7 @@ class Buildah:
         command = [str(self._tools / "usr/sbin/debootstrap"), "--variant=minbase", *keyring]
         command += ["--include=ca-certificates,python3,python3-venv", _BASE_SUITE, str(folder), mirrors[0].uri]
         environment = {**os.environ, "DEBOOTSTRAP_DIR": str(self._tools / "usr/share/debootstrap")}
-        _say(f"making a base image of Debian {_BASE_SUITE}")
+        _log(f"making a base image of Debian {_BASE_SUITE}")
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL, env=environment)
         (folder / "usr/bin/python").symlink_to("python3")
         wastes = ["var/cache/apt/archives/*.deb", "var/lib/apt/lists/*_*"]
@@ -199,7 +199,7 @@ exec /usr/sbin/chroot --userspec="$ID:$ID" "$root" /usr/bin/env -i PATH=/opt/kin
 """
 
 
-def _say(text: str) -> None:
+def _log(text: str) -> None:
     print(text, file=sys.stderr, flush=True)
 
 
@@ -224,10 +224,10 @@ def main() -> int:
             if options.archive:
                 buildah.archive(options.archive)
     except ToolMissing as error:
-        _say(str(error))
+        _log(str(error))
         return 1
     except subprocess.CalledProcessError as error:
-        _say(f"{Path(error.cmd[0]).name} failed with {error.returncode}: its reason is above")
+        _log(f"{Path(error.cmd[0]).name} failed with {error.returncode}: its reason is above")
         return 1
     print(name)
     return 0

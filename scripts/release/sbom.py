@@ -95,8 +95,10 @@ def _licence(package: Message) -> Component | None:
     """Return the package's SPDX expression if it has one, otherwise the name of its licence."""
     if expression := package["License-Expression"]:
         return {"expression": expression}
-    said = [line.rpartition(" :: ")[2] for line in package.get_all("Classifier", []) if line.startswith("License ::")]
-    words = ", ".join(said) or str(package["License"] or "").strip().partition("\n")[0]
+    classifiers = [
+        line.rpartition(" :: ")[2] for line in package.get_all("Classifier", []) if line.startswith("License ::")
+    ]
+    words = ", ".join(classifiers) or str(package["License"] or "").strip().partition("\n")[0]
     return {"license": {"name": words}} if words else None
 
 

@@ -67,9 +67,9 @@ class ReaderFailed(Exception):
     @property
     def reason(self) -> str:
         """The program's own error message, in one line."""
-        said = str(self).strip()
-        found = _ERROR.findall(said)
-        return str(found[-1]) if found else said.splitlines()[-1] if said else "it ended without a word"
+        stderr = str(self).strip()
+        found = _ERROR.findall(stderr)
+        return str(found[-1]) if found else stderr.splitlines()[-1] if stderr else "it ended without a word"
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,13 +86,13 @@ class Running:
         try:
             self.process.wait(seconds)
         except subprocess.TimeoutExpired:
-            raise ReaderFailed(f"the marker was not read in {seconds} s; {self.said()}") from None
+            raise ReaderFailed(f"the marker was not read in {seconds} s; {self.stderr_tail()}") from None
         ended = [self.read.take(line) for line in self.output.read_text().splitlines()]
         if self.process.returncode != 0 or not ended or not ended[-1]:
-            raise ReaderFailed(self.said())
+            raise ReaderFailed(self.stderr_tail())
         return self.read
 
-    def said(self) -> str:
+    def stderr_tail(self) -> str:
         """Return the end of the program's stderr."""
         return self.errors.read_text(errors="replace")[-6000:]
 

@@ -77,7 +77,7 @@ def begin(chain: Chain, number: int, stack: ExitStack) -> Client:
         client = CompressedClient(chain.node.port, REPLICATION_USER, REPLICATION_PASSWORD, Algorithm(kind))
         stack.enter_context(closing(client))
         for statement in statements:
-            client.say(statement)
+            client.execute(statement)
         client.send(command)
         return Client(client.sock, client.read, kind)
     connection = pymysql.connect(

@@ -265,7 +265,7 @@ class Stage:
 
     def elected(self, term: int) -> datetime:
         """Return when the leader of a term logged its election."""
-        return self._said(
+        return self._logged_at(
             lambda entry: str(entry["message"]).endswith(f" became leader in term {term}"),
             f"became leader in term {term}",
         )
@@ -273,9 +273,11 @@ class Stage:
     def named(self, term: int) -> datetime:
         """Return when the leader of a term logged that the leader Service selects it."""
         message = "the leader Service now selects this pod"
-        return self._said(lambda entry: entry["message"] == message and entry.get("term") == term, f"{message}, {term}")
+        return self._logged_at(
+            lambda entry: entry["message"] == message and entry.get("term") == term, f"{message}, {term}"
+        )
 
-    def _said(self, is_it: Callable[[Json], bool], what: str) -> datetime:
+    def _logged_at(self, is_it: Callable[[Json], bool], what: str) -> datetime:
         """Wait for a matching log line, which may appear after the event's effects, and return its time."""
 
         def found() -> datetime | None:

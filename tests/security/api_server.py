@@ -151,12 +151,12 @@ class _Handler(BaseHTTPRequestHandler):
         elif lies and (self.command == "GET" or api.random.random() < 0.5):
             self._lie()
         elif place is None:
-            self._say(200, _discovery(url.path))
+            self._send_json(200, _discovery(url.path))
         else:
             status, answer = self._carry_out(place, json.loads(content) if content else {}, query)
-            self._lie() if lies else self._say(status, answer)  # applied, but reported wrongly
+            self._lie() if lies else self._send_json(status, answer)  # applied, but reported wrongly
 
-    def _say(self, status: int, answer: object) -> None:
+    def _send_json(self, status: int, answer: object) -> None:
         self._send(status, json.dumps(answer).encode())
 
     def _send(self, status: int, data: bytes, *, length: int | None = None) -> None:
@@ -173,7 +173,7 @@ class _Handler(BaseHTTPRequestHandler):
         match choice.randrange(4):
             case 0:
                 status = choice.choice(_STATUSES)
-                self._say(status, {"kind": "Status", "code": status, "reason": "Conflict", "message": "no"})
+                self._send_json(status, {"kind": "Status", "code": status, "reason": "Conflict", "message": "no"})
             case 1:
                 self._send(200, b'{"kind": "PodList", "items": [{"meta', length=5000)
             case 2 if choice.random() < 0.1:

@@ -49,12 +49,12 @@ class Thief:
 
     `tls`: a certificate, or a directory in which to create one. With either, the server offers TLS.
     `shows`: the public key to present instead of its own.
-    `heard`: the packets that it received, decrypted where possible.
+    `received`: the packets that it received, decrypted where possible.
     """
 
     def __init__(self, ask: Ask, tls: Path | TlsFiles | None = None, shows: bytes | None = None) -> None:
         self.ask = ask
-        self.heard: list[bytes] = []
+        self.received: list[bytes] = []
         self.logins = 0
         self._key = _own_key()
         self._shows = shows or self._key.public_key().public_bytes(
@@ -73,7 +73,7 @@ class Thief:
         return Address("127.0.0.1", self._listener.getsockname()[1])
 
     def knows(self, password: str) -> bool:
-        return any(password.encode() in said for said in self.heard)
+        return any(password.encode() in packet for packet in self.received)
 
     def __enter__(self) -> Thief:
         self._thread.start()
@@ -118,12 +118,12 @@ class Thief:
             self._listen(line.read())
         line.write(_DENIED)
 
-    def _listen(self, said: bytes) -> bytes:
-        self.heard.append(said)
+    def _listen(self, packet: bytes) -> bytes:
+        self.received.append(packet)
         with contextlib.suppress(ValueError):
-            clear = self._key.decrypt(said, _OAEP)
-            self.heard.append(bytes(a ^ b for a, b in zip(clear, itertools.cycle(SCRAMBLE), strict=False)))
-        return said
+            clear = self._key.decrypt(packet, _OAEP)
+            self.received.append(bytes(a ^ b for a, b in zip(clear, itertools.cycle(SCRAMBLE), strict=False)))
+        return packet
 
 
 class _Line:

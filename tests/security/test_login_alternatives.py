@@ -59,5 +59,5 @@ def test_the_login_ends_without_giving_the_password_away(script, error, tmp_path
         settings = SourceSettings(endpoints=(server.endpoint,), user="repl", password_file=tmp_path / "password")
         with pytest.raises(SourceError, match=error):
             SourceConnection.open(server.endpoint, settings, Wakeup())
-    assert len(server.heard) > 1
+    assert len(server.received) > 1
     assert not server.knows(SECRET)

@@ -60,14 +60,14 @@ class Visitor:
         return self.random.randbytes(self.random.randint(0, most))
 
 
-def say(sock: socket.socket, payload: bytes, sequence: int = 0, *, length: int | None = None) -> None:
+def send(sock: socket.socket, payload: bytes, sequence: int = 0, *, length: int | None = None) -> None:
     """Send a packet, or as much of it as the node accepts. `length` overrides the length in its header."""
     head = (len(payload) if length is None else length).to_bytes(3, "little") + bytes((sequence,))
     with contextlib.suppress(OSError):
         sock.sendall(head + payload)
 
 
-def hear(sock: socket.socket) -> bytes:
+def receive(sock: socket.socket) -> bytes:
     """Return up to 64 KiB that arrive within a second, or nothing if the node has disconnected."""
     with contextlib.suppress(OSError):
         return sock.recv(1 << 16)
@@ -84,16 +84,16 @@ def half_a_login(visitor: Visitor) -> None:
     login = struct.pack("<IIB23x", 0x000FA285, 1 << 24, 45) + b"repl\0\x14" + bytes(20) + b"caching_sha2_password\0"
     for _ in range(100):
         sock = visitor.knock()
-        hear(sock)
+        receive(sock)
         cut = visitor.random.randrange(len(login))
-        say(sock, login[:cut], 1, length=visitor.random.choice((len(login), cut, MAX_PACKET)))
+        send(sock, login[:cut], 1, length=visitor.random.choice((len(login), cut, MAX_PACKET)))
 
 
 def garbage_instead_of_a_login(visitor: Visitor) -> None:
     for _ in range(100):
         sock = visitor.knock()
-        hear(sock)
-        say(sock, visitor.bytes(300), visitor.random.randrange(256))
+        receive(sock)
+        send(sock, visitor.bytes(300), visitor.random.randrange(256))
 
 
 def giant_packets(visitor: Visitor) -> None:
@@ -101,7 +101,7 @@ def giant_packets(visitor: Visitor) -> None:
     stranger, user = visitor.knock(), visitor.log_in()
     for sock, begin, sequence in ((stranger, b"", 1), (user, _QUERY, 0)):
         for number in range(8):
-            say(sock, begin + bytes(MAX_PACKET - len(begin)), sequence + number)
+            send(sock, begin + bytes(MAX_PACKET - len(begin)), sequence + number)
 
 
 def commands_that_are_cut(visitor: Visitor) -> None:
@@ -109,8 +109,8 @@ def commands_that_are_cut(visitor: Visitor) -> None:
     for user in (NOBODY, REPLICATION_USER):
         sock = visitor.log_in(user)
         for command in range(256):
-            say(sock, bytes((command,)) + visitor.bytes(40))
-            if not hear(sock):
+            send(sock, bytes((command,)) + visitor.bytes(40))
+            if not receive(sock):
                 sock = visitor.log_in(user)
 
 
@@ -119,20 +119,20 @@ def gtid_sets(visitor: Visitor) -> None:
     sock = visitor.log_in()
     huge = gtid_command(struct.pack("<Q", 1) + bytes(16) + struct.pack("<Q", 6_000_000) + bytes(100_000_000))
     for at in range(0, len(huge), MAX_PACKET):
-        say(sock, huge[at : at + MAX_PACKET], at // MAX_PACKET)
+        send(sock, huge[at : at + MAX_PACKET], at // MAX_PACKET)
     ends = 0, 1, 5, 1 << 32, (1 << 63) - 1, 1 << 63, (1 << 64) - 1
     for _ in range(40):
         count = visitor.random.choice((1, 2, 1 << 20, 1 << 61, (1 << 64) - 1))
         intervals = b"".join(struct.pack("<QQ", *visitor.random.choices(ends, k=2)) for _ in range(3))
         entries = visitor.random.choice((0, 1, 2, 1 << 40, 0x01_00_00_00_00_00_01_01))
         sock = visitor.log_in()
-        say(
+        send(
             sock,
             gtid_command(
                 struct.pack("<Q", entries) + visitor.random.randbytes(16) + struct.pack("<Q", count) + intervals
             ),
         )
-        hear(sock)
+        receive(sock)
 
 
 def lengths_of_dumps(visitor: Visitor) -> None:
@@ -144,8 +144,8 @@ def lengths_of_dumps(visitor: Visitor) -> None:
             file_command("../" * (size % 1000), size, server_id=_SERVER_ID),
         ):
             sock = visitor.log_in()
-            say(sock, command)
-            hear(sock)
+            send(sock, command)
+            receive(sock)
 
 
 def takes_nothing(visitor: Visitor) -> None:
@@ -153,33 +153,33 @@ def takes_nothing(visitor: Visitor) -> None:
     for number in range(30):
         sock = visitor.log_in()
         if number % 2:
-            say(sock, file_command("", 4, 0, server_id=_SERVER_ID + number))
+            send(sock, file_command("", 4, 0, server_id=_SERVER_ID + number))
         else:
             for _ in range(2000):
-                say(sock, _QUERY + b"SHOW GLOBAL VARIABLES")
+                send(sock, _QUERY + b"SHOW GLOBAL VARIABLES")
 
 
 def false_acknowledgements(visitor: Visitor) -> None:
     """Acknowledge positions that do not exist, as a semi-sync replica."""
     sock = visitor.log_in()
     for name in ("@rpl_semi_sync_replica", "@rpl_semi_sync_slave"):
-        say(sock, _QUERY + f"SET {name} = 1".encode())
-        hear(sock)
-    say(sock, file_command("", 4, 0, server_id=_SERVER_ID))
-    hear(sock)
+        send(sock, _QUERY + f"SET {name} = 1".encode())
+        receive(sock)
+    send(sock, file_command("", 4, 0, server_id=_SERVER_ID))
+    receive(sock)
     for file, position in (("binlog.000001", 1 << 62), ("binlog.999999", 4), ("x" * 10_000, 0), ("", 1 << 63)):
         with contextlib.suppress(OSError):
             sock.sendall(semi_sync_ack(file, position))
     for _ in range(1000):
-        say(sock, visitor.bytes(50))
+        send(sock, visitor.bytes(50))
 
 
 def wrong_sequence_numbers(visitor: Visitor) -> None:
     for number in range(1, 256, 17):
         sock = visitor.log_in()
-        say(sock, _QUERY + b"SELECT 1", number)
-        hear(sock)
-        say(sock, _QUERY + b"SELECT 1", number)
+        send(sock, _QUERY + b"SELECT 1", number)
+        receive(sock)
+        send(sock, _QUERY + b"SELECT 1", number)
 
 
 def reads_without_a_right(visitor: Visitor) -> None:
@@ -191,8 +191,8 @@ def reads_without_a_right(visitor: Visitor) -> None:
         _QUERY + b"SHOW BINARY LOGS",
     ):
         sock = visitor.log_in(NOBODY)
-        say(sock, command)
-        answer = hear(sock)
+        send(sock, command)
+        answer = receive(sock)
         assert answer[4:5] == b"\xff", f"{command!r} was answered with {answer[:60]!r}"
 
 

@@ -443,14 +443,14 @@ class Scenario:
         yield label, self._judge(state, nodes, self._send(nodes, channels, node, sent), left or state.left, (node,))
 
     def _connect(self, state: State, a: int, b: int) -> Iterator[tuple[str, State | str]]:
-        said = {a: self._greeting(state.nodes[a], b), b: self._greeting(state.nodes[b], a)}
-        if len({said[a].cluster, said[b].cluster} - {""}) > 1:
+        greetings = {a: self._greeting(state.nodes[a], b), b: self._greeting(state.nodes[b], a)}
+        if len({greetings[a].cluster, greetings[b].cluster} - {""}) > 1:
             return
         size, channels, nodes = self.size, list(state.channels), list(state.nodes)
         channels[a * size + b] = channels[b * size + a] = ()
         sent = {}
         for here, there in ((a, b), (b, a)):
-            result = self._step(here, nodes[here], "connected", (there, said[there]))
+            result = self._step(here, nodes[here], "connected", (there, greetings[there]))
             assert not isinstance(result, str)
             nodes[here], sent[here], anew = result
             if anew:

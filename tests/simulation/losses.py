@@ -176,8 +176,8 @@ def next_configurations(configuration: Configuration) -> Iterator[Configuration]
 
 def _remembers(node: Node, address: str, image: Image) -> bool:
     """Return whether `node` can detect that `image` is outdated. It reports no more than it knows of the log."""
-    heard = node.heard.get((address, image.identity.incarnation))
-    if heard is None:
+    progress = node.peer_progress.get((address, image.identity.incarnation))
+    if progress is None:
         return False
-    committed, term = min(heard.committed, node.raft.known_commit_index), min(heard.term, node.raft.term)
+    committed, term = min(progress.committed, node.raft.known_commit_index), min(progress.term, node.raft.term)
     return image.last_index < committed or image.hard_state.term < term

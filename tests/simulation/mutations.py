@@ -305,18 +305,20 @@ class BelieveAnyLog(Raft):
     """Reports a non-member as removed, even if the local log never had it as a member."""
 
     def greeting(self, peer: str) -> Greeting:
-        said, (index, members) = super().greeting(peer), self._settled
+        greeting, (index, members) = super().greeting(peer), self._settled
         if not index or members.get(peer) is not None:
-            return said
-        return replace(said, remembered=replace(said.remembered, retired=Everybody()))
+            return greeting
+        return replace(greeting, remembered=replace(greeting.remembered, retired=Everybody()))
 
 
 class ReportLastDiskOnly(Raft):
     """Reports only the progress of the last incarnation seen at an address, whichever is there now."""
 
     def greeting(self, peer: str) -> Greeting:
-        said = super().greeting(peer)
-        return replace(said, remembered=replace(said.remembered, incarnations=said.remembered.incarnations[-1:]))
+        greeting = super().greeting(peer)
+        return replace(
+            greeting, remembered=replace(greeting.remembered, incarnations=greeting.remembered.incarnations[-1:])
+        )
 
 
 class CountWhoeverLeft(Raft):

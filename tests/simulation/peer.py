@@ -94,7 +94,7 @@ class PeerTheatre:
         self._settled = False  # whether that node has become leader
         self._on_disk: dict[str, list[tuple[float, Path]]] = {}  # timestamped copies of each node's files
         self._states: dict[str, str] = {}
-        self._said: list[str] = []
+        self._messages: list[str] = []
 
     def play(self, text: str) -> str:
         """Return the transcript of a story, up to the first unsupported command."""
@@ -108,8 +108,8 @@ class PeerTheatre:
                 if happens and not self._do(line[1:].split()):
                     written.append("  (pysyncobj does not support this)")
                     break
-                written += [*self._said, *self._news()] if happens else []
-                self._said.clear()
+                written += [*self._messages, *self._news()] if happens else []
+                self._messages.clear()
             else:
                 self._end()
         finally:
@@ -127,13 +127,13 @@ class PeerTheatre:
                 for name in names:
                     self._start(name)
                 self._stand(names[0])
-                self._said.clear()
+                self._messages.clear()
             case ["write", *texts, "at", name]:
                 self._write(name, texts)
             case ["write", *texts]:
                 leaders = [name for name, node in self._nodes.items() if node._isLeader()]
                 if not leaders:
-                    self._said.append("  refused: nobody leads")
+                    self._messages.append("  refused: nobody leads")
                     return True
                 self._write(max(leaders, key=lambda name: self._nodes[name]._getTerm()), texts)
             case ["stand", name]:
@@ -218,13 +218,13 @@ class PeerTheatre:
             due = [one for one in self._mail if one[:2] not in self._cut]
             self._mail = [one for one in self._mail if one[:2] in self._cut]  # delivered when the partition heals
             for sender, receiver, message in due:
-                self._hear(sender, receiver, message)
+                self._record_message(sender, receiver, message)
                 self._wires[receiver]._onMessageReceived(Node(sender), message)
             self._check()
         for name in self._nodes:
             self._copy(name)
 
-    def _hear(self, sender: str, receiver: str, message: dict[str, Any]) -> None:
+    def _record_message(self, sender: str, receiver: str, message: dict[str, Any]) -> None:
         match message:
             case {"type": "request_vote", "term": term}:
                 text = f"vote for me in term {term}"
@@ -236,7 +236,7 @@ class PeerTheatre:
                 text = "stand for election"
             case _:
                 return
-        self._said.append(f"  {sender} to {receiver}: {text}")
+        self._messages.append(f"  {sender} to {receiver}: {text}")
 
     # Invariants
 

@@ -64,7 +64,7 @@ class Theatre:
         self._rules = rules or Rules()
         self.stage: Stage
         self._states: dict[str, str] = {}
-        self._said: list[str] = []
+        self._messages: list[str] = []
         self._held: dict[tuple[str, str], str] = {}  # the last acknowledgement between each pair of nodes
         self._refusals: list[str] = []
         self._copies: dict[str, Image] = {}
@@ -78,8 +78,8 @@ class Theatre:
                 continue
             written += ["", line]
             self._do(line[1:].split())
-            written += [*self._said, *(f"  refused: {refusal}" for refusal in self._refusals), *self._news()]
-            self._said.clear()
+            written += [*self._messages, *(f"  refused: {refusal}" for refusal in self._refusals), *self._news()]
+            self._messages.clear()
             self._refusals.clear()
         written += ["", "In the end:", *(f"{_name(address):4}{state}" for address, state in self._states.items())]
         return "\n".join(written) + "\n"
@@ -89,12 +89,12 @@ class Theatre:
         match words:
             case ["cluster" | "machines" as what, *names]:
                 self.stage = Stage(len(names), self._rules, bootstrap=what == "machines", empty=True)
-                self.stage.on_arrival = self._hear
+                self.stage.on_arrival = self._record_message
                 self.stage.on_refusal = self._refusals.append
                 if what == "cluster":
                     self._stand(names[0])
                     self.stage.run(_MOMENT)
-                    self._said.clear()
+                    self._messages.clear()
             case ["begin", "cluster", "at", name]:
                 self.stage.begin_cluster(_address(name))
             case ["add", *names]:
@@ -157,15 +157,15 @@ class Theatre:
 
     # The transcript
 
-    def _hear(self, sender: str, receiver: str, message: Message) -> None:
+    def _record_message(self, sender: str, receiver: str, message: Message) -> None:
         text = self._in_words(message, sender, receiver)
         if isinstance(message, AppendReply) and not message.rejected:
             if self._held.get((sender, receiver)) == text:
                 return
             self._held[sender, receiver] = text
         line = f"  {_name(sender)} to {_name(receiver)}: {text}"
-        if text and line not in self._said:
-            self._said.append(line)
+        if text and line not in self._messages:
+            self._messages.append(line)
 
     def _in_words(self, message: Message, sender: str, receiver: str) -> str:
         match message:

@@ -76,7 +76,7 @@ class Node:
     armed: float = float("inf")
     peers: set[str] = field(default_factory=set)
     greeted_as: tuple[int, str] = (0, "")
-    heard: dict[tuple[str, int], Standing] = field(default_factory=dict)
+    peer_progress: dict[tuple[str, int], Standing] = field(default_factory=dict)
     """The durable progress that peers have reported since this node started, by address and incarnation."""
     work: LeaderTerm | None = None
     """The leader term that is ready for leader work."""
@@ -320,8 +320,8 @@ class World:
             if other is not None and awake and same and not self.network.is_held(node.address, peer):
                 standing = node.raft.standing()
                 disk = node.address, standing.incarnation
-                other.heard[disk] = other.heard.get(disk, standing).later(standing)
-                other.raft.heard_of(node.address, standing)
+                other.peer_progress[disk] = other.peer_progress.get(disk, standing).later(standing)
+                other.raft.record_progress(node.address, standing)
         self.after(REPORT_SECONDS, lambda: self._report_progress(node))
 
     def pause(self, address: str, seconds: float) -> None:
@@ -386,8 +386,8 @@ class World:
         for node, peer in ((a, there), (b, here)):
             if peer in node.peers:
                 self._disconnected(node, peer)
-        said = {here: a.raft.greeting(there), there: b.raft.greeting(here)}
-        clusters = {greeting.cluster for greeting in said.values()} - {""}
+        greetings = {here: a.raft.greeting(there), there: b.raft.greeting(here)}
+        clusters = {greeting.cluster for greeting in greetings.values()} - {""}
         if len(clusters) > 1:  # `handshake` refuses that
             self.after(self.dice.uniform(0.2, 1), lambda: self._dial(here, there))
             return
@@ -397,7 +397,7 @@ class World:
             node.peers.add(peer)
         for node, peer in ((a, there), (b, here)):
             if peer in node.peers:
-                self._step(node, lambda n=node, p=peer: n.raft.connected(p, self.clock(n), said[p]))  # type: ignore[misc]
+                self._step(node, lambda n=node, p=peer: n.raft.connected(p, self.clock(n), greetings[p]))  # type: ignore[misc]
 
     # Steps
 
@@ -466,10 +466,10 @@ class World:
         node.terms.committed(raft.readable_index)
         node.terms.refresh()
         node.terms.notify_listeners()
-        self._hear_out(node)
+        self._check_proposals(node)
         self._arm(node)
 
-    def _hear_out(self, node: Node) -> None:
+    def _check_proposals(self, node: Node) -> None:
         """Check that every proposal that a leader term reports as committed really is."""
         waiting = []
         for leader_term, index, data in node.proposed:

@@ -27,7 +27,7 @@ from support.servers.fixtures import Pool
 from support.servers.gate import Fate, Gate
 from support.servers.object_store import ObjectStore
 from support.servers.processes import peak_memory
-from support.servers.running import Say, own_pool, teller
+from support.servers.running import Report, own_pool, teller
 from support.servers.workload import Workload
 
 from kingbus_node.binlog.constants import Flavor
@@ -108,7 +108,7 @@ def _check_whole(pool: Pool, workload: Workload, cluster: ClusterProcess, gate: 
     assert set(_created(gate).values()) == {1}
 
 
-def play(pool: Pool, store: ObjectStore, flavor: Flavor, rounds: int, seed: int, say: Say) -> None:
+def play(pool: Pool, store: ObjectStore, flavor: Flavor, rounds: int, seed: int, log: Report) -> None:
     """Lose the leader during an upload in each round, and then check the archive."""
     workload = Workload(pool.server(SOURCE[flavor])).create()
     with closing(Gate(store.port)) as gate:
@@ -120,12 +120,12 @@ def play(pool: Pool, store: ObjectStore, flavor: Flavor, rounds: int, seed: int,
                 _lose_leader(cluster, gate, trap, step, killed=bool(number % 2))
                 workload.blobs((300_000,))
                 workload.flush_logs()
-                say(f"{number + 1:3}  the leader {'is killed' if number % 2 else 'hangs'} {step}")
+                log(f"{number + 1:3}  the leader {'is killed' if number % 2 else 'hangs'} {step}")
         gate.heal()
         _check_whole(pool, workload, cluster, gate)
         refused = sum(one.status == 412 and "/probe/" not in one.path for one in gate.requests)
-        say(", ".join(f"{fate}: {count}" for fate, count in trap.dealt.most_common()))
-        say(f"{len(_created(gate))} objects, each created once, {refused} second ones refused; all bytes are equal")
+        log(", ".join(f"{fate}: {count}" for fate, count in trap.dealt.most_common()))
+        log(f"{len(_created(gate))} objects, each created once, {refused} second ones refused; all bytes are equal")
 
 
 def _commits(workload: Workload, cluster: ClusterProcess, seconds: float) -> str:
@@ -141,7 +141,7 @@ def _commits(workload: Workload, cluster: ClusterProcess, seconds: float) -> str
     return f"{len(took)} commits, median {statistics.median(took):.0f} ms, worst {max(took):.0f} ms; {memory:.0f} MiB"
 
 
-def stay_away(pool: Pool, store: ObjectStore, flavor: Flavor, minutes: float, say: Say) -> None:
+def stay_away(pool: Pool, store: ObjectStore, flavor: Flavor, minutes: float, log: Report) -> None:
     """Make the store hang, throttle, fill up and lose requests, each for a quarter of the time."""
     workload = Workload(pool.server(SOURCE[flavor], semi_sync.OPTIONS[flavor])).create()
     with closing(Gate(store.port)) as gate:
@@ -150,20 +150,20 @@ def stay_away(pool: Pool, store: ObjectStore, flavor: Flavor, minutes: float, sa
         chain = Chain(pool, workload, cluster.nodes[0])
         replica = chain.replica()
         semi_sync.wait_for_node(workload.source)
-        say(f"the store is well: {_commits(workload, cluster, 3 * minutes)}")
+        log(f"the store is well: {_commits(workload, cluster, 3 * minutes)}")
         for fate in _AWAY:
             gate.fate = lambda _, fate=fate: fate  # type: ignore[misc]
-            say(f"{fate}: {_commits(workload, cluster, 60 * minutes / len(_AWAY))}")
+            log(f"{fate}: {_commits(workload, cluster, 60 * minutes / len(_AWAY))}")
             chain.converge(replica)
-            say(f"    {chain.node.status()['verdict']}")
+            log(f"    {chain.node.status()['verdict']}")
         assert "cannot archive binlogs" in str(chain.node.status()["verdict"])
         assert semi_sync.variable(workload.source, "status") == "ON"
         gate.heal()
         begun = time.monotonic()
         wait_stored(chain.node)
-        say(f"all is stored {time.monotonic() - begun:.0f} s after the store came back")
+        log(f"all is stored {time.monotonic() - begun:.0f} s after the store came back")
         _check_whole(pool, workload, cluster, gate)
-        say(f"{len(_created(gate))} objects, each created once; all bytes are equal")
+        log(f"{len(_created(gate))} objects, each created once; all bytes are equal")
 
 
 def main() -> None:
@@ -172,15 +172,15 @@ def main() -> None:
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 20))
     parser.add_argument("--flavor", type=Flavor, choices=list(Flavor), default=Flavor.MYSQL)
     parser.add_argument("--away", type=float, metavar="MINUTES")
-    chosen, say = parser.parse_args(), teller()
+    chosen, log = parser.parse_args(), teller()
     with own_pool("archives") as pool:
         store = ObjectStore(pool.folder / "store")
         try:
             if chosen.away:
-                stay_away(pool, store.start(), chosen.flavor, chosen.away, say)
+                stay_away(pool, store.start(), chosen.flavor, chosen.away, log)
             else:
-                say(f"{chosen.rounds} rounds, seed {chosen.seed}, {chosen.flavor}")
-                play(pool, store.start(), chosen.flavor, chosen.rounds, chosen.seed, say)
+                log(f"{chosen.rounds} rounds, seed {chosen.seed}, {chosen.flavor}")
+                play(pool, store.start(), chosen.flavor, chosen.rounds, chosen.seed, log)
         finally:
             store.stop()
 

@@ -45,7 +45,7 @@ from support.servers.requests import (
     mysql_by_position,
     sort_gtid_list,
 )
-from support.servers.running import Say, teller
+from support.servers.running import Report, teller
 from support.servers.switching import begin_binlogs_anew, promote
 from support.servers.workload import Workload
 
@@ -165,12 +165,12 @@ def _differ(one: Sequence[object], other: Sequence[object]) -> int:
 
 
 class Story:
-    """The history and comparisons of one seed. `say` announces each phase."""
+    """The history and comparisons of one seed. `log` announces each phase."""
 
-    def __init__(self, pool: Pool, flavor: Flavor, seed: int, say: Say) -> None:
+    def __init__(self, pool: Pool, flavor: Flavor, seed: int, log: Report) -> None:
         self._pool = pool
         self._dice = Random(seed)
-        self._say = say
+        self._log = log
         source = pool.server(SOURCE[flavor])
         workload = Workload(source).create()
         self._spare = pool.server(SOURCE[flavor])
@@ -221,11 +221,11 @@ class Story:
             workload.xa if self._orderly else self._write_out_of_order,
         ]
         chosen = [dice.choice(kinds) for _ in range(12)]
-        self._say("transactions and new files")
+        self._log("transactions and new files")
         for kind in chosen:
             kind()
         if dice.random() < 0.3:
-            self._say("the node is killed")
+            self._log("the node is killed")
             self._chain.node.kill()
             self._chain.node.start()
         if self._purges:
@@ -244,12 +244,12 @@ class Story:
         self._chain.wait_node()
         self._source.sql(f"PURGE BINARY LOGS TO '{self._dice.choice(self._source.binary_logs())}'")
         oldest = self._source.binary_logs()[0]
-        self._say(f"purged to {oldest}")
+        self._log(f"purged to {oldest}")
         self._chain.node.command("POST", "/v1/binlogs/purge", {"to": oldest})
 
     def _switch(self) -> None:
         """Make the spare server the source, and write two files that the node receives from start to end."""
-        self._say("another server becomes the source")
+        self._log("another server becomes the source")
         old, new = self._source, self._spare
         wait_caught_up(old, new)
         if not self._mysql:  # sequence numbers may have decreased
@@ -265,7 +265,7 @@ class Story:
 
     def _begin_anew(self) -> None:
         """Reset the source's binlog but restore its GTIDs, so that everything earlier counts as purged."""
-        self._say("the binlogs of the source and the node are reset")
+        self._log("the binlogs of the source and the node are reset")
         begin_binlogs_anew(self._source)
         self._chain.node.command("POST", "/v1/source/switch", {"endpoints": [f"127.0.0.1:{self._source.port}"]})
         self._begin_two_files()
@@ -283,10 +283,10 @@ class Story:
 
     def _happen_silently(self) -> None:
         if self._mysql:
-            self._say("the source counts transactions as executed that it never logged")
+            self._log("the source counts transactions as executed that it never logged")
             self._source.sql(f"SET GLOBAL gtid_purged = '+{_ELSEWHERE}'")
         else:
-            self._say("the source forgets a domain")
+            self._log("the source forgets a domain")
             wait_until(self._forgets, 60, "the source to forget domain 8")
             self._chain.node.command(
                 "POST", "/v1/binlogs/purge", {"to": list(Binlog.of(self._chain.node.port).places)[-1]}
@@ -363,9 +363,9 @@ class Story:
         return self._purges and b"purged" in _end(answer) and b"purged" not in _end(native)
 
 
-def check(pool: Pool, flavor: Flavor, seed: int, say: Say, *, chapters: int = 3, requests: int = 100) -> int:
+def check(pool: Pool, flavor: Flavor, seed: int, log: Report, *, chapters: int = 3, requests: int = 100) -> int:
     """Run one seed, and return the number of requests. Raise AssertionError if any responses differ."""
-    story = Story(pool, flavor, seed, say)
+    story = Story(pool, flavor, seed, log)
     story.run(chapters, requests)
     found = story.differences
     assert not found, f"seed {seed}, {flavor}: {len(found)} of {story.asked} answers differ:\n" + "\n".join(found[:10])
@@ -378,19 +378,19 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--seed", type=int, default=randrange(1 << 20))
     parser.add_argument("--flavor", type=Flavor, choices=list(Flavor))
     chosen = parser.parse_args(arguments)
-    begun, say = time.monotonic(), teller()
+    begun, log = time.monotonic(), teller()
 
     failed = 0
     for seed in count(chosen.seed):
         for flavor in [chosen.flavor] if chosen.flavor else list(Flavor):
-            say(f"seed {seed}, {flavor}")
+            log(f"seed {seed}, {flavor}")
             with tempfile.TemporaryDirectory(prefix="kingbus-differential-") as folder:
                 pool = Pool(Path(folder))
                 try:
-                    say(f"{check(pool, flavor, seed, say)} requests were answered alike")
+                    log(f"{check(pool, flavor, seed, log)} requests were answered alike")
                 except AssertionError as error:
                     failed += 1
-                    say(str(error))
+                    log(str(error))
                 finally:
                     pool.close()
         if time.monotonic() - begun > chosen.minutes * 60:

@@ -67,9 +67,9 @@ def main() -> int:
     parser.add_argument("--pause", type=float, default=0.005, help="seconds between two commits of a client")
     chosen = parser.parse_args()
     release = chosen.release or SOURCE[chosen.flavor]
-    say, dice = teller(), random.Random(chosen.seed)
+    log, dice = teller(), random.Random(chosen.seed)
     names = [name for name in FAULTS if chosen.only in name]
-    say(f"{chosen.rounds} rounds, seed {chosen.seed}, {release}")
+    log(f"{chosen.rounds} rounds, seed {chosen.seed}, {release}")
     times: dict[str, list[float]] = {name: [] for name in names}
     evidence: Counter[str] = Counter()
     missing, deck = 0, list[str]()
@@ -77,7 +77,7 @@ def main() -> int:
         with own_pool("failover") as pool:
             stage = Stage.start(pool, release, Path(pool.folder) / "stage", servers=3)
             Ledger.create(stage.wait_source())
-            say("all is protected")
+            log("all is protected")
             direct = [server.port for server in stage.servers]
             with Ledger(stage.way.port, APPLICATION, direct=direct, pause=chosen.pause) as ledger:
                 for number in range(begun, min(begun + _ROUNDS, chosen.rounds)):
@@ -85,14 +85,14 @@ def main() -> int:
                     name = deck.pop()
                     took = play(stage, ledger, name, dice)
                     times[name].append(took)
-                    say(f"{number + 1:4}  {name:28} {took:5.1f} s until all clients wrote again")
+                    log(f"{number + 1:4}  {name:28} {took:5.1f} s until all clients wrote again")
             missing += len(ledger.missing(stage.wait_source()))
             evidence.update(ledger.evidence)
             stage.close()
     for name, found in times.items():
         if found:
-            say(f"{name:28} {len(found):4} times, median {statistics.median(found):.1f} s, worst {max(found):.1f} s")
-    say(f"evidence: {', '.join(f'{count} by {kind}' for kind, count in evidence.items())}; missing: {missing}")
+            log(f"{name:28} {len(found):4} times, median {statistics.median(found):.1f} s, worst {max(found):.1f} s")
+    log(f"evidence: {', '.join(f'{count} by {kind}' for kind, count in evidence.items())}; missing: {missing}")
     return 1 if missing else 0
 
 

@@ -21,7 +21,7 @@ from security.test_visitors import bother, bothered
 from security.visitors import HARMS
 from support.servers.files import assert_files_equal
 from support.servers.processes import peak_memory
-from support.servers.running import Say, own_pool, teller
+from support.servers.running import Report, own_pool, teller
 
 from kingbus_node.binlog.constants import Flavor
 
@@ -32,11 +32,11 @@ _SECRETS_EVERY = 4
 class Run:
     """The counters and the deadline of a run."""
 
-    def __init__(self, minutes: float, say: Say) -> None:
+    def __init__(self, minutes: float, log: Report) -> None:
         self.done: Counter[str] = Counter()
         self.memory = 0
         self.longest = 0.0
-        self._say = say
+        self._log = log
         self._end = time.monotonic() + minutes * 60
 
     @property
@@ -56,7 +56,7 @@ class Run:
                     try:
                         tell(chain, forger, lie)
                     except BaseException:
-                        self._say(f"seed {seed}, {flavor}: {lie.name}")
+                        self._log(f"seed {seed}, {flavor}: {lie.name}")
                         raise
                     self.memory = max(self.memory, *peak_memory(chain.node).values())
                     self.done["lies"] += 1
@@ -73,7 +73,7 @@ class Run:
                 try:
                     self.longest = max(self.longest, bother(chain, harm, random.randrange(1 << 32)))
                 except BaseException:
-                    self._say(f"seed {seed}, {flavor}: {harm.__name__}")
+                    self._log(f"seed {seed}, {flavor}: {harm.__name__}")
                     raise
                 self.memory = max(self.memory, *peak_memory(chain.node).values())
                 self.done["harms"] += 1
@@ -94,16 +94,16 @@ def main() -> None:
     parser.add_argument("--minutes", type=float, default=10.0)
     parser.add_argument("--seed", type=int, default=randrange(1 << 20))
     given = parser.parse_args()
-    say = teller()
-    run = Run(given.minutes, say)
+    log = teller()
+    run = Run(given.minutes, log)
     for seed in count(given.seed):
         flavor = list(Flavor)[seed % 2]
-        say(f"seed {seed}, {flavor}")
+        log(f"seed {seed}, {flavor}")
         run.clients(seed, flavor)
         run.source(seed, flavor)
         if not run.over and (seed - given.seed) % _SECRETS_EVERY == 1:
             run.secrets(flavor)
-        say(run.summary())
+        log(run.summary())
         if run.over:
             return
 

@@ -149,15 +149,15 @@ def main() -> None:
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 20))
     parser.add_argument("--flavor", type=Flavor, choices=list(Flavor), default=Flavor.MYSQL)
     chosen = parser.parse_args()
-    say = teller()
-    say(f"seed {chosen.seed}, {chosen.flavor}, {chosen.rounds} restores")
+    log = teller()
+    log(f"seed {chosen.seed}, {chosen.flavor}, {chosen.rounds} restores")
     with own_pool("restores") as pool:
         store = ObjectStore(pool.folder / "store")
         try:
-            Restores(pool, store.start(), chosen.flavor, chosen.seed).run(chosen.rounds, say)
+            Restores(pool, store.start(), chosen.flavor, chosen.seed).run(chosen.rounds, log)
         finally:
             store.stop()
-    say("all is equal")
+    log("all is equal")
 
 
 if __name__ == "__main__":

@@ -100,11 +100,11 @@ def main() -> None:
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 20))
     parser.add_argument("--flavor", type=Flavor, choices=list(Flavor), default=Flavor.MYSQL)
     chosen = parser.parse_args()
-    say = teller()
-    say(f"seed {chosen.seed}, {chosen.flavor}, {chosen.rounds} switches")
+    log = teller()
+    log(f"seed {chosen.seed}, {chosen.flavor}, {chosen.rounds} switches")
     with own_pool("switches") as pool:
-        Switches(pool, chosen.flavor, chosen.seed, say).run(chosen.rounds)
-    say("all is equal")
+        Switches(pool, chosen.flavor, chosen.seed, log).run(chosen.rounds)
+    log("all is equal")
 
 
 if __name__ == "__main__":

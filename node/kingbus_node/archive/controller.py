@@ -90,7 +90,7 @@ class Archiving:
             threading.Thread(target=self._run, args=(work,), name=name, daemon=True)
             for name, work in (("archiving", self._reconcile), ("archive-survey", self._survey))
         ]
-        rpc.answer(cluster, _MISSING, self._hear)
+        rpc.answer(cluster, _MISSING, self._handle_missing)
         rpc.answer(cluster, _LISTED, self._listed)
 
     def start(self) -> None:
@@ -195,7 +195,7 @@ class Archiving:
             with contextlib.suppress(LaterError):  # corruption is reported by the reader that hits it
                 missed = self._missed_here()
             if self._cluster.is_leader:
-                self._hear(missed)
+                self._handle_missing(missed)
                 self._give_up_lost()
                 self._check_current()
             elif missed is not None:
@@ -235,7 +235,7 @@ class Archiving:
             index = max(index, known.get(known.first_id).start_index)
         return index if index >= state.first_index and self._archive.oldest(index) != index else None
 
-    def _hear(self, missed: object) -> None:
+    def _handle_missing(self, missed: object) -> None:
         if isinstance(missed, int):
             self._missed = missed
 

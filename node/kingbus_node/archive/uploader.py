@@ -212,14 +212,14 @@ class Writer:
     def _is_same(self, there: About) -> bool:
         """Return whether an object matches this log, for the entries that are still on the disk."""
         first = max(there.first, self._segments.oldest)
-        ours = [self._said(one.header) for one, _ in self._segments.entries(first, there.last)]
+        ours = [self._fingerprint(one.header) for one, _ in self._segments.entries(first, there.last)]
         found = self._parcels.entries(there.first)  # download all of it: the local copies will be deleted
         if found is None:
             raise NoObjectError(f"the object that held entry {there.first} was just deleted")
-        return [self._said(one) for one in headers_in(found[1])][first - there.first :] == ours
+        return [self._fingerprint(one) for one in headers_in(found[1])][first - there.first :] == ours
 
     @staticmethod
-    def _said(header: Header) -> tuple[int, int, int]:
+    def _fingerprint(header: Header) -> tuple[int, int, int]:
         return header.index, header.term, header.body_crc
 
     def _state_before(self, index: int) -> LogState:

@@ -173,12 +173,12 @@ def _ask(kubectl: Sequence[str], pod: str, words: Sequence[str], verdict: str) -
             forwarding.terminate()
 
 
-def _port(said: IO[str]) -> str:
+def _port(output: IO[str]) -> str:
     before = ""
-    for line in said:
+    for line in output:
         if found := re.match(r"Forwarding from 127\.0\.0\.1:(\d+)", line):
             # Keep draining the output: kubectl prints a line per connection, and would block on a full pipe.
-            threading.Thread(target=collections.deque, args=(said, 0), daemon=True).start()
+            threading.Thread(target=collections.deque, args=(output, 0), daemon=True).start()
             return found[1]
         before += line
     sys.exit(before.strip())
@@ -197,8 +197,8 @@ def _find(kubectl: Sequence[str], name: str | None) -> _Cluster:
         _fail(f"there is no BinlogCluster {name} here. Expected one of: {', '.join(there)}")
     name = name or next(iter(there))
     spec, status = there[name]["spec"], there[name].get("status", {})
-    said = status.get("verdict", "It has no status yet: check that the operator is running.")
-    verdict = "".join(sign if sign.isprintable() else " " for sign in said)  # it may quote a server
+    summary = status.get("verdict", "It has no status yet: check that the operator is running.")
+    verdict = "".join(sign if sign.isprintable() else " " for sign in summary)  # it may quote a server
     if not status.get("members"):
         _fail(f"{name} has no pods. {verdict}")
     return _Cluster(

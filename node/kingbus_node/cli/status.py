@@ -163,8 +163,8 @@ def report(answer: object) -> Report:
     here = [replica for replica in replicas if field(replica, "connected") is not False]
     add_connected(made, here)
     silent = [text(name) for name in items(field(answer, "silent"))]
-    not_heard = {"No response": f"{', '.join(silent)}: replicas connected there are not shown"} if silent else {}
-    if missing := _missing([replica for replica in replicas if field(replica, "connected") is False]) | not_heard:
+    no_response = {"No response": f"{', '.join(silent)}: replicas connected there are not shown"} if silent else {}
+    if missing := _missing([replica for replica in replicas if field(replica, "connected") is False]) | no_response:
         made.pairs(missing)
     return made
 

@@ -362,7 +362,7 @@ class Loop:
         pause = now - self._last_poll
         if pause > self._beat_interval * 4:
             for link in self.links.values():
-                link.heard += pause
+                link.last_received += pause
         self._last_poll = now
 
     # Receiving
@@ -424,7 +424,7 @@ class Loop:
                 self.feed.acknowledge()  # as soon as one reply completes the majority
 
     def _receive(self, link: Link, lane: Lane, now: float) -> None:
-        link.heard = now
+        link.last_received = now
         messages = lane.receive()
         while True:
             try:
@@ -481,7 +481,7 @@ class Loop:
         if isinstance(beat, Ping):
             if beat.standing is not None:
                 with self.lock:
-                    self.raft.heard_of(link.address, beat.standing)
+                    self.raft.record_progress(link.address, beat.standing)
             with self._sending:
                 self._queue(link.address, Pong(beat.clock))
         else:
@@ -642,8 +642,8 @@ class Loop:
         with self.lock:
             standing = self.raft.standing()
         for link in list(self.links.values()):
-            if now - link.heard > silence:
-                self._drop(link, LinkError(f"the peer has not responded for {now - link.heard:.1f} s"))
+            if now - link.last_received > silence:
+                self._drop(link, LinkError(f"the peer has not responded for {now - link.last_received:.1f} s"))
             else:
                 with self._sending:
                     self._queue(link.address, Ping(int(now * 1e6), standing if link.peer.newest > 1 else None))

@@ -50,11 +50,11 @@ class _Demo:
         self._begun = time.monotonic()
         self._console, self._seconds = console, seconds
         with console.status("getting the database server (the first download takes a few minutes)"):
-            binaries = ensure(SERVERS[flavor.value], self._say)
+            binaries = ensure(SERVERS[flavor.value], self._report)
         with console.status("starting a source, a replica and 3 Kingbus nodes (a minute or two on a busy machine)"):
             self._managed = Managed(binaries, folder, "automatic" if flavor is Flavor.MYSQL else "manual", cleanup)
         self._by_itself = flavor is Flavor.MYSQL
-        self._say("the source is protected: it can fail without losing an acknowledged commit")
+        self._report("the source is protected: it can fail without losing an acknowledged commit")
 
     def run(self) -> list[str]:
         """Run the failover, and return a description of each lost commit."""
@@ -62,31 +62,31 @@ class _Demo:
         source, replica = managed.servers
         Ledger.create(source)
         with Ledger(managed.way, APPLICATION) as ledger:
-            self._say(f"8 clients are writing to the source, {managed.name(source)}")
+            self._report(f"8 clients are writing to the source, {managed.name(source)}")
             time.sleep(self._seconds)
             leader = cluster.wait_leader()
             source.kill()
             leader.kill()
             lost, written = time.monotonic(), ledger.progress
-            self._say(f"killed the source and {leader.name}, the Kingbus leader (SIGKILL)", "bold red")
-            self._say(f"{cluster.wait_leader(other_than=leader).name} is the new Kingbus leader")
+            self._report(f"killed the source and {leader.name}, the Kingbus leader (SIGKILL)", "bold red")
+            self._report(f"{cluster.wait_leader(other_than=leader).name} is the new Kingbus leader")
             if not self._by_itself:
                 wait_until(self._promoted, _PATIENCE, "the replica to be promoted", interval=0.2)
             wait_until(lambda: ledger.progress > written + 1, _PATIENCE, "the clients to write again")
             took = time.monotonic() - lost
-            self._say(
+            self._report(
                 f"promoted the replica {managed.name(replica)}; all clients were writing again after {took:.1f} s",
                 "bold green",
             )
             time.sleep(self._seconds)
         missing = ledger.missing(replica)
         summary = ", ".join(f"{count} {_EVIDENCE[kind]}" for kind, count in sorted(ledger.evidence.items()))
-        self._say(f"checked the new source against what the clients saw: {summary}")
+        self._report(f"checked the new source against what the clients saw: {summary}")
         source.start()
-        self._say(self._back(managed.name(source)))
+        self._report(self._back(managed.name(source)))
         return missing
 
-    def _say(self, text: str, style: str = "") -> None:
+    def _report(self, text: str, style: str = "") -> None:
         self._console.print(Text(f"{time.monotonic() - self._begun:6.1f} s  {text}", style=style), soft_wrap=True)
 
     def _promoted(self) -> bool:

@@ -31,17 +31,17 @@ class _NoAnswerError(Exception):
     """A failed or rejected request to the admin API."""
 
 
-def main(environ: Mapping[str, str] = os.environ, say: Callable[[str], object] = sys.stderr.write) -> int:
+def main(environ: Mapping[str, str] = os.environ, report: Callable[[str], object] = sys.stderr.write) -> int:
     try:
         if _admin(environ, "GET", "/v1/status").get("role") != "leader":
             return 0
         _admin(environ, "POST", "/v1/leader/transfer", {})
     except _NoAnswerError as error:
-        say(f"could not transfer leadership: {error}\n")
+        report(f"could not transfer leadership: {error}\n")
         return 0
     service, pod, services = environ.get("KINGBUS_LEADER_SERVICE"), environ.get("POD_NAME"), ServiceApi.in_pod(environ)
     if service and pod and services is not None and not _wait_until_elsewhere(services, service, pod):
-        say(f"Service {service} still selects {pod}\n")
+        report(f"Service {service} still selects {pod}\n")
     return 0
 
 

@@ -96,7 +96,7 @@ class Configuration:
         member = self.get(address)
         return member is not None and (not incarnation or member.incarnation in (0, incarnation))
 
-    def has_heard_of(self, address: str, incarnation: int) -> bool:
+    def is_or_was_voter(self, address: str, incarnation: int) -> bool:
         """Return whether this incarnation is the voter at `address`, or is retired."""
         return incarnation in self.retired or (self.is_voter(address) and self.names(address, incarnation))
 

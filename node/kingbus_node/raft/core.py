@@ -51,7 +51,14 @@ from kingbus_node.raft.errors import (
     ProtocolError,
     RestoredError,
 )
-from kingbus_node.raft.incarnation import MAX_INCARNATIONS, NOTHING_SAID, DataDirectory, Greeting, Remembered, Standing
+from kingbus_node.raft.incarnation import (
+    EMPTY_GREETING,
+    MAX_INCARNATIONS,
+    DataDirectory,
+    Greeting,
+    Remembered,
+    Standing,
+)
 from kingbus_node.raft.leadership import Leadership
 from kingbus_node.raft.messages import (
     Append,
@@ -233,13 +240,13 @@ class Raft:
         Simulation: ``believe-in-length``, plot second-history.
         """
         by, known = greeting.remembered.both_vote_by, self.configuration
-        if not by or self.data_dir.identity.outdated or known.has_heard_of(peer, greeting.incarnation):
+        if not by or self.data_dir.identity.outdated or known.is_or_was_voter(peer, greeting.incarnation):
             return False
         if 0 in known.retired:  # the list is incomplete, so the peer may have been a voter
             return self._is_alone and self.configuration_index < by
         return self._is_alone or self.commit_index >= by
 
-    def heard_of(self, peer: str, standing: Standing) -> None:
+    def record_progress(self, peer: str, standing: Standing) -> None:
         """Record the durable progress of one of a peer's incarnations."""
         known = self._standings.setdefault(peer, {})
         before = known.pop(standing.incarnation, standing)
@@ -254,7 +261,7 @@ class Raft:
         Simulation: ``tell-of-the-last-disk``, plot backup-of-the-disk-before.
         """
         if self.leadership is not None and (standing := self.leadership.standing(peer)) is not None:
-            self.heard_of(peer, standing)
+            self.record_progress(peer, standing)
         # Clamp to what is possible, so that inflated progress reported in the peer's name cannot cost it its vote.
         incarnations = tuple(
             replace(known, term=min(known.term, self.term), committed=min(known.committed, self.known_commit_index))
@@ -359,7 +366,7 @@ class Raft:
             elif isinstance(message, Vote):
                 self._on_vote(peer, message)
 
-    def connected(self, peer: str, now: float, greeting: Greeting = NOTHING_SAID) -> None:
+    def connected(self, peer: str, now: float, greeting: Greeting = EMPTY_GREETING) -> None:
         """Register a new connection to `peer`, which began with `greeting`.
 
         If the greeting shows that this node has lost persistent state, the node continues as a new incarnation (3.8).
@@ -725,7 +732,7 @@ class Raft:
     # Follower
 
     def _on_append(self, peer: str, message: Append) -> None:
-        self._heard(peer, message.clock)
+        self._on_leader_message(peer, message.clock)
         # Keep the commit index: it may arrive ahead of the entries, and it stays valid under any later leader.
         self._leader_commit = max(self._leader_commit, message.commit)
         if message.is_heartbeat:
@@ -749,7 +756,7 @@ class Raft:
             self._reply(peer)
 
     def _on_install(self, peer: str, message: Install) -> None:
-        self._heard(peer, message.clock)
+        self._on_leader_message(peer, message.clock)
         if message.index > self.commit_index and self.storage.term_at(message.index) != message.entry_term:
             configuration = Configuration.decode(message.configuration)
             self.storage.reset(Snapshot(message.index, message.entry_term, configuration, message.state))
@@ -779,7 +786,7 @@ class Raft:
         if self.leader is not None:
             self._reply(self.leader)
 
-    def _heard(self, leader: str, clock: int) -> None:
+    def _on_leader_message(self, leader: str, clock: int) -> None:
         if self.leadership is not None:
             raise ProtocolError(f"{leader} and this node are both leader in term {self.term}")
         if self.leader != leader:
@@ -797,8 +804,8 @@ class Raft:
         The heartbeat alone proves no quorum: a leader that is partitioned together with this node keeps sending until
         it steps down. Nor does its arrival time: it may have been delayed, or queued while this process was paused.
         """
-        heard = contact / 1e6 if contact else self.now  # release 0.1.0 sends 0
-        self._majority_contact = max(self._majority_contact, heard)
+        seconds = contact / 1e6 if contact else self.now  # release 0.1.0 sends 0
+        self._majority_contact = max(self._majority_contact, seconds)
 
     def _holds(self, index: int, term: int) -> bool:
         """Return whether this log matches the leader's at `index`. Committed entries always must (3.6.3)."""

@@ -96,7 +96,7 @@ class Greeting:
     remembered: Remembered = NOTHING_REMEMBERED
 
 
-NOTHING_SAID = Greeting()
+EMPTY_GREETING = Greeting()
 
 
 def successor(cluster: str) -> str:

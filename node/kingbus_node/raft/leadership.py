@@ -174,17 +174,17 @@ class Leadership:
 
         Contact is dated by the request, not by its late response. Simulation: ``lead-alone``, seed 0.
         """
-        return self._raft.now - self._heard() > self._raft.settings.election_timeout
+        return self._raft.now - self._majority_contact() > self._raft.settings.election_timeout
 
     def contact(self) -> float:
         """Return the time of the last quorum contact: when this leader sent what a majority has responded to.
 
         At first that is its vote request, because the votes may have been queued while this process was paused.
         """
-        heard = self._heard()
-        return heard if heard > self._begun else self._raft.stood_at
+        contact = self._majority_contact()
+        return contact if contact > self._begun else self._raft.stood_at
 
-    def _heard(self) -> float:
+    def _majority_contact(self) -> float:
         """Like `contact`, but no earlier than the election, so that a new leader gets a full election timeout."""
         configuration = self._raft.configuration
         return configuration.majority([self._contact(v) for v in configuration.voters])

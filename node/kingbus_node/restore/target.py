@@ -308,17 +308,19 @@ class Finder:
         for row, following in pairwise([*np.flatnonzero(np.isin(events.type, GTID_EVENTS)).tolist(), 0]):
             event = event_of(memoryview(entry.payload), int(entry.packets[int(events.packet[row])]))
             checksum = crc32(event[:-4]) == int.from_bytes(event[-4:], "little")  # the file's header may be unavailable
-            said = 0 if event[4] == EventType.MARIADB_GTID else Gtid.parse(event, checksum).immediate_commit_timestamp
-            gtid, moment = gtid_in(event, checksum) or "", self._moment_of(about, last, said)
+            logged = 0 if event[4] == EventType.MARIADB_GTID else Gtid.parse(event, checksum).immediate_commit_timestamp
+            gtid, moment = gtid_in(event, checksum) or "", self._moment_of(about, last, logged)
             yield _Begun(entry, row, following, last.index, checksum, gtid, *moment)
 
-    def _moment_of(self, about: About, entry: Entry, said: int) -> tuple[int, str]:
-        """Return a transaction's commit time, and why it is uncertain. `said` is MySQL's commit timestamp. MariaDB logs
+    def _moment_of(self, about: About, entry: Entry, logged: int) -> tuple[int, str]:
+        """Return a transaction's commit time, and why it is uncertain. `logged` is MySQL's commit timestamp. MariaDB logs
         the statement's start or ``SET TIMESTAMP``, so its arrival time is used, or else the next recorded one.
         """
         came = next((at * 1000 for index, at in about.times if index >= entry.index), 0)
-        if said:
-            return said, "the clocks of source and cluster were more than a minute apart" * (0 < came < said - _WRONG)
+        if logged:
+            return logged, "the clocks of source and cluster were more than a minute apart" * (
+                0 < came < logged - _WRONG
+            )
         if came:
             return came, ""
         if not self._unnoted[0] <= entry.index <= self._unnoted[1]:

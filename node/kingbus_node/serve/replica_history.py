@@ -22,7 +22,7 @@ logger = logging.getLogger(__name__)
 
 _POLL_INTERVAL: Final = 1.0  # seconds; a new replica is saved at the next poll
 _WRITE: Final = 10
-_HEAR: Final = 30
+_POLLS_PER_SYNC: Final = 30
 _LAST_SECONDS: Final = 5.0
 _Reports = list[ReplicaReport]
 
@@ -79,11 +79,11 @@ class RememberedFile:
             if polls % _WRITE == 0 or not here <= known:
                 self._write()
             known = here
-            if polls % _HEAR == 0:
-                self.hear()
+            if polls % _POLLS_PER_SYNC == 0:
+                self.sync_from_peers()
         self._write()
 
-    def hear(self) -> None:
+    def sync_from_peers(self) -> None:
         """Fetch and merge the other nodes' lists now. Thread-safe."""
         for exported in self._others():
             try:

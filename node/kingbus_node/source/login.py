@@ -94,10 +94,10 @@ class _AsksForPassword:
         if packet.is_auth_switch_request():
             client.salt = packet.read_all()[:SCRAMBLE_LENGTH]  # type: ignore[no-untyped-call]
             return client.exchange(self.first_answer())
-        said: bytes = packet.get_all_data()[1:]  # type: ignore[no-untyped-call]
+        data: bytes = packet.get_all_data()[1:]  # type: ignore[no-untyped-call]
         if self._asked:
-            return client.exchange(self._encrypted(said))
-        if said == bytes((FAST_AUTH_OK,)):
+            return client.exchange(self._encrypted(data))
+        if data == bytes((FAST_AUTH_OK,)):
             if not self._trusts():
                 client.warnings = (f"{client.host} {_REMEMBERS} {_PROVES_ITSELF}",)
             return client.exchange(None)

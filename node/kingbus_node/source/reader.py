@@ -247,7 +247,7 @@ class SourceReader:
         self._batcher: Batcher | None = None
         self._connections = 0
         self._acks = 0
-        self._heard: float | None = None
+        self._last_contact: float | None = None
         self._all_here = False
         self._newest_came = 0.0
         self._before = 0  # transactions received on earlier connections
@@ -345,11 +345,11 @@ class SourceReader:
         return info.semi_sync and (not info.semi_sync_dormant or self._tally.asked > self._asked_before)
 
     def _lag(self, connected: bool) -> float | None:
-        info, heard = self._info, self._heard
-        if info is None or heard is None:
+        info, last_contact = self._info, self._last_contact
+        if info is None or last_contact is None:
             return None
         if not connected:
-            return time.monotonic() - heard
+            return time.monotonic() - last_contact
         if self._batcher is None or not self._batcher.steady:
             return None  # the source is still searching for the start position, and the backlog may be hours
         if not self._tally.timestamp:
@@ -626,7 +626,7 @@ class SourceReader:
         searching: bool,
     ) -> None:
         """Receive events until an exception ends the dump. `searching`: the source skips without heartbeats."""
-        self._heard = time.monotonic()
+        self._last_contact = time.monotonic()
         patience = SEARCH if searching else FIRST_WORD
         unheard, lend = 0, self._lend
         while True:
@@ -637,7 +637,7 @@ class SourceReader:
                 frame = framer.frame()
                 unheard += count
                 if len(frame.packets) or unheard >= TRICKLE:
-                    self._heard = time.monotonic()
+                    self._last_contact = time.monotonic()
                     unheard = 0
                 batcher.feed(frame)
                 self._note_progress()
@@ -669,13 +669,13 @@ class SourceReader:
                 link.wait(patience - silence)
 
     def _silence(self) -> float:
-        return time.monotonic() - (self._heard or 0.0)
+        return time.monotonic() - (self._last_contact or 0.0)
 
     def _note_progress(self) -> None:
         """Update what the status says about lag and semi-sync, after the batcher has taken events."""
         tally, counted = self._tally, self._counted
         if tally.transactions != counted.transactions:  # only the end of a transaction is ever acknowledged
-            self._newest_whole = self._newest_came = self._heard = time.monotonic()
+            self._newest_whole = self._newest_came = self._last_contact = time.monotonic()
             if tally.asked > counted.asked:
                 self._unasked_since = None
             elif self._unasked_since is None and self._is_fresh():  # a source never asks for old transactions
@@ -714,7 +714,7 @@ class SourceReader:
             outbox.put(live.unproposed)
         frame = framer.frame()
         if len(frame.packets) or framer.waiting >= TRICKLE:
-            self._heard = time.monotonic()
+            self._last_contact = time.monotonic()
         batcher.feed(frame)
         self._note_progress()
         framer.check_end()

@@ -113,11 +113,11 @@ def pod_template(inputs: Inputs) -> Json:
 def _asked(inputs: Inputs) -> str:
     """Return a digest of the spec fields that restart pods. Defaults are excluded: a release may change them."""
     spec = inputs.cluster.spec
-    said = spec.model_dump(mode="json", exclude_defaults=True, exclude=_RESTARTS_NOBODY)
+    fields = spec.model_dump(mode="json", exclude_defaults=True, exclude=_RESTARTS_NOBODY)
     by_name = spec.source.tls.mode is TlsMode.VERIFY_IDENTITY  # see `config_digest`
     hosts = [(endpoint.host, endpoint.port) for endpoint in spec.source.endpoints] if by_name else []
     users = bool(spec.access.users)
-    return digest([said, hosts, users, inputs.source_key, inputs.source_certificate, *_query_passwords(inputs)])
+    return digest([fields, hosts, users, inputs.source_key, inputs.source_certificate, *_query_passwords(inputs)])
 
 
 def beside(ours: object, theirs: object, key: str = "") -> object:

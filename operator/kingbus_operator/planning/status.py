@@ -440,22 +440,22 @@ def _phase(desired: Desired, conditions: Sequence[_Condition]) -> str:
 
 def _verdict(conditions: Sequence[_Condition], view: Quorum | None) -> str:
     """Return the health summary of `kingbus status`, or a problem that only the operator knows about."""
-    said = {condition.kind: condition for condition in conditions}
+    by_kind = {condition.kind: condition for condition in conditions}
     if view is None:
-        return _short(f"Down: {said['Degraded' if said['Degraded'].holds else 'QuorumHealthy'].message}")
+        return _short(f"Down: {by_kind['Degraded' if by_kind['Degraded'].holds else 'QuorumHealthy'].message}")
     state, text = view.node.verdict or ("healthy", "all is well")
-    if said["Degraded"].holds and state == "healthy":
-        state, text = "degraded", said["Degraded"].message
+    if by_kind["Degraded"].holds and state == "healthy":
+        state, text = "degraded", by_kind["Degraded"].message
     return _short(f"{state.capitalize()}: {text}")
 
 
 def _dated(condition: _Condition, generation: int, present: Json, now: str) -> Json:
-    said = "Unknown" if condition.holds is None else str(condition.holds)
+    value = "Unknown" if condition.holds is None else str(condition.holds)
     before = _by_type(present).get(condition.kind, {})
-    changed = before.get("lastTransitionTime") if before.get("status") == said else None
+    changed = before.get("lastTransitionTime") if before.get("status") == value else None
     return {
         "type": condition.kind,
-        "status": said,
+        "status": value,
         "observedGeneration": generation,
         "lastTransitionTime": changed or now,
         "reason": condition.reason,
@@ -486,8 +486,8 @@ def restless(value: Json) -> Json:
         calm["members"] = [{key: part for key, part in member.items() if key not in moving} for member in members]
     if "Archived" in (conditions := dict(_by_type(value))):  # an object store error includes its duration
         archived = conditions["Archived"]
-        said = re.sub(r"[\d.]+([mnµ]?s\b)?", "", str(archived["message"]))
-        calm["conditions"] = [*{**conditions, "Archived": {**archived, "message": said}}.values()]
+        message = re.sub(r"[\d.]+([mnµ]?s\b)?", "", str(archived["message"]))
+        calm["conditions"] = [*{**conditions, "Archived": {**archived, "message": message}}.values()]
     source = value.get("source")
     if isinstance(source, dict):
         calm["source"] = {key: part for key, part in source.items() if key != "lagSeconds"}

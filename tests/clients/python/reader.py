@@ -46,12 +46,12 @@ def main() -> None:
         **where,
     )
 
-    def say(item: dict[str, object]) -> None:
+    def emit(item: dict[str, object]) -> None:
         sys.stdout.write(json.dumps(item) + "\n")
 
     for event in stream:
         if isinstance(event, GtidEvent | MariadbGtidEvent):
-            say({"gtid": event.gtid})
+            emit({"gtid": event.gtid})
             continue
         if event.schema != "w" or event.table not in ("rows_", "blobs"):
             continue
@@ -60,9 +60,9 @@ def main() -> None:
                 if key in row:
                     op = op or ("delete" if isinstance(event, DeleteRowsEvent) else "insert")
                     shown = _shown(event.table, row[key])
-                    say({"table": event.table, "op": op, "row": shown})
+                    emit({"table": event.table, "op": op, "row": shown})
                     if event.table == "rows_" and op == "insert" and shown[2] == config["until"]:
-                        say({"end": True})
+                        emit({"end": True})
                         return
 
 

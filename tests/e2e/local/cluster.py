@@ -69,7 +69,7 @@ class Cluster:
             node.enter()
         self._link()
         self._start_control_plane()
-        _say(f"an API server answers after {time.monotonic() - began:.0f} s")
+        _log(f"an API server answers after {time.monotonic() - began:.0f} s")
         pause = self.folder / "pause.tar"
         write_archive(pause, "localhost/pause:1", self.bin / "pause")
         for node in self.nodes:
@@ -83,7 +83,7 @@ class Cluster:
         self._wait_ready()
         self._start_dns()
         self._make_volumes()
-        _say(f"two nodes are ready after {time.monotonic() - began:.0f} s")
+        _log(f"two nodes are ready after {time.monotonic() - began:.0f} s")
 
     def down(self) -> None:
         """Stop the cluster and clean up, using the state in its directory. Works from any process."""
@@ -294,5 +294,5 @@ def _run(*command: str) -> None:
         raise NodeFailed(f"{' '.join(command)}: {done.stderr.strip()}")
 
 
-def _say(text: str) -> None:
+def _log(text: str) -> None:
     print(text, flush=True)

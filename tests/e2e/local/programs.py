@@ -94,12 +94,12 @@ def _unpack_node(cache: Path, folder: Path) -> None:
     """Unpack the container runtime, and nft (which kube-proxy runs) with its libraries."""
     root = cache / "packages.new"
     try:
-        unpack("sid", (), _SID, root, _say)
+        unpack("sid", (), _SID, root, _log)
         for program in _SID_PROGRAMS:
             (root / program).replace(folder / Path(program).name)
         for plugin in _CNI_PLUGINS:
             (root / "usr/lib/cni" / plugin).replace(folder / "cni" / plugin)
-        unpack("bookworm", ("nftables",), (_BOOKWORM_RUNC,), root, _say)
+        unpack("bookworm", ("nftables",), (_BOOKWORM_RUNC,), root, _log)
     except PackageError as error:
         raise ToolMissing(f"no containerd, CNI plugins, runc or nft: {error}") from error
     (root / "usr/sbin/runc").replace(folder / "runc")
@@ -126,7 +126,7 @@ def _build_coredns(cache: Path, folder: Path) -> None:
         f"func main() {{\n\tdnsserver.Directives = []string{{{directives}}}\n\tcoremain.Run()\n}}\n"
     )
     _go(module, "mod", "tidy", "-e")
-    _say("building coredns; this takes a minute or two, once")
+    _log("building coredns; this takes a minute or two, once")
     _build(module, folder / "coredns")
 
 
@@ -150,5 +150,5 @@ def _go(module: Path, *arguments: str) -> None:
         raise ToolMissing(f"`go {' '.join(arguments)}` exited with {done.returncode}: {done.stderr.strip()[-3000:]}")
 
 
-def _say(text: str) -> None:
+def _log(text: str) -> None:
     print(text, flush=True)

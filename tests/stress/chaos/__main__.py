@@ -22,7 +22,7 @@ from contextlib import ExitStack
 from datetime import UTC, datetime
 from pathlib import Path
 
-from support.servers.running import Say, own_pool, teller
+from support.servers.running import Report, own_pool, teller
 from support.sites.sites import Sites
 
 from kingbus_node.binlog.constants import Flavor
@@ -61,14 +61,14 @@ def main() -> int:
     arguments += f' --only "{chosen.only}"' if chosen.only else ""
     begun = datetime.now(UTC).strftime("%Y-%m-%d %H:%M")
     run = Run(f"make chaos ARGS='{arguments}'", begun, str(chosen.flavor), chosen.nodes, chosen.seed)
-    say = teller()
-    say(run.command)
+    log = teller()
+    log(run.command)
     for number in (signal.SIGTERM, signal.SIGINT):  # unwind, which stops the servers and nodes
         signal.signal(number, signal.default_int_handler)
     begin = time.monotonic()
     dice = random.Random(chosen.seed)
     if not root:
-        say("skipping network partitions: only root can create network namespaces")
+        log("skipping network partitions: only root can create network namespaces")
     plan = deck(dice, names, pairs=not (chosen.only or chosen.kills or chosen.rounds))
 
     def is_over() -> bool:
@@ -77,7 +77,7 @@ def main() -> int:
         return len(run.rounds) >= chosen.rounds * len(names)
 
     while not is_over():
-        for one in _rounds(plan, dice, chosen, say, is_over):
+        for one in _rounds(plan, dice, chosen, log, is_over):
             run.rounds.append(one)
             run.seconds = time.monotonic() - begin
             if chosen.report:
@@ -87,39 +87,39 @@ def main() -> int:
 
 
 def _rounds(
-    plan: Iterator[list[str]], dice: random.Random, chosen: argparse.Namespace, say: Say, is_over: Callable[[], bool]
+    plan: Iterator[list[str]], dice: random.Random, chosen: argparse.Namespace, log: Report, is_over: Callable[[], bool]
 ) -> Iterator[Round]:
     """Yield the rounds of one cluster, up to the first that fails."""
     with ExitStack() as stack:
         pool = stack.enter_context(own_pool("chaos"))
         sites = stack.enter_context(Sites("abcdefg"[: chosen.nodes])) if os.geteuid() == 0 else None
-        stage = Stage(pool, chosen.flavor, chosen.nodes, seed=dice.randrange(1 << 30), say=say, sites=sites)
+        stage = Stage(pool, chosen.flavor, chosen.nodes, seed=dice.randrange(1 << 30), log=log, sites=sites)
         stack.callback(stage.close)
         for number, names in enumerate(itertools.islice(plan, _ROUNDS_OF_A_CLUSTER), 1):
-            say(" + ".join(names))
+            log(" + ".join(names))
             one = play(stage, names, number, dice)
             verdict = one.verdict
-            say(
+            log(
                 f"    {verdict.acknowledged} acknowledged, {verdict.unknown} unknown, {verdict.refused} refused;"
                 f" {verdict.lost} lost, {verdict.repeated} repeated, {verdict.differing} differing;"
                 f" waits {one.usual_wait:.3f} s, at most {one.longest_wait:.2f} s"
             )
             yield one
             if one.failure or verdict.wrong:
-                say("\n".join([one.failure, *verdict.examples]))
-                _keep(stage, chosen.report, say)
+                log("\n".join([one.failure, *verdict.examples]))
+                _keep(stage, chosen.report, log)
                 return
             if is_over():
                 return
 
 
-def _keep(stage: Stage, report: Path | None, say: Say) -> None:
+def _keep(stage: Stage, report: Path | None, log: Report) -> None:
     """Keep the files of all nodes and servers for debugging."""
     kept = Path(tempfile.mkdtemp(prefix="failed-", dir=report.parent if report else None))
     shutil.copytree(
         stage.ensemble.source.folder.parent, kept, dirs_exist_ok=True, ignore=shutil.ignore_patterns("*.sock")
     )
-    say(f"all files are in {kept}")
+    log(f"all files are in {kept}")
 
 
 if __name__ == "__main__":

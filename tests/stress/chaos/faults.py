@@ -272,7 +272,7 @@ def _damaged(pattern: str, damage: Callable[[bytes, random.Random], bytes]) -> P
 def _comes_back(scene: Scene, node: NodeProcess) -> None:
     """Restart the node if it has exited. If it refuses its data directory, wipe that."""
     if not _starts(node) and not _starts(node):  # on the first try it may have been about to exit
-        scene.stage.say(f"{node.name} refuses its disk: {node.log_tail().strip().splitlines()[-1]}")
+        scene.stage.log(f"{node.name} refuses its disk: {node.log_tail().strip().splitlines()[-1]}")
         disks.empty(node)
         node.start()
 

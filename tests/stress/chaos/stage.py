@@ -17,7 +17,7 @@ from support.clusters.certificates import Authority
 from support.servers.chain import SOURCE
 from support.servers.ensemble import Ensemble
 from support.servers.fixtures import Pool
-from support.servers.running import Say
+from support.servers.running import Report
 from support.servers.semi_sync import OPTIONS, wait_for_node, wait_without_replicas
 from support.servers.switching import restart_receiver
 from support.servers.workload import Workload
@@ -55,12 +55,12 @@ class Stage:
         size: int = 3,
         *,
         seed: int = 0,
-        say: Say = print,
+        log: Report = print,
         sites: Sites | None = None,
         raft: Mapping[str, object] | None = None,
     ) -> None:
         """`sites` has one site for each node. `raft` adds to the nodes' `raft` settings."""
-        self.say = say
+        self.log = log
         self._refusals = 0
         self.sites = sites
         listen: Options = {"bind-address": f"127.0.0.1,{sites.source_address}"} if sites else {}
@@ -125,7 +125,7 @@ class Stage:
         if refusals <= self._refusals and "SELECT @master_binlog_checksum" not in now.broken:
             return False
         self._refusals = refusals
-        self.say(f"the replica has to be started again: {now.broken}")
+        self.log(f"the replica has to be started again: {now.broken}")
         restart_receiver(self.replica)
         return True
 

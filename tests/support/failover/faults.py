@@ -112,8 +112,8 @@ def acknowledges(source: Server, user: str, password: str) -> bool:
     """Connect as a semi-sync replica with the whole binlog, which releases commits. Return whether it got in."""
     file = max(source.data.glob("binlog.0*"))
     command = file_command(file.name, file.stat().st_size, flags=0, server_id=77)
-    said = ["SET @master_binlog_checksum = 'CRC32', @rpl_semi_sync_slave = 1, @rpl_semi_sync_replica = 1"]
-    with dumping(source.port, command, said, user=user, password=password) as line:
+    statements = ["SET @master_binlog_checksum = 'CRC32', @rpl_semi_sync_slave = 1, @rpl_semi_sync_replica = 1"]
+    with dumping(source.port, command, statements, user=user, password=password) as line:
         first = read_packet(line)
     return first is not None and first.payload[0] == 0
 

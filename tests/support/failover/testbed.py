@@ -124,13 +124,13 @@ class Stage:
 
     def view(self) -> Mapping[str, object]:
         """Return ``GET /v1/source/primary`` from any node that responds, or else the error."""
-        said = "no node runs"
+        last_error = "no node runs"
         for node in self.cluster.running:
             try:
                 return send_command(node, "GET", "/v1/source/primary")
             except (OSError, Refusal) as error:
-                said = str(error)
-        return {"refused": said}
+                last_error = str(error)
+        return {"refused": last_error}
 
     def wait_protected(self, timeout: float = 90.0) -> None:
         """Wait until the source is protected and every candidate can be promoted."""

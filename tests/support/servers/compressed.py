@@ -60,7 +60,7 @@ class CompressedClient:
         for piece in self._compression.deflate([len(payload).to_bytes(3, "little") + b"\0" + payload]):
             self.sock.sendall(piece)
 
-    def say(self, statement: str) -> None:
+    def execute(self, statement: str) -> None:
         """Run a statement, and assert that the response is OK."""
         self.send(b"\x03" + statement.encode())
         while len(self._data) < 4 or len(self._data) < 4 + int.from_bytes(self._data[:3], "little"):

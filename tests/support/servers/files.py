@@ -36,7 +36,7 @@ def _fetch_both(chain: Chain, work: Path, since: str, gtid: bool) -> tuple[Path,
     ended the dump because it lost quorum contact on a busy machine.
     """
     attempts = itertools.count()
-    said: list[str] = []
+    errors: list[str] = []
 
     def fetched() -> tuple[Path, Path] | None:
         attempt = next(attempts)
@@ -49,11 +49,11 @@ def _fetch_both(chain: Chain, work: Path, since: str, gtid: bool) -> tuple[Path,
             for (host, port), folder in zip(servers, folders, strict=True):
                 fetch_files(chain.source.binaries, port, folder, names, gtid=gtid, host=host)
         except NotServedError as late:
-            said.append(str(late))
+            errors.append(str(late))
             return None
         return folders if chain.source.sql("SHOW BINARY LOGS") == files else None
 
-    return wait_until(fetched, 120, "the same files from node and source", interval=0.2, found=lambda: str(said))
+    return wait_until(fetched, 120, "the same files from node and source", interval=0.2, found=lambda: str(errors))
 
 
 def first_difference(ours: Path, theirs: Path) -> str | None:

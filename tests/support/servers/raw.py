@@ -42,10 +42,10 @@ def fetch_files(
     done = subprocess.run(
         command, env=environment(), capture_output=True, text=True, errors="replace", timeout=300, check=False
     )
-    said = f"{' '.join(names)} from port {port}: {done.stderr or done.stdout}"
-    if done.returncode and "Server shutdown in progress" in said:
-        raise NotServedError(said)
-    assert done.returncode == 0, said
+    output = f"{' '.join(names)} from port {port}: {done.stderr or done.stdout}"
+    if done.returncode and "Server shutdown in progress" in output:
+        raise NotServedError(output)
+    assert done.returncode == 0, output
 
 
 def remote(binaries: ServerBinaries, port: int, *, gtid: bool = False, host: str = _HERE) -> list[str]:

@@ -11,18 +11,18 @@ from pathlib import Path
 
 from support.servers.fixtures import Pool
 
-Say = Callable[[str], None]
+Report = Callable[[str], None]
 
 
-def teller() -> Say:
+def teller() -> Report:
     """Return a function that prints a line with the time elapsed since this call."""
     begun = time.monotonic()
 
-    def say(text: str) -> None:
+    def report(text: str) -> None:
         sys.stdout.write(f"{time.monotonic() - begun:7.1f} s  {text}\n")
         sys.stdout.flush()
 
-    return say
+    return report
 
 
 @contextmanager

@@ -98,13 +98,13 @@ class Sites:
             assert self._router.stdin is not None
             self._router.stdin.write(json.dumps(command) + "\n")
             self._router.stdin.flush()
-            self._hear("ok")
+            self._expect("ok")
 
-    def _hear(self, expected: str) -> None:
+    def _expect(self, expected: str) -> None:
         assert self._router.stdout is not None
-        said = self._router.stdout.readline().strip()
-        if said != expected:
-            raise RuntimeError(f"the router says {said!r} instead of {expected!r} (code {self._router.poll()})")
+        output = self._router.stdout.readline().strip()
+        if output != expected:
+            raise RuntimeError(f"the router says {output!r} instead of {expected!r} (code {self._router.poll()})")
 
     # Setup
 
@@ -162,7 +162,7 @@ class Sites:
             cwd=TESTS,
         )  # fmt: skip
         self._undo.callback(self._stop_router)
-        self._hear("ready")
+        self._expect("ready")
 
     def _stop_router(self) -> None:
         with self._router:

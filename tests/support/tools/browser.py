@@ -41,10 +41,10 @@ class Page:
         if self._session is not None:
             command["sessionId"] = self._session
         os.write(self._to, json.dumps(command).encode() + b"\0")
-        while (said := self._next()).get("id") != self._number:
+        while (message := self._next()).get("id") != self._number:
             pass  # events
-        assert "error" not in said, said
-        result = said["result"]
+        assert "error" not in message, message
+        result = message["result"]
         assert isinstance(result, dict)
         return result
 

@@ -13,8 +13,8 @@ def test_a_disk_that_loses_its_vote_stays_in_the_log() -> None:
     smaller = THREE.without("n3:1").following(THREE)
     replaced = smaller.with_role("n2:1", MemberRole.JOINING, 0).following(smaller)
     assert Configuration.decode(replaced.encode()).retired == (3, 2)
-    assert replaced.has_heard_of("n3:1", 3)
-    assert not replaced.has_heard_of("n3:1", 4)
+    assert replaced.is_or_was_voter("n3:1", 3)
+    assert not replaced.is_or_was_voter("n3:1", 4)
 
 
 def test_a_disk_that_never_had_a_vote_loses_none() -> None:

@@ -156,11 +156,11 @@ def _ask_source(
     from kingbus_node.source.errors import SourceError
     from kingbus_node.util.addresses import Address
 
-    said, account = source, user
+    address, account = source, user
     for left in (2, 1, 0):
         try:
-            said = source or click.prompt("Source, as HOST:PORT", default=said)
-            endpoint = Address.parse(said, MYSQL_PORT)
+            address = source or click.prompt("Source, as HOST:PORT", default=address)
+            endpoint = Address.parse(address, MYSQL_PORT)
             if endpoint.is_loopback and elsewhere:
                 raise parts.SetupError(
                     f"{endpoint} is a loopback address: expected an address that all nodes can reach"

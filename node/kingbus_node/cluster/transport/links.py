@@ -181,7 +181,7 @@ class Link:
         self.bulk = Lane(connected.bulk, buffer=BULK_BUFFER, limit=window)
         self.lanes = (self.control, self.bulk)
         """The control lane comes first."""
-        self.heard = now
+        self.last_received = now
         self.round_trip: float | None = None
         """The smoothed round-trip time in seconds."""
 

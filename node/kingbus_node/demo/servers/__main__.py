@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from kingbus_node.demo.servers.releases import RELEASES, ServerMissing, ensure
 
 
-def _say(text: str) -> None:
+def _report(text: str) -> None:
     sys.stderr.write(text + "\n")
 
 
@@ -20,9 +20,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return 2
     for name in names:
         try:
-            ensure(name, _say)
+            ensure(name, _report)
         except ServerMissing as error:
-            _say(str(error))
+            _report(str(error))
             return 1
     return 0
 

@@ -358,9 +358,9 @@ def _initialise(binaries: ServerBinaries, work: Path, data: Path, arguments: Seq
         stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False, timeout=300,
     )  # fmt: skip
     if done.returncode != 0:
-        said = done.stdout.decode(errors="replace")[-_TAIL_BYTES:]
+        output = done.stdout.decode(errors="replace")[-_TAIL_BYTES:]
         raise ServerFailed(
-            f"{binaries.release.name}: initialising a data directory failed with exit code {done.returncode}:\n{said}"
+            f"{binaries.release.name}: initialising a data directory failed with exit code {done.returncode}:\n{output}"
         )
 
 

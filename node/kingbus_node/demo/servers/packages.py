@@ -181,8 +181,8 @@ def _run(command: Sequence[str], cwd: Path | None = None) -> str:
         env={**os.environ, "LC_ALL": "C", "DEBIAN_FRONTEND": "noninteractive"},
     )  # fmt: skip
     if done.returncode != 0:
-        said = (done.stderr.strip() or done.stdout.strip())[-2000:]
-        raise _CommandFailed(f"{command[0]} exited with {done.returncode}: {said}")
+        output = (done.stderr.strip() or done.stdout.strip())[-2000:]
+        raise _CommandFailed(f"{command[0]} exited with {done.returncode}: {output}")
     return done.stdout
 
 
@@ -234,8 +234,8 @@ class _PrivateApt:
 
     def closure(self, packages: Sequence[str]) -> list[str]:
         """Return all packages that an empty system needs for `packages`, except those in `_UNUSED`."""
-        said = self.run("--simulate", "install", *packages)
-        names = [line.split()[1] for line in said.splitlines() if line.startswith("Inst ")]
+        output = self.run("--simulate", "install", *packages)
+        names = [line.split()[1] for line in output.splitlines() if line.startswith("Inst ")]
         return [name for name in names if not _UNUSED.match(name)]
 
     def download(self, names: Sequence[str]) -> list[Path]:

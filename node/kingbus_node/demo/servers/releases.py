@@ -145,14 +145,14 @@ def _build(release: Release, folder: Path, progress: Progress) -> None:
     folder.mkdir(parents=True)
     root, scripts = folder / "root", folder / "bin"
 
-    def say(text: str) -> None:
+    def report(text: str) -> None:
         progress(f"{release.name}: {text}")
 
     if release.suite == conda.CHANNEL:
-        conda.unpack(release.packages, root, say)
+        conda.unpack(release.packages, root, report)
         command = _of_conda
     else:
-        unpack(release.suite, release.packages, release.bare, root, say)
+        unpack(release.suite, release.packages, release.bare, root, report)
         command = _of_debian
     scripts.mkdir()
     for program in _PROGRAMS[release.flavor]:

@@ -217,7 +217,7 @@ class _Stream:
 
     def _find_start(self) -> Start | None:
         """Return the start of the dump, or None if the dump is stopped first."""
-        self._hear_source()
+        self._refresh_unlogged_gtids()
         lateness = Lateness(self._settings.patience, self._source)
         purges = 0
         while True:
@@ -243,7 +243,7 @@ class _Stream:
                 if purges == _PURGES_IN_A_ROW:
                     raise (shutting_down() if self._reader.lacks_some else unknown_file()) from None
 
-    def _hear_source(self) -> None:
+    def _refresh_unlogged_gtids(self) -> None:
         """Before a GTID dump, wait until the log records the source's current unlogged GTIDs.
         On a timeout, continue with those already recorded.
         """
