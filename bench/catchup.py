@@ -39,8 +39,8 @@ def _catch_up(server: Server, folder: Path) -> _Round:
     nodes = Nodes(folder)
     try:
         settle()  # after the nodes have started, because a VM host soon reclaims free memory
-        answer, processor = nodes.command("fetch", port=server.port, last=last, end=end)
-        return _Round(answer["took"], processor, [memory for _, memory in nodes.stats()], answer["events"])
+        response, processor = nodes.command("fetch", port=server.port, last=last, end=end)
+        return _Round(response["took"], processor, [memory for _, memory in nodes.stats()], response["events"])
     finally:
         nodes.stop()
 

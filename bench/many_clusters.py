@@ -58,8 +58,8 @@ class Crowd:
             nodes = self._clusters[cluster]
             nodes.start(pod, pod)
             nodes.rafts.go_on()
-            answer: object = await getattr(nodes, method)(target, *arguments)
-            return answer
+            response: object = await getattr(nodes, method)(target, *arguments)
+            return response
 
         return give
 

@@ -159,7 +159,7 @@ class Nodes:
                     text=True,
                 )
             )
-        self._answers: list[queue.SimpleQueue[dict[str, Any]]] = [queue.SimpleQueue() for _ in self._runs]
+        self._responses: list[queue.SimpleQueue[dict[str, Any]]] = [queue.SimpleQueue() for _ in self._runs]
         self._leader = -1
         self._led = threading.Event()
         for number in range(NODES):
@@ -169,30 +169,30 @@ class Nodes:
 
     def _read(self, number: int) -> None:
         for line in self._runs[number].stdout or ():
-            answer = json.loads(line)
-            if "leads" in answer:
+            response = json.loads(line)
+            if "leads" in response:
                 self._leader = number
                 self._led.set()
             else:
-                self._answers[number].put(answer)
+                self._responses[number].put(response)
 
-    def _ask(self, number: int, request: dict[str, Any]) -> dict[str, Any]:
+    def _call(self, number: int, request: dict[str, Any]) -> dict[str, Any]:
         print(json.dumps(request), file=self._runs[number].stdin, flush=True)
-        return self._answers[number].get(timeout=PATIENCE)
+        return self._responses[number].get(timeout=PATIENCE)
 
     def command(self, do: str, **how: int | str) -> tuple[dict[str, Any], list[float]]:
         """Send the leader a command. Return its response and each node's CPU seconds, the leader's first."""
         before = [processor_seconds(one.pid) for one in self._runs]
-        answer = self._ask(self._leader, {"do": do, **how})
+        response = self._call(self._leader, {"do": do, **how})
         spent = [processor_seconds(one.pid) - was for one, was in zip(self._runs, before, strict=True)]
         spent.insert(0, spent.pop(self._leader))
-        return answer, spent
+        return response, spent
 
     def stats(self) -> list[tuple[dict[int, float], int]]:
         """Return each node's commit times by index (on one clock) and peak memory in bytes, the leader's first."""
         others = [number for number in range(NODES) if number != self._leader]
-        answers = [self._ask(number, {"do": "tell"}) for number in (self._leader, *others)]
-        return [({int(index): at for index, at in one["seen"].items()}, one["memory"]) for one in answers]
+        responses = [self._call(number, {"do": "tell"}) for number in (self._leader, *others)]
+        return [({int(index): at for index, at in one["seen"].items()}, one["memory"]) for one in responses]
 
     def stop(self) -> None:
         """Stop all nodes."""

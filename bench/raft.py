@@ -146,9 +146,9 @@ def stream(nodes: Nodes, directory: Path, size: int, total: int) -> None:
         settle()
         alone = min(alone, three_alone(directory, size if big else 256 << 10, max(1, total // (256 << 10))))
         settle()
-        answer, spent = nodes.command("stream", size=size, count=count)
-        if answer["took"] < took:
-            took, commits, cpu = answer["took"], answer["commits"], spent
+        response, spent = nodes.command("stream", size=size, count=count)
+        if response["took"] < took:
+            took, commits, cpu = response["took"], response["commits"], spent
     speed = count * size / took
     print(f"\n{size >> 10} KiB entries, {count} of them, three nodes, all synced")
     print(f"  consensus       {speed / 1e6:8.1f} MB/s {count / took:10.0f} entries/s")
@@ -176,8 +176,8 @@ def stream(nodes: Nodes, directory: Path, size: int, total: int) -> None:
 def one_by_one(nodes: Nodes, directory: Path, count: int) -> None:
     """Append 1 KiB entries, each after the previous one is committed, and compare with a plain fdatasync."""
     size = 1024
-    answer, cpu = nodes.command("one by one", size=size, count=count)
-    commits = answer["commits"]
+    response, cpu = nodes.command("one by one", size=size, count=count)
+    commits = response["commits"]
     alone, three = sync_alone(directory / "syncs", size, count), three_syncing(directory, size, count)
     print(f"\n1 KiB entries one by one, {count} of them")
     print(f"  commit          p50 {percentile(commits, 0.5):.2f} ms, p99 {percentile(commits, 0.99):.2f} ms")

@@ -213,7 +213,7 @@ class Node:
             archived=self._archived,
             on_hole=lambda text: logger.error(text) if self._archiving is None else self._archiving.note_hole(text),
             readers_away=known.resumable,
-            ask_for_readers=known.file.sync_from_peers,
+            fetch_disconnected=known.file.sync_from_peers,
             room=Room(cluster, self._log, config.storage.min_free_bytes),
             in_archive=lambda index: self._archive is not None and self._archive.oldest(index) == index,
         )

@@ -45,7 +45,7 @@ _CERTIFICATES = Path("/etc/ssl/certs/ca-certificates.crt")
 _LIBRARIES = f"/usr/lib/{os.uname().machine}-linux-gnu"
 
 
-def docker_answers() -> bool:
+def docker_available() -> bool:
     """Return whether a Docker daemon responds."""
     if shutil.which("docker") is None:
         return False
@@ -212,7 +212,7 @@ def main() -> int:
     )
     options = parser.parse_args()
     try:
-        if docker_answers():
+        if docker_available():
             name = NAME.removeprefix("localhost/")
             arguments = ["--build-arg", f"BASE_IMAGE={options.base}"] if options.base else []
             subprocess.run(["docker", "build", "--tag", name, *arguments, str(ROOT)], check=True)

@@ -61,7 +61,7 @@ def stop_and_start_source(_mixed: MixedCluster, leader: VersionedNode, follower:
         call(follower, "POST", "/v1/source/start")
         assert call(leader, "GET", "/v1/source")["settings"]["stopped"] is False
     finally:
-        leader.ask("POST", "/v1/source/start")  # or the commits of later tests would hang
+        leader.request("POST", "/v1/source/start")  # or the commits of later tests would hang
 
 
 @_forwards("order/switch_source")
@@ -112,7 +112,7 @@ def purge(mixed: MixedCluster, leader: VersionedNode, follower: VersionedNode) -
     query(follower.port, f"PURGE BINARY LOGS TO '{names[-1]}'")
     _wait_binlogs(mixed, names[-1:])
 
-    status, refusal = follower.ask("POST", "/v1/binlogs/purge", {"to": names[0]})
+    status, refusal = follower.request("POST", "/v1/binlogs/purge", {"to": names[0]})
     assert status == 404
     assert names[0] in str(refusal)
 
@@ -152,7 +152,7 @@ def join_by_copying_the_log(mixed: MixedCluster, leader: VersionedNode, follower
         call(follower, "DELETE", f"/v1/members/{joiner.name}")
         assert joiner.name not in _roles(leader)
     finally:
-        leader.ask("DELETE", f"/v1/members/{joiner.name}")
+        leader.request("DELETE", f"/v1/members/{joiner.name}")
         joiner.kill()
 
 

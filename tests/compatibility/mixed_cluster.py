@@ -80,7 +80,7 @@ class MixedCluster:
             if all(local_status(member)["leader"] == node.name for member in self.nodes):
                 return True
             if (leader := self.cluster.wait_leader()) is not node:
-                leader.ask("POST", "/v1/leader/transfer", {"to": node.name})  # refused while `node` is behind
+                leader.request("POST", "/v1/leader/transfer", {"to": node.name})  # refused while `node` is behind
             return False
 
         wait_until(leads, TIMEOUT, f"{node!r} to lead", interval=0.1)

@@ -26,7 +26,7 @@ TIMEOUT = 90.0
 
 def call(node: NodeProcess, method: str, path: str, body: Mapping[str, object] | None = None) -> dict[str, Any]:
     """Send an admin request that must succeed. Return the response if it is a JSON object, else an empty one."""
-    status, response = node.ask(method, path, body)
+    status, response = node.request(method, path, body)
     assert status in (200, 204), f"{method} {path} on {node!r}: {status} {response}"
     return response if isinstance(response, dict) else {}
 

@@ -28,7 +28,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import yaml
-from scripts.release.image import NAME, ROOT, Buildah, docker_answers
+from scripts.release.image import NAME, ROOT, Buildah, docker_available
 from support.tools import ToolMissing
 from support.tools.fetch import fetch_all
 
@@ -61,7 +61,7 @@ def _local() -> Cluster:
 
 
 def _kind() -> bool:
-    return shutil.which("kind") is not None and docker_answers()
+    return shutil.which("kind") is not None and docker_available()
 
 
 def up() -> None:

@@ -88,12 +88,14 @@ def test_a_blocked_switchover_names_the_session_and_keeps_the_route(stage, block
         try:
             wait_until(lambda: blocking.done() or "User sleep" in str(source.sql("SHOW PROCESSLIST")), 30, "the lock")
             promotion, answers = threads.submit(stage.promote, candidate), set()
-            wait_until(lambda: answers.add(node.answers(path)) or promotion.done(), 60, "the refusal", interval=0.02)
+            wait_until(
+                lambda: answers.add(node.http_status(path)) or promotion.done(), 60, "the refusal", interval=0.02
+            )
         finally:
             source.sql(f"KILL {number}")
     with pytest.raises(Refusal, match=rf"cannot be made read-only because of session {number} \(root@"):
         promotion.result()
-    assert answers | {node.answers(path)} == {200}
+    assert answers | {node.http_status(path)} == {200}
     assert source.value("SELECT @@read_only") == 0
 
 

@@ -232,7 +232,7 @@ def late_leader(begin: Callable[..., Stage], monkeypatch: pytest.MonkeyPatch, tm
     others = [node for node in stage.cluster.nodes if node is not leader]
     stage.cluster.wait_leader(among=others)
     wait_until(
-        lambda: others[0].answers(f"/v1/source/primary/{stage.name(second)}") == 200, 60, "the next one to do it"
+        lambda: others[0].http_status(f"/v1/source/primary/{stage.name(second)}") == 200, 60, "the next one to do it"
     )
     wait_until(lambda: quiet_order(stage, others[0], third), 60, "the third to take over", interval=0.2)
     wait_until(lambda: second.value("SELECT @@super_read_only") == 1, 60, "the second to be closed")
@@ -439,7 +439,9 @@ def test_a_cluster_that_goes_on_from_one_log_does_not_say_that_nothing_is_missin
     source.kill()
     stage.cluster.kill()
     left.launch()
-    wait_until(lambda: left.ask("POST", "/v1/init", {"from_this_log": True})[0] in range(200, 300), 60, "a new cluster")
+    wait_until(
+        lambda: left.request("POST", "/v1/init", {"from_this_log": True})[0] in range(200, 300), 60, "a new cluster"
+    )
     other.sql("START SLAVE")
     wait_until(lambda: "'able': True" in str(stage.view()), 60, "a candidate", found=lambda: str(stage.view()))
     assert "may be lost permanently" in refusal(stage)

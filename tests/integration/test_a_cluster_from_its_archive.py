@@ -98,7 +98,7 @@ def test_replicas_that_are_ahead_of_the_archive_go_on(pool: Pool, store: ObjectS
     to_source.target_port = source.port
     workload.small()
     third.converge(*replicas, third.replica())
-    _, files = third.node.ask("GET", "/v1/binlogs")
+    _, files = third.node.request("GET", "/v1/binlogs")
     assert isinstance(files, list)
     assert [one["name"] for one in files] == source.binary_logs()
     wait_stored(first.node)
@@ -118,7 +118,7 @@ def test_a_source_that_was_replaced_in_the_last_seconds_is_not_opened(
     start, switch = SOURCES.replace("db2:3306", f"127.0.0.1:{new.port}").splitlines()
 
     def primaries() -> list[Server]:
-        return [one for one in servers if node.answers(f"/v1/source/primary/127.0.0.1:{one.port}") == 200]
+        return [one for one in servers if node.http_status(f"/v1/source/primary/127.0.0.1:{one.port}") == 200]
 
     def wait_told(words: str) -> None:
         wait_until(lambda: words in str(node.status()["protected"]), 60, words, found=lambda: str(node.status()))
@@ -130,7 +130,7 @@ def test_a_source_that_was_replaced_in_the_last_seconds_is_not_opened(
 
     wait_told("'protected'")
     wait_stored(node)
-    assert "set raft.listen" in str(node.ask("POST", "/v1/init", {"from_archive": True}))
+    assert "set raft.listen" in str(node.request("POST", "/v1/init", {"from_archive": True}))
     lose([node])
     begin_anew()
     typed(start, [node])

@@ -60,7 +60,7 @@ def with_history(pool: Pool, flavor: Flavor, archive: dict[str, object], options
 
 
 def names(node: NodeProcess) -> list[str]:
-    _, files = node.ask("GET", "/v1/binlogs")
+    _, files = node.request("GET", "/v1/binlogs")
     assert isinstance(files, list)
     return [one["name"] for one in files]
 

@@ -24,7 +24,7 @@ def test_what_has_left_the_disk_is_served_from_the_store(pool: Pool, store: Obje
     chain.wait_node()
     log = chain.node.data / "log"
     wait_until(lambda: not (log / f"{1:020d}.log").exists(), 60, "the oldest binlogs to leave the disk")
-    _, files = chain.node.ask("GET", "/v1/binlogs")
+    _, files = chain.node.request("GET", "/v1/binlogs")
     assert isinstance(files, list)
     assert [one["name"] for one in files] == chain.source.binary_logs()
     chain.converge(chain.replica(), chain.replica(FilePosition()))

@@ -150,7 +150,7 @@ def test_no_question_of_a_peer_ends_a_thread(
     for _ in range(30):
         entries += [source.transaction((79, 60_000, 31)), source.end_of_file(), source.file()]
     assert node.cluster.leader_term().wait_committed(node.cluster.leader_term().propose(entries), soon())
-    rpc.answer(node.cluster, "echo", lambda asked: asked)
+    rpc.register(node.cluster, "echo", lambda asked: asked)
     keeper = RetentionKeeper(node.log, node.cluster, RetentionPolicy(), source_clock=lambda: None)
     ByLeader(node.cluster, "order", 10.0, {"purge": keeper.purge})
     with visit(node) as connection:

@@ -164,7 +164,7 @@ def test_archive_free_disk_outage_purge_restore_and_recovery(pool, minio):
         chain.workload.flush_logs()
         chain.wait_node()
         wait_stored(node)
-    names, (_, local) = source.binary_logs(), node.ask("GET", "/v1/binlogs")
+    names, (_, local) = source.binary_logs(), node.request("GET", "/v1/binlogs")
 
     # The archive reaches back to the first file.
     wait_until(lambda: archived(node)["earliest"], 60, "the oldest file to be known")
@@ -174,7 +174,7 @@ def test_archive_free_disk_outage_purge_restore_and_recovery(pool, minio):
     # Freeing disk space keeps every file, with its times and GTIDs, also for a node that has not seen them.
     free = ("binlogs", "purge", "--to", names[-1], "--keep-archived")
     assert "on the leader" in run(node, *free, "--dry-run")
-    assert not node.ask("GET", "/v1/binlogs")[1][0]["archived"]
+    assert not node.request("GET", "/v1/binlogs")[1][0]["archived"]
     assert "Still served all files" in run(node, *free)
     wait_gone(node)
     assert "Freed nothing" in run(node, *free)
@@ -182,7 +182,7 @@ def test_archive_free_disk_outage_purge_restore_and_recovery(pool, minio):
     node.start()
 
     def listed():
-        return [{**file, "archived": False} for file in node.ask("GET", "/v1/binlogs")[1]]
+        return [{**file, "archived": False} for file in node.request("GET", "/v1/binlogs")[1]]
 
     wait_until(lambda: listed() == local, 60, "times and GTIDs", interval=0.2, found=lambda: f"{listed()} != {local}")
     assert f"archive {local[1]['gtids']}" in run(node, "binlogs", "list")

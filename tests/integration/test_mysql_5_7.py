@@ -89,7 +89,7 @@ def test_failover_is_refused_on_5_7_and_reading_goes_on(pool):
     chain = Chain(pool, Workload(source).create(), node)
     replicate(candidate, chain.upstream)
     wait_for_text(node, node.status, "failover needs MySQL 8.0.26 or newer")
-    status, answer = node.ask("POST", "/v1/source/promote", {"to": f"127.0.0.1:{candidate.port}"})
+    status, answer = node.request("POST", "/v1/source/promote", {"to": f"127.0.0.1:{candidate.port}"})
     assert status == 409
     assert "failover needs MySQL 8.0.26 or newer" in str(answer)
     chain.workload.small()

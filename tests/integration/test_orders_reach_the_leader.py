@@ -215,13 +215,13 @@ def test_two_nodes_that_each_take_the_other_for_the_leader_do_not_play_ball(
 ) -> None:
     _, one, other = kitchens
     asked = threading.Event()
-    answer = other.order._answer
+    answer = other.order._handle
 
     def noted(question: object) -> object:
         asked.set()
         return answer(question)
 
-    rpc.answer(other.node.cluster, STREAM, noted)
+    rpc.register(other.node.cluster, STREAM, noted)
     monkeypatch.setattr(Cluster, "leader", property(lambda _: other.node.name))
     with pytest.raises(Declined, match="is no longer the leader: try again"):
         one.order(one.bake, ["bread"])

@@ -79,7 +79,7 @@ class Origin:
 
 def _ask(log: Served, request: Request) -> Dump:
     parse = parse_binlog_dump if request.command[0] == 0x12 else parse_binlog_dump_gtid
-    answer = log.ask(parse(request.command[1:]), request.variables)
+    answer = log.run(parse(request.command[1:]), request.variables)
     sequences = iter(answer.sequences)
     events = []
     for event in answer.events:

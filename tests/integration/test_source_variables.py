@@ -94,7 +94,7 @@ def test_change_reaches_clients_and_status_and_is_logged_once(chain):
     wait_until(lambda: value(node, "binlog_row_image") == "MINIMAL", 30, "the node to have the new value")
     (warning,) = node.status()["source"]["warnings"]
     assert "binlog_row_image = MINIMAL" in warning
-    assert warning in node.ask("GET", "/v1/source")[1]["warnings"]
+    assert warning in node.request("GET", "/v1/source")[1]["warnings"]
     assert node.status()["last_index"] == before["last_index"] + 1
 
     chain.source.sql("SET GLOBAL binlog_row_image = FULL")

@@ -29,7 +29,7 @@ def keep(page: Page, name: str) -> None:
 
 def fits(page: Page) -> bool:
     """Nobody has to scroll sideways."""
-    return bool(page.ask("document.documentElement.scrollWidth <= innerWidth"))
+    return bool(page.evaluate("document.documentElement.scrollWidth <= innerWidth"))
 
 
 def test_the_page_says_how_it_is(pool: Pool, tmp_path: Path) -> None:
@@ -49,7 +49,7 @@ def test_the_page_says_how_it_is(pool: Pool, tmp_path: Path) -> None:
         def plotted() -> bool:
             """So many moments, ten seconds each."""
             ensemble.workload.small()
-            points = page.ask("document.querySelector('polyline')?.points.length")
+            points = page.evaluate("document.querySelector('polyline')?.points.length")
             return isinstance(points, int) and points > (20 if PICTURES else 1)
 
         wait_until(plotted, 300, "a plot", interval=0.5, found=page.text)

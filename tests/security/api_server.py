@@ -133,11 +133,11 @@ class _Handler(BaseHTTPRequestHandler):
 
     def _handle(self) -> None:
         with contextlib.suppress(OSError):
-            self._answer()
+            self._respond()
 
     do_GET = do_POST = do_PUT = do_PATCH = do_DELETE = _handle  # noqa: N815
 
-    def _answer(self) -> None:
+    def _respond(self) -> None:
         api = self.server.api
         url = urlsplit(self.path)
         content = self.rfile.read(int(self.headers.get("Content-Length") or 0))
@@ -153,11 +153,11 @@ class _Handler(BaseHTTPRequestHandler):
         elif place is None:
             self._send_json(200, _discovery(url.path))
         else:
-            status, answer = self._carry_out(place, json.loads(content) if content else {}, query)
-            self._lie() if lies else self._send_json(status, answer)  # applied, but reported wrongly
+            status, response = self._carry_out(place, json.loads(content) if content else {}, query)
+            self._lie() if lies else self._send_json(status, response)  # applied, but reported wrongly
 
-    def _send_json(self, status: int, answer: object) -> None:
-        self._send(status, json.dumps(answer).encode())
+    def _send_json(self, status: int, response: object) -> None:
+        self._send(status, json.dumps(response).encode())
 
     def _send(self, status: int, data: bytes, *, length: int | None = None) -> None:
         self.send_response(status)

@@ -19,13 +19,13 @@ class Moment(Enum):
     """The protocol phase at which a fault starts. From then on the node receives only forged data."""
 
     GREETING = "greeting"
-    ANSWER = "answer to a SELECT"
+    RESULT = "answer to a SELECT"
     DUMP = "dump"
 
 
 _QUERY = 0x03
 _HEADS = EventType.ROTATE, EventType.FORMAT_DESCRIPTION, EventType.HEARTBEAT, EventType.HEARTBEAT_V2
-_MOMENTS = {_QUERY: Moment.ANSWER, 0x12: Moment.DUMP, 0x1E: Moment.DUMP}
+_MOMENTS = {_QUERY: Moment.RESULT, 0x12: Moment.DUMP, 0x1E: Moment.DUMP}
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,7 +180,7 @@ class Forger:
                 command = payload[0] if ready is node and head[3] == 0 else None
                 semi_sync |= command == _QUERY and payload[1:].startswith(_AGREES_ON_SEMI_SYNC)
                 moment = None if command is None else _MOMENTS.get(command)
-                if moment is Moment.ANSWER and not payload[1:].startswith(b"SELECT"):
+                if moment is Moment.RESULT and not payload[1:].startswith(b"SELECT"):
                     moment = None
                 if lie is None or moment is not lie.moment:
                     (server if ready is node else node).sendall(head + payload)

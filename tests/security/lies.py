@@ -200,7 +200,7 @@ LIES = (
     Lie("acknowledgements wanted for everything", acknowledge_everything, None),
     Lie("silence", silence, "no data from the source"),
     Lie("a byte a second", one_by_one, "no data from the source"),
-    Lie("an answer without an end", endless_rows, _TOO_MUCH, Moment.ANSWER),
-    Lie("an answer in packets without an end", endless_packet, _TOO_MUCH, Moment.ANSWER),
+    Lie("an answer without an end", endless_rows, _TOO_MUCH, Moment.RESULT),
+    Lie("an answer in packets without an end", endless_packet, _TOO_MUCH, Moment.RESULT),
     Lie("a greeting in packets without an end", endless_packet, _TOO_MUCH, Moment.GREETING),
 )

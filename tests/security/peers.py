@@ -65,22 +65,22 @@ class Liar:
     def rule(self, source: str) -> None:
         """Act as the node's leader in a new term, and make it commit another source."""
         self._send(Append(TERM, 1, 0, 0, 0))
-        last = self._answer().received
+        last = self._receive().received
         self._send(Append(TERM, 2, last + 1000, TERM, 0))  # the rejection reveals the node's last index and term
-        while not (end := self._answer()).rejected:
+        while not (end := self._receive()).rejected:
             pass
         body: dict[str, object] = {"source_settings": {"endpoints": [source]}}
         index = end.hint_index + 1
         entry = Draft(Entry(Kind.STATE, meta=Meta(json=body))).to_entry(index, TERM)  # type: ignore[arg-type]
         self._send(Append(TERM, 3, end.hint_index, end.hint_term, index, (entry,)))
-        while self._answer().match < index:
+        while self._receive().match < index:
             pass
 
     def _send(self, message: Message) -> None:
         lane = self._bulk if isinstance(message, Append) and message.entries else self._control
         lane.sendall(b"".join(map(bytes, encode_frame(message))))
 
-    def _answer(self) -> AppendReply:
+    def _receive(self) -> AppendReply:
         while True:
             while (message := self._reader.next()) is not None:
                 if isinstance(message, AppendReply):

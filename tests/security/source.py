@@ -27,7 +27,7 @@ _OAEP = padding.OAEP(padding.MGF1(hashes.SHA1()), hashes.SHA1(), None)
 _DENIED = b"\xff\x15\x04#28000Access denied for a reason of mine"
 
 
-class Ask(Enum):
+class AuthFlow(Enum):
     """An authentication exchange: the plugin in the greeting, and the one that the server switches to."""
 
     CACHING = "caching_sha2_password", ""
@@ -52,8 +52,8 @@ class Thief:
     `received`: the packets that it received, decrypted where possible.
     """
 
-    def __init__(self, ask: Ask, tls: Path | TlsFiles | None = None, shows: bytes | None = None) -> None:
-        self.ask = ask
+    def __init__(self, flow: AuthFlow, tls: Path | TlsFiles | None = None, shows: bytes | None = None) -> None:
+        self.flow = flow
         self.received: list[bytes] = []
         self.logins = 0
         self._key = _own_key()
@@ -96,24 +96,24 @@ class Thief:
 
     def _meet(self, line: _Line) -> None:
         self.logins += 1
-        first, then = self.ask.value
+        first, then = self.flow.value
         flags = Capability.PROTOCOL_41 | Capability.SECURE_CONNECTION | Capability.PLUGIN_AUTH
         if self._tls is not None:
             flags |= Capability.SSL
         line.write(ServerGreeting("9.7.4", 7, SCRAMBLE, flags, first, mariadb=False, charset=255).encode())
-        answer = line.read()
-        if len(answer) == 32 and self._tls is not None:
+        response = line.read()
+        if len(response) == 32 and self._tls is not None:
             line.encrypt(self._tls)
-            answer = line.read()
-        self._listen(answer)
+            response = line.read()
+        self._listen(response)
         plugin = then or first
-        if plugin.encode() not in answer:  # the client started with another plugin
+        if plugin.encode() not in response:  # the client started with another plugin
             line.write(auth_switch(plugin, SCRAMBLE))
-            answer = self._listen(line.read())
+            response = self._listen(line.read())
         if plugin == "caching_sha2_password":
             line.write(more_data(bytes((FULL_AUTH,))))
-            answer = self._listen(line.read())
-        if answer in _KEY_REQUESTS:
+            response = self._listen(line.read())
+        if response in _KEY_REQUESTS:
             line.write(more_data(self._shows))
             self._listen(line.read())
         line.write(_DENIED)

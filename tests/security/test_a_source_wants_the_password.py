@@ -19,7 +19,7 @@ from kingbus_node.demo.waiting import wait_until
 from kingbus_node.source.connection import SourceConnection
 from kingbus_node.source.errors import Refused
 from kingbus_node.util.wakeup import Wakeup
-from security.source import Ask, Thief
+from security.source import AuthFlow, Thief
 
 SECRET = "s3cret-of-the-source"
 
@@ -42,8 +42,8 @@ def refusal(thief: Thief, folder: Path, mode: str, **settings: object) -> str:
 
 
 @pytest.mark.parametrize("mode", get_args(TlsMode))
-@pytest.mark.parametrize("ask", Ask, ids=lambda ask: ask.name.lower())
-def test_nobody_gets_the_password_by_asking(mode: str, ask: Ask, tmp_path: Path) -> None:
+@pytest.mark.parametrize("ask", AuthFlow, ids=lambda ask: ask.name.lower())
+def test_nobody_gets_the_password_by_asking(mode: str, ask: AuthFlow, tmp_path: Path) -> None:
     for offers_tls in (False, True):
         with Thief(ask, tmp_path / "his" if offers_tls else None) as thief:
             refusal(thief, tmp_path, mode)
@@ -52,8 +52,10 @@ def test_nobody_gets_the_password_by_asking(mode: str, ask: Ask, tmp_path: Path)
 
 
 @pytest.mark.parametrize("mode", get_args(TlsMode))
-@pytest.mark.parametrize("ask", [Ask.CACHING, Ask.SHA256, Ask.THEN_CACHING, Ask.THEN_SHA256], ids=lambda ask: ask.name)
-def test_a_pinned_key_is_no_use_to_others(mode: str, ask: Ask, tmp_path: Path, real_key: Path) -> None:
+@pytest.mark.parametrize(
+    "ask", [AuthFlow.CACHING, AuthFlow.SHA256, AuthFlow.THEN_CACHING, AuthFlow.THEN_SHA256], ids=lambda ask: ask.name
+)
+def test_a_pinned_key_is_no_use_to_others(mode: str, ask: AuthFlow, tmp_path: Path, real_key: Path) -> None:
     """Nor does it help them to show it as their own."""
     for offers_tls in (False, True):
         for shows in (None, real_key.read_bytes()):
@@ -72,16 +74,18 @@ def real_key(tmp_path: Path) -> Path:
 
 
 @pytest.mark.parametrize("offers_tls", [False, True])
-@pytest.mark.parametrize("ask", [Ask.CACHING, Ask.SHA256, Ask.THEN_CACHING, Ask.THEN_SHA256], ids=lambda ask: ask.name)
-def test_he_would_get_it_if_everybody_were_trusted(offers_tls: bool, ask: Ask, tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "ask", [AuthFlow.CACHING, AuthFlow.SHA256, AuthFlow.THEN_CACHING, AuthFlow.THEN_SHA256], ids=lambda ask: ask.name
+)
+def test_he_would_get_it_if_everybody_were_trusted(offers_tls: bool, ask: AuthFlow, tmp_path: Path) -> None:
     """So the tests above can fail."""
     with Thief(ask, tmp_path / "his" if offers_tls else None) as thief:
         assert "a reason of mine" in refusal(thief, tmp_path, "preferred", get_public_key=True)
     assert thief.knows(SECRET)
 
 
-@pytest.mark.parametrize("ask", [Ask.CACHING, Ask.SHA256], ids=lambda ask: ask.name)
-def test_the_authority_of_the_source_vouches_for_a_name_only(ask: Ask, tmp_path: Path) -> None:
+@pytest.mark.parametrize("ask", [AuthFlow.CACHING, AuthFlow.SHA256], ids=lambda ask: ask.name)
+def test_the_authority_of_the_source_vouches_for_a_name_only(ask: AuthFlow, tmp_path: Path) -> None:
     """A MySQL's own has signed a certificate for its clients, too; a bigger one knows servers of many people."""
     authority = Authority(tmp_path / "source's")
     client, namesake = authority.issue("client", []), authority.issue("other", ["127.0.0.1"])
@@ -101,7 +105,7 @@ def test_the_authority_of_the_source_vouches_for_a_name_only(ask: Ask, tmp_path:
 
 
 def test_the_refusal_says_what_was_asked_for_and_the_three_ways_out(tmp_path: Path) -> None:
-    with Thief(Ask.CACHING) as thief:
+    with Thief(AuthFlow.CACHING) as thief:
         told = refusal(thief, tmp_path, "preferred")
     assert "asks for the password itself" in told
     for way in (
@@ -117,7 +121,7 @@ def test_who_may_give_orders_to_a_node_can_not_have_the_password_sent_to_him(poo
     """Even where the configuration trusts whoever answers at its own endpoints."""
     source = pool.server("mysql-8.4")
     node = pool.node(source, {"source": {"get_public_key": True, "public_key_file": None}})
-    for ask, folder in ((Ask.CACHING, None), (Ask.SHA256, tmp_path / "his")):
+    for ask, folder in ((AuthFlow.CACHING, None), (AuthFlow.SHA256, tmp_path / "his")):
         with Thief(ask, folder) as thief:
             address = str(thief.endpoint)
             with pytest.raises(urllib.error.HTTPError) as refused:

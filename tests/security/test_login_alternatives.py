@@ -13,7 +13,7 @@ from kingbus_node.util.wakeup import Wakeup
 from kingbus_node.wire.auth import FULL_AUTH, auth_switch, more_data
 from kingbus_node.wire.capabilities import Capability
 from kingbus_node.wire.handshake import ServerGreeting
-from security.source import SCRAMBLE, Ask, Thief
+from security.source import SCRAMBLE, AuthFlow, Thief
 
 SECRET = "s3cret-of-the-source"
 ED25519 = b"\xfeclient_ed25519\0" + bytes(32)
@@ -25,7 +25,7 @@ class ScriptedServer(Thief):
     """A server that answers each packet of a login with the next one of a script."""
 
     def __init__(self, script):
-        super().__init__(Ask.THEN_CLEAR)
+        super().__init__(AuthFlow.THEN_CLEAR)
         self._script = script
 
     def _meet(self, line):

@@ -192,8 +192,8 @@ def reads_without_a_right(visitor: Visitor) -> None:
     ):
         sock = visitor.log_in(NOBODY)
         send(sock, command)
-        answer = receive(sock)
-        assert answer[4:5] == b"\xff", f"{command!r} was answered with {answer[:60]!r}"
+        response = receive(sock)
+        assert response[4:5] == b"\xff", f"{command!r} was answered with {response[:60]!r}"
 
 
 Harm = Callable[[Visitor], None]

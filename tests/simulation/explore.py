@@ -507,10 +507,10 @@ class Scenario:
         key = node, message
         known = self._useless.get(key)
         if known is None:
-            raft, answer = self._nodes[node], self._messages[message]
-            late = isinstance(answer, AppendReply | VoteReply) and (
-                answer.term < raft.term
-                or (answer.term == raft.term and isinstance(answer, VoteReply) and raft.role.value != "candidate")
+            raft, response = self._nodes[node], self._messages[message]
+            late = isinstance(response, AppendReply | VoteReply) and (
+                response.term < raft.term
+                or (response.term == raft.term and isinstance(response, VoteReply) and raft.role.value != "candidate")
             )
             known = self._useless[key] = late
         return known

@@ -88,14 +88,14 @@ class JournaledDisk(Disk):
     # Storage
 
     def term_at(self, index: int) -> int | None:
-        answer = super().term_at(index)
-        _agree(f"the term of entry {index}", self._journal.term_at(index), answer)
-        return answer
+        result = super().term_at(index)
+        _agree(f"the term of entry {index}", self._journal.term_at(index), result)
+        return result
 
     def last_at_most(self, index: int, term: int) -> int:
-        answer = super().last_at_most(index, term)
-        _agree(f"the last entry of term {term} before {index}", self._journal.last_at_most(index, term), answer)
-        return answer
+        result = super().last_at_most(index, term)
+        _agree(f"the last entry of term {term} before {index}", self._journal.last_at_most(index, term), result)
+        return result
 
     def append(self, entries: Sequence[Entry]) -> None:
         self._journal.append([self._real(entry) for entry in entries])
@@ -108,18 +108,18 @@ class JournaledDisk(Disk):
         _agree("the last entry", self._journal.last_index, self.last_index)
 
     def read(self, index: int, max_bytes: int) -> Sequence[Entry]:
-        answer = super().read(index, max_bytes)
+        result = super().read(index, max_bytes)
         there = self._journal.read(index, 1 << 20)  # up to the end of a segment
-        for ours, theirs in zip(answer, there, strict=False):
+        for ours, theirs in zip(result, there, strict=False):
             wanted = store.parse(bytes_of(self._real(ours)))
             found = store.parse(bytes_of(theirs))
             _agree(f"entry {ours.index}", (found.header.term, found.meta), (wanted.header.term, wanted.meta))
-        return answer
+        return result
 
     def configurations(self) -> Sequence[tuple[int, Configuration]]:
-        answer = super().configurations()
-        _agree("the configurations", list(self._journal.configurations()), list(answer))
-        return answer
+        result = super().configurations()
+        _agree("the configurations", list(self._journal.configurations()), list(result))
+        return result
 
     def save_hard_state(self, state: HardState) -> None:
         super().save_hard_state(state)

@@ -99,7 +99,7 @@ class CommitOlderTerms(Leadership):
         return True
 
 
-class BelieveOldAnswers(Raft):
+class CountOldResponses(Raft):
     """Counts responses from an earlier term."""
 
     def _is_current(self, message: Message) -> bool:
@@ -147,7 +147,7 @@ class NeverGoesBack(Progress):
 
     def reject(self, rejected: int, next_index: int) -> None:
         if self.mode is Mode.PROBE:
-            self.asked = False
+            self.probe_sent = False
 
 
 class KeepWhatWasReceived(Progress):
@@ -414,7 +414,7 @@ class BelieveTheIndex(LeaderTerm):
         return self._terms.commit_index >= index
 
 
-class AskToTakeOver(Raft):
+class TransferPreVote(Raft):
     """The target of a leadership transfer starts with a pre-vote, which fails while the leader is alive."""
 
     def _on_timeout_now(self, peer: str) -> None:
@@ -509,7 +509,7 @@ MUTATIONS: dict[str, Mutation] = {
     "vote-twice": Mutation(_raft(VoteTwice), 145, SAFETY),
     "vote-for-any-log": Mutation(_raft(VoteForAnyLog), 1, SAFETY),
     "commit-older-terms": Mutation(_leadership(CommitOlderTerms), "older-term", SAFETY),
-    "count-old-responses": Mutation(_raft(BelieveOldAnswers), "old-answer", SAFETY),
+    "count-old-responses": Mutation(_raft(CountOldResponses), "old-answer", SAFETY),
     "skip-pre-vote": Mutation(_raft(StandAtOnce), 2, ("disturbance",)),
     "always-vote": Mutation(_raft(HelpAnybody), 3, ("disturbance",)),
     "lead-alone": Mutation(_leadership(LeadAlone), 0, ("stale leader",)),
@@ -555,6 +555,6 @@ MUTATIONS: dict[str, Mutation] = {
     "trust-new-leaders": Mutation(_leadership(BelieveNewLeaders), 47, ("late, never wrong",)),
     "stale-sole-voter": Mutation(_raft(AloneInThePast), "slow-copy", ("late, never wrong",)),
     "serve-before-commit": Mutation(_raft(ServeWhatIsKnown), 5, ("late, never wrong",)),
-    "transfer-prevote": Mutation(_raft(AskToTakeOver), 0, ("liveness",)),
+    "transfer-prevote": Mutation(_raft(TransferPreVote), 0, ("liveness",)),
     "sit-out-when-removed": Mutation(_raft(SitOutWhenRemoved), "removed-leader", ("liveness",)),
 }

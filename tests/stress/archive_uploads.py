@@ -48,7 +48,7 @@ class _Trap:
         self._step = ""
         self._holds, self._goes_on = threading.Event(), threading.Event()
         gate.fate = self._fate
-        gate.answered = lambda request: self._come_to(_STEPS[1 if request.method == "PUT" else 2])
+        gate.on_response = lambda request: self._come_to(_STEPS[1 if request.method == "PUT" else 2])
 
     def hold(self, step: str) -> None:
         self._holds, self._goes_on = threading.Event(), threading.Event()

@@ -100,46 +100,46 @@ def _gtid_of(event: bytes) -> str:
     return f"{format_uuid(gtid.uuid)}:{gtid.tag}:{gtid.number}"
 
 
-def every_byte(answer: Dump) -> object:
+def every_byte(response: Dump) -> object:
     """Return the whole response, except for permitted differences 1 to 3."""
-    events = [sort_gtid_list(packet.payload) for packet in answer.events]
+    events = [sort_gtid_list(packet.payload) for packet in response.events]
     if events and events[-1][4] == EventType.GTID_LIST and events[-1][HEADER_LENGTH + 3] & _UNTIL_REACHED:
         events[-1] = b"until here"
-    return events, _end(answer)
+    return events, _end(response)
 
 
-def but_names(answer: Dump) -> object:
+def but_names(response: Dump) -> object:
     """Return the stored events and their positions, without file names and permitted difference 5."""
-    events = [packet.payload for packet in answer.events]
+    events = [packet.payload for packet in response.events]
     events = [event for event in events if event[4] != EventType.ROTATE or _is_artificial(event)]
-    end = re.sub(rb"binlog\.\d+", b"", _end(answer))
+    end = re.sub(rb"binlog\.\d+", b"", _end(response))
     return [event[4:5] + event[19:27] if _is_artificial(event) else event for event in events], end
 
 
-def transactions(answer: Dump) -> object:
+def transactions(response: Dump) -> object:
     """Return the GTIDs in order, and the error number."""
-    return _gtids(answer), code_of(answer)
+    return _gtids(response), code_of(response)
 
 
-def _gtids(answer: Dump) -> list[str]:
+def _gtids(response: Dump) -> list[str]:
     kinds = EventType.GTID, EventType.GTID_TAGGED, EventType.MARIADB_GTID
-    return [_gtid_of(packet.payload) for packet in answer.events if packet.payload[4] in kinds]
+    return [_gtid_of(packet.payload) for packet in response.events if packet.payload[4] in kinds]
 
 
-def _end(answer: Dump) -> bytes:
+def _end(response: Dump) -> bytes:
     """Return the last packet, except for permitted difference 2."""
-    return b"" if answer.end is None else re.sub(_WRONG_GTID, rb"\1", answer.end.payload)
+    return b"" if response.end is None else re.sub(_WRONG_GTID, rb"\1", response.end.payload)
 
 
-def code_of(answer: Dump) -> int:
+def code_of(response: Dump) -> int:
     """Return the number of the error that ended a dump, or 0."""
-    end = _end(answer)
+    end = _end(response)
     return int.from_bytes(end[1:3], "little") if end[:1] == b"\xff" else 0
 
 
 def _shown(one: Dump, other: Dump) -> str:
     """Describe a response: its length, its first difference from `other`, and its end."""
-    events, others = ([sort_gtid_list(packet.payload) for packet in answer.events] for answer in (one, other))
+    events, others = ([sort_gtid_list(packet.payload) for packet in response.events] for response in (one, other))
     gtids, other_gtids = _gtids(one), _gtids(other)
     event, gtid = _differ(events, others), _differ(gtids, other_gtids)
     first = events[event].hex()[:300] if event < len(events) else "-"
@@ -147,15 +147,15 @@ def _shown(one: Dump, other: Dump) -> str:
     return f"{which}; event {event} of {len(events)}: {first}; end: {_end(one)[:300]!r}"
 
 
-def _goes_on(request: Request, native: Dump, answer: Dump) -> bool:
+def _goes_on(request: Request, native: Dump, response: Dump) -> bool:
     """Return whether this is permitted difference 3, in the case where no transaction follows."""
     begin, end = (request.variables.get(name, b"") for name in ("slave_connect_state", "slave_until_gtid"))
     if not isinstance(begin, bytes) or not isinstance(end, bytes) or not set(begin.split(b",")) & set(end.split(b",")):
         return False
-    events, others = ([sort_gtid_list(packet.payload) for packet in one.events] for one in (native, answer))
+    events, others = ([sort_gtid_list(packet.payload) for packet in one.events] for one in (native, response))
     until = others.pop() if others else b""
     reached = until[4:5] == bytes([EventType.GTID_LIST]) and bool(until[HEADER_LENGTH + 3] & _UNTIL_REACHED)
-    return reached and events[: len(others)] == others and _gtids(native) == _gtids(answer)
+    return reached and events[: len(others)] == others and _gtids(native) == _gtids(response)
 
 
 def _differ(one: Sequence[object], other: Sequence[object]) -> int:
@@ -178,7 +178,7 @@ class Story:
         self._chain = Chain(pool, workload, pool.node(source, {"serve": {"server_id": source.server_id}}))
         self._purges = self._dice.random() < 0.5
         self._orderly = self._mysql or self._dice.random() < 0.5
-        self.asked = 0
+        self.request_count = 0
         self.differences: list[str] = []
 
     @property
@@ -316,7 +316,7 @@ class Story:
         made = self._by_gtid(binlog) if not positions else self._any(binlog)
         for _ in range(requests):
             request = next(made)
-            self._ask(request, request, project)
+            self._compare_request(request, request, project)
 
     def _any(self, binlog: Binlog) -> Iterator[Request]:
         by_gtid, by_position = self._by_gtid(binlog), mysql_by_position if self._mysql else mariadb_by_position
@@ -345,22 +345,22 @@ class Story:
                 return
             request = make(self._dice, {name: ours[served]})
             renamed = Request(request.command.replace(name.encode(), served.encode()), request.variables)
-            self._ask(request, renamed, but_names)
+            self._compare_request(request, renamed, but_names)
 
-    def _ask(self, theirs: Request, ours: Request, project: Projection) -> None:
+    def _compare_request(self, theirs: Request, ours: Request, project: Projection) -> None:
         node, source = self._chain.node, self._source
-        self.asked += 1
+        self.request_count += 1
         native = dump(source.port, theirs.command, theirs.statements())
-        answer = dump(node.port, ours.command, ours.statements())
-        if project(native) == project(answer) or (project is not every_byte and self._is_retention(native, answer)):
+        response = dump(node.port, ours.command, ours.statements())
+        if project(native) == project(response) or (project is not every_byte and self._is_retention(native, response)):
             return
-        if _goes_on(theirs, native, answer):
+        if _goes_on(theirs, native, response):
             return
-        self.differences.append(f"{ours}\n  source: {_shown(native, answer)}\n  node:   {_shown(answer, native)}")
+        self.differences.append(f"{ours}\n  source: {_shown(native, response)}\n  node:   {_shown(response, native)}")
 
-    def _is_retention(self, native: Dump, answer: Dump) -> bool:
+    def _is_retention(self, native: Dump, response: Dump) -> bool:
         """Return whether this is permitted difference 4."""
-        return self._purges and b"purged" in _end(answer) and b"purged" not in _end(native)
+        return self._purges and b"purged" in _end(response) and b"purged" not in _end(native)
 
 
 def check(pool: Pool, flavor: Flavor, seed: int, log: Report, *, chapters: int = 3, requests: int = 100) -> int:
@@ -368,8 +368,10 @@ def check(pool: Pool, flavor: Flavor, seed: int, log: Report, *, chapters: int =
     story = Story(pool, flavor, seed, log)
     story.run(chapters, requests)
     found = story.differences
-    assert not found, f"seed {seed}, {flavor}: {len(found)} of {story.asked} answers differ:\n" + "\n".join(found[:10])
-    return story.asked
+    assert not found, f"seed {seed}, {flavor}: {len(found)} of {story.request_count} answers differ:\n" + "\n".join(
+        found[:10]
+    )
+    return story.request_count
 
 
 def main(arguments: Sequence[str] | None = None) -> None:

@@ -79,12 +79,12 @@ class Switches:
 
     def _switch(self, new: Server, *, kills: bool) -> None:
         leader = self.ensemble.leader
-        asked = self._dice.choice(self.ensemble.cluster.followers(leader))
+        follower = self._dice.choice(self.ensemble.cluster.followers(leader))
         killer = threading.Timer(self._dice.uniform(0.3, 1.5), leader.kill)
         if kills:
             killer.start()
         command = [sys.executable, "-m", "kingbus_node.cli", "source", "switch", f"127.0.0.1:{new.port}"]
-        command += ["--admin", f"http://127.0.0.1:{asked.admin_port}"]
+        command += ["--admin", f"http://127.0.0.1:{follower.admin_port}"]
         done = subprocess.run(command, capture_output=True, text=True, timeout=240, check=False)
         if kills:
             killer.join()

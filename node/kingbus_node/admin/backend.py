@@ -88,7 +88,7 @@ class NodeBackend:
     is_stopping: Callable[[], bool]
 
     def __post_init__(self) -> None:
-        rpc.answer(self.cluster, _HEALTH_RPC, lambda request: to_rpc(judge(self.status()), request))
+        rpc.register(self.cluster, _HEALTH_RPC, lambda request: to_rpc(judge(self.status()), request))
 
     def readiness(self) -> Readiness:
         reasons = list(self._not_ready())
@@ -187,7 +187,7 @@ class NodeBackend:
 
     def leaders_verdict(self) -> Verdict | None:
         try:
-            response = rpc.ask_leader(self.cluster, _HEALTH_RPC, WITH_FINDINGS, _RPC_TIMEOUT)
+            response = rpc.call_leader(self.cluster, _HEALTH_RPC, WITH_FINDINGS, _RPC_TIMEOUT)
         except rpc.UnansweredError as error:
             logger.debug("cannot get the health status from the leader: %s", error)
             return None

@@ -147,10 +147,10 @@ class CommandHandlers:
         gone = list(itertools.takewhile(lambda file: file.name != done.oldest, files))
         names, size = [file.name for file in gone], sum(file.size for file in gone)
         result = Purged(done.purged, done.oldest, purged, held=done.held, names=names, bytes=size)
-        answer: dict[str, object] = adapter(Purged).dump_python(result, mode="json")
+        response: dict[str, object] = adapter(Purged).dump_python(result, mode="json")
         status = await self._queries.merged_status(request, alone=False, remembered=True)
-        answer |= {"cut_off": cut_off(status, gone), "silent": status["silent"], "archive": _archive_url(status)}
-        return web.json_response(answer)
+        response |= {"cut_off": cut_off(status, gone), "silent": status["silent"], "archive": _archive_url(status)}
+        return web.json_response(response)
 
     async def _free_disk(self, request: web.Request, body: bodies.PurgeRequest) -> web.Response:
         free = partial(self._commands.free_disk, body.to, body.before, dry_run=body.dry_run)

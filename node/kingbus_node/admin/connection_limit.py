@@ -52,7 +52,7 @@ class ConnectionLimiter:
 
     def __init__(self) -> None:
         self._visitors: dict[_Visitor, None] = {}  # the oldest first
-        self._answered: set[object] = set()  # handlers with a request in progress
+        self._busy: set[object] = set()  # handlers with a request in progress
         self._arriving: set[asyncio.Task[None]] = set()
         self._listeners: list[socket.socket] = []
 
@@ -87,11 +87,11 @@ class ConnectionLimiter:
 
     @web.middleware
     async def answering(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        self._answered.add(request.protocol)
+        self._busy.add(request.protocol)
         try:
             return await handler(request)
         finally:
-            self._answered.discard(request.protocol)
+            self._busy.discard(request.protocol)
 
     def _accept(self, listener: socket.socket, server: web.Server, tls: ssl.SSLContext | None) -> None:
         """Accept the pending connections, and watch the listener for more."""
@@ -136,7 +136,7 @@ class ConnectionLimiter:
             return True
         ((most, _),) = Counter(visitor.host for visitor in self._visitors).most_common(1)
         theirs = [visitor for visitor in self._visitors if visitor.host == most]
-        idle = [visitor for visitor in theirs if visitor.handler not in self._answered]
+        idle = [visitor for visitor in theirs if visitor.handler not in self._busy]
         if not idle and most == host:
             return False
         oldest = (idle or theirs)[0]

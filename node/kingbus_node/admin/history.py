@@ -48,7 +48,7 @@ class History:
 
 def merged(responses: Iterable[object]) -> list[dict[str, object]]:
     """Combine the nodes' responses into the cluster's last hour. Drop future samples from a clock that was ahead."""
-    found = [one for answer in responses if isinstance(answer, list) for one in answer if isinstance(one, dict)]
+    found = [one for body in responses if isinstance(body, list) for one in body if isinstance(one, dict)]
     now = time.time()
     return sorted((one for one in found if now - _LENGTH < _time(one) < now + STEP), key=_time)
 

@@ -29,16 +29,16 @@ class Route:
     path: str
     summary: str
     handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
-    answer: type | Mapping[str, object] | None = None  # the type or JSON schema of a JSON response body
+    response: type | Mapping[str, object] | None = None  # the type or JSON schema of a JSON response body
     body: type | None = None  # the type of the request body
     query: Mapping[str, str] | None = None  # the description of each query parameter; all are optional
     media: str = JSON  # of the response
     who: Who = "any"  # the node that handles it: the one that receives it, the leader, or all together
 
     @property
-    def answer_schema(self) -> Mapping[str, object] | None:
+    def response_schema(self) -> Mapping[str, object] | None:
         """The JSON schema of the response body. It is generated on demand, to keep a node's start short."""
-        return _schema(self.answer)
+        return _schema(self.response)
 
     @property
     def body_schema(self) -> Mapping[str, object] | None:
@@ -46,7 +46,7 @@ class Route:
 
     @property
     def success(self) -> int:
-        return 204 if self.answer is None and self.media == JSON else 200
+        return 204 if self.response is None and self.media == JSON else 200
 
     @property
     def secured(self) -> bool:
@@ -81,7 +81,7 @@ def document(routes: Sequence[Route], *, secured: bool) -> dict[str, object]:
     paths: dict[str, dict[str, object]] = {}
     parts: dict[str, object] = {"Problem": _PROBLEM}
     for route in routes:
-        for schema in (route.answer_schema, route.body_schema):
+        for schema in (route.response_schema, route.body_schema):
             definitions = (schema or {}).get("$defs", {})
             parts |= definitions if isinstance(definitions, dict) else {}
         paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, secured=secured and route.secured)
@@ -113,7 +113,7 @@ def _operation(route: Route, *, secured: bool) -> dict[str, object]:
     operation: dict[str, object] = {
         "summary": route.summary,
         "operationId": "_".join(words).replace(".", "_"),
-        "responses": {str(route.success): _answer(route), "default": {"description": "Error", "content": problem}},
+        "responses": {str(route.success): _response(route), "default": {"description": "Error", "content": problem}},
     }
     if _WHO[route.who]:
         operation["description"] = _WHO[route.who]
@@ -132,9 +132,9 @@ def _operation(route: Route, *, secured: bool) -> dict[str, object]:
     return operation
 
 
-def _answer(route: Route) -> dict[str, object]:
-    if (answer := route.answer_schema) is not None:
-        return {"description": "Success", "content": {route.media: {"schema": _without_parts(answer)}}}
+def _response(route: Route) -> dict[str, object]:
+    if (response := route.response_schema) is not None:
+        return {"description": "Success", "content": {route.media: {"schema": _without_parts(response)}}}
     if route.media == JSON:
         return {"description": "Success, without a body"}
     return {"description": "Success", "content": {route.media: {"schema": {"type": "string"}}}}

@@ -51,8 +51,8 @@ class Peers:
     ) -> tuple[Mapping[str, tuple[int, object]], Sequence[str]]:
         """Ask all other nodes with the credentials of `request`. Return each status and body, and who was silent."""
         others = [member for member in members if member.name != self._node]
-        answers = await asyncio.gather(*(self._request(request, member, method, path) for member in others))
-        by_name = {m.name: answer for m, answer in zip(others, answers, strict=True) if answer is not None}
+        responses = await asyncio.gather(*(self._request(request, member, method, path) for member in others))
+        by_name = {m.name: response for m, response in zip(others, responses, strict=True) if response is not None}
         return by_name, [member.name for member in others if member.name not in by_name]
 
     async def _request(self, request: web.Request, member: Member, method: str, path: str) -> tuple[int, object] | None:
@@ -64,11 +64,11 @@ class Peers:
         limit = aiohttp.ClientTimeout(total=_TIMEOUT)
         try:  # no redirects: the token must not be sent anywhere else
             call = self._session.request(method, url, headers=headers, allow_redirects=False, timeout=limit)
-            async with call as answer:
-                body = await answer.read()
-                is_json = answer.content_type == "application/json"
-                parsed = await answer.json() if body and is_json else None
-                return answer.status, _by_our_clock(parsed, answer.headers.get("Date"))
+            async with call as response:
+                body = await response.read()
+                is_json = response.content_type == "application/json"
+                parsed = await response.json() if body and is_json else None
+                return response.status, _by_our_clock(parsed, response.headers.get("Date"))
         except (aiohttp.ClientError, TimeoutError, ValueError) as error:
             logger.debug("no response from %s at %s: %s", member.name, member.admin, error)
             return None
@@ -101,16 +101,16 @@ def put_together(
     replicas: list[object] = list(own) if isinstance(own, list) else []
     unheard, versions = list(silent), {local["node"]: local["version"]}
     verdicts: dict[object, object] = {local["node"]: local["verdict"]}
-    for name, (status, answer) in responses.items():
-        theirs = answer.get("replicas") if isinstance(answer, dict) and status == HTTPStatus.OK else None
-        if not isinstance(answer, dict) or not isinstance(theirs, list):
+    for name, (status, body) in responses.items():
+        theirs = body.get("replicas") if isinstance(body, dict) and status == HTTPStatus.OK else None
+        if not isinstance(body, dict) or not isinstance(theirs, list):
             unheard.append(name)
             continue
         replicas += theirs
-        verdicts[name] = answer.get("verdict")
-        versions[name] = answer.get("version")
-        if name == leader and answer.get("role") == "leader":
-            merged |= {part: answer[part] for part in _LEADERS if part in answer}
+        verdicts[name] = body.get("verdict")
+        versions[name] = body.get("version")
+        if name == leader and body.get("role") == "leader":
+            merged |= {part: body[part] for part in _LEADERS if part in body}
     if isinstance(members := merged["members"], list):
         merged["members"] = [member | {"version": versions.get(member["name"])} for member in members]
     replicas, further = _once_each(replicas), list[Finding]()

@@ -59,10 +59,10 @@ async def problems(request: web.Request, handler: Handler) -> web.StreamResponse
         return response
     except Declined as error:
         fields: Mapping[str, object] = error.extra
-        answer = problem(error.status, str(error), title=None, **fields)
+        rejection = problem(error.status, str(error), title=None, **fields)
         if error.later:
-            answer.headers["Retry-After"] = "1"
-        return answer
+            rejection.headers["Retry-After"] = "1"
+        return rejection
     except Exception:  # the outermost handler: the client must still get a response
         logger.exception("the admin API failed", extra={"method": request.method, "path": request.path})
         return problem(HTTPStatus.INTERNAL_SERVER_ERROR, "internal error: see the node's log")

@@ -69,10 +69,10 @@ class QueryHandlers:
 
     async def metrics(self, _request: web.Request) -> web.Response:
         """Serve the metrics. Scrapes need no token, so waiting ones share one collection that starts after them."""
-        asked = time.monotonic()
+        requested = time.monotonic()
         async with self._scrape_lock:
             begun, text = self._last_scrape
-            if begun < asked:
+            if begun < requested:
                 begun = time.monotonic()
                 text = await self._probe(self._metrics.exposition)
                 self._last_scrape = (begun, text)
@@ -81,7 +81,7 @@ class QueryHandlers:
     # Routes that merge all nodes
 
     async def status(self, request: web.Request) -> web.Response:
-        return web.json_response(await self._asked_status(request))
+        return web.json_response(await self._requested_status(request))
 
     async def history(self, request: web.Request) -> web.Response:
         own: object = adapter(list[Moment]).dump_python(self._history.moments(), mode="json")
@@ -94,16 +94,16 @@ class QueryHandlers:
         )
 
     async def archive(self, request: web.Request) -> web.Response:
-        view = (await self._asked_status(request))["archive"]
+        view = (await self._requested_status(request))["archive"]
         return web.json_response(adapter(Archived).dump_python(Archived(), mode="json") if view is None else view)
 
     async def members(self, request: web.Request) -> web.Response:
-        return web.json_response((await self._asked_status(request))["members"])
+        return web.json_response((await self._requested_status(request))["members"])
 
     async def replicas(self, request: web.Request) -> web.Response:
-        return web.json_response((await self._asked_status(request))["replicas"])
+        return web.json_response((await self._requested_status(request))["replicas"])
 
-    async def _asked_status(self, request: web.Request) -> dict[str, object]:
+    async def _requested_status(self, request: web.Request) -> dict[str, object]:
         remembered = request.query.get("all") == "true"
         return await self.merged_status(request, alone=_is_local(request), remembered=remembered)
 
@@ -133,8 +133,8 @@ class QueryHandlers:
             members = (await asyncio.to_thread(self._node.status)).members
             responses, unheard = await self._peers().ask_all(request, members, request.raw_path, request.method)
             found = found or any(status == HTTPStatus.NO_CONTENT for status, _ in responses.values())
-            answers = (HTTPStatus.NO_CONTENT, HTTPStatus.NOT_FOUND)
-            silent = sorted([*unheard, *(name for name, (status, _) in responses.items() if status not in answers)])
+            expected = (HTTPStatus.NO_CONTENT, HTTPStatus.NOT_FOUND)
+            silent = sorted([*unheard, *(name for name, (status, _) in responses.items() if status not in expected)])
         if found:
             return web.Response(status=HTTPStatus.NO_CONTENT)
         if silent:
@@ -155,18 +155,18 @@ class QueryHandlers:
             pieces = await asyncio.to_thread(self._node.binlog, name, int(start))
         except LaterError as error:
             return problem(HTTPStatus.SERVICE_UNAVAILABLE, str(error))
-        answer = web.StreamResponse(headers={"Content-Type": BINLOG})
-        await answer.prepare(request)
+        response = web.StreamResponse(headers={"Content-Type": BINLOG})
+        await response.prepare(request)
         try:
             while (piece := await asyncio.to_thread(lambda: next(pieces, None))) is not None:
-                await answer.write(piece)
+                await response.write(piece)
         except LaterError as error:
             logger.warning("the download of %s was aborted: %s", name, error)
             if request.transport is not None:
                 request.transport.abort()  # a clean close would look like the end of the file
-            return answer
-        await answer.write_eof()
-        return answer
+            return response
+        await response.write_eof()
+        return response
 
     async def is_primary(self, request: web.Request) -> web.Response:
         """Answer a load balancer's frequent health check from local state, without contacting the leader."""

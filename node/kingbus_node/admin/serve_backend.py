@@ -35,8 +35,8 @@ class ServeBackend:
         self._cluster = cluster
         self._ingest = ingest
         self._commands = commands
-        rpc.answer(cluster, _STATUS_RPC, lambda _: admin_status.leader_fields(self._local_status()))
-        rpc.answer(cluster, _QUERY_RPC, self._handle_query)
+        rpc.register(cluster, _STATUS_RPC, lambda _: admin_status.leader_fields(self._local_status()))
+        rpc.register(cluster, _QUERY_RPC, self._handle_query)
 
     def purge(self, to_file: str | None, before: float | None) -> PurgeOutcome | None:
         if to_file is not None and len(to_file) > _MAX_NAME:
@@ -52,14 +52,14 @@ class ServeBackend:
         if self._cluster.is_leader:
             return self._ingest.ask_source(what, seconds)
         try:
-            response = rpc.ask_leader(self._cluster, _QUERY_RPC, [what, seconds], seconds)
+            response = rpc.call_leader(self._cluster, _QUERY_RPC, [what, seconds], seconds)
         except rpc.UnansweredError as error:
             logger.debug("cannot query the source through the leader: %s", error)
             return None
         return response if isinstance(response, int) else None
 
-    def _handle_query(self, question: object) -> int | None:
-        match question:
+    def _handle_query(self, request: object) -> int | None:
+        match request:
             case [str(what), int() | float() as seconds]:
                 return self._ingest.ask_source(what, min(seconds, _MAX_QUERY_TIMEOUT))
             case _:
@@ -71,7 +71,7 @@ class ServeBackend:
         if self._cluster.is_leader:
             return here
         try:
-            response = rpc.ask_leader(self._cluster, _STATUS_RPC, None, _STATUS_TIMEOUT)
+            response = rpc.call_leader(self._cluster, _STATUS_RPC, None, _STATUS_TIMEOUT)
         except rpc.UnansweredError as error:
             return admin_status.source_unknown(here, str(error))
         return admin_status.merge_leader_fields(here, response)

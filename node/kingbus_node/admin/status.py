@@ -211,8 +211,8 @@ def leader_fields(here: Mapping[str, str | int | None]) -> dict[str, str | int |
 def merge_leader_fields(here: Mapping[str, str | int | None], response: object) -> dict[str, str | int | None]:
     """Merge a follower's `replica_status` with the part that it received from the leader."""
     known = response if isinstance(response, dict) else {}
-    asked = (here.keys() & known.keys()).difference(_OF_THE_LOG)
-    return {**here, **{key: known[key] for key in asked if isinstance(known[key], str | int | None)}}
+    keys = (here.keys() & known.keys()).difference(_OF_THE_LOG)
+    return {**here, **{key: known[key] for key in keys if isinstance(known[key], str | int | None)}}
 
 
 def source_unknown(here: Mapping[str, str | int | None], why: str) -> dict[str, str | int | None]:

@@ -39,16 +39,18 @@ class VerifyHandler:
             self._verifying = False
 
     async def _report(self, request: web.Request, process: asyncio.subprocess.Process) -> web.StreamResponse:
-        answer = web.StreamResponse(headers={"Content-Type": LINES})
-        await answer.prepare(request)
+        response = web.StreamResponse(headers={"Content-Type": LINES})
+        await response.prepare(request)
         output = process.stdout
         line = b""
         while output is not None and (following := await output.readline()):
             line = following
-            await answer.write(line)
+            await response.write(line)
         if await process.wait():
-            await answer.write(b'{"error": "verification failed before the end of the log; see the node\'s output"}\n')
+            await response.write(
+                b'{"error": "verification failed before the end of the log; see the node\'s output"}\n'
+            )
         else:
             self._node.report_corruption(json.loads(line)["damages"])
-        await answer.write_eof()
-        return answer
+        await response.write_eof()
+        return response

@@ -22,7 +22,7 @@ from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.errors import LaterError
 from kingbus_node.store.state import LogState
 from kingbus_node.util.backoff import Backoff
-from kingbus_node.util.control import ControlClosedError, ControlSocket, Message, Questions, text_of
+from kingbus_node.util.control import ControlClosedError, ControlSocket, Message, PendingRequests, text_of
 
 logger = logging.getLogger(__name__)
 
@@ -67,7 +67,7 @@ class Archive:
         self._lock = threading.Lock()
         self._control: ControlSocket | None = None
         self._parts_message: Message = {}
-        self._questions = Questions(self._send)
+        self._requests = PendingRequests(self._send)
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name="archive", daemon=True)
 
@@ -93,20 +93,22 @@ class Archive:
 
     def fetch(self, index: int, seconds: float = _PATIENCE) -> None:
         """Download the object with this entry into the cache. Raises LaterError."""
-        self._ask("fetch", seconds, index)
+        self._request("fetch", seconds, index)
 
     def forget(self, index: int) -> None:
         """Drop the corrupt cached object that holds this entry. Raises LaterError."""
-        self._ask("forget", _PATIENCE, index)
+        self._request("forget", _PATIENCE, index)
 
     def oldest(self, index: int) -> int | None:
         """Call `Parcels.oldest` in the archive process. Raises LaterError."""
-        found = self._ask("oldest", _PATIENCE, index).get("oldest")
+        found = self._request("oldest", _PATIENCE, index).get("oldest")
         return found if isinstance(found, int) else None
 
     def files_before(self, index: int, oldest: int) -> Iterator[FileInfo]:
         """Call `Parcels.files_before` in the archive process. Raises LaterError."""
-        while isinstance(rows := self._ask("files", 10 * _PATIENCE, index, oldest=oldest).get("files"), list) and rows:
+        while (
+            isinstance(rows := self._request("files", 10 * _PATIENCE, index, oldest=oldest).get("files"), list) and rows
+        ):
             for one in rows:
                 file = FileInfo(*one)  # type: ignore[misc]
                 index = file.start_index
@@ -114,19 +116,19 @@ class Archive:
 
     def file_start(self, index: int) -> FileStart | None:
         """Return the start of the file that begins with an entry, or None if it is unreadable. Raises LaterError."""
-        match self._ask("start", _PATIENCE, index).get("start"):
+        match self._request("start", _PATIENCE, index).get("start"):
             case [str(name), int(started), dict(before)]:
                 return FileStart(name, started, LogState.from_json(before))
             case _:
                 return None
 
-    def _ask(self, what: str, seconds: float, index: int, **more: int) -> Message:
-        answer = self._questions.ask(what, seconds, index=index, within=seconds, **more)
-        if answer is None:
+    def _request(self, what: str, seconds: float, index: int, **more: int) -> Message:
+        response = self._requests.request(what, seconds, index=index, within=seconds, **more)
+        if response is None:
             raise LaterError(f"the archive did not respond within {seconds:g} s")
-        if text := text_of(answer, "later"):
+        if text := text_of(response, "later"):
             raise LaterError(text)
-        return answer
+        return response
 
     def _send(self, message: Message) -> None:
         with self._lock, contextlib.suppress(ControlClosedError):  # a restarted process is sent the parts again
@@ -189,4 +191,4 @@ class Archive:
                 fields = {name: message[name] for name in ArchiveState.__dataclass_fields__}
                 self.state = ArchiveState(**fields)  # type: ignore[arg-type]
             case "answer":
-                self._questions.take(message)
+                self._requests.take(message)

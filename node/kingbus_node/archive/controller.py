@@ -90,8 +90,8 @@ class Archiving:
             threading.Thread(target=self._run, args=(work,), name=name, daemon=True)
             for name, work in (("archiving", self._reconcile), ("archive-survey", self._survey))
         ]
-        rpc.answer(cluster, _MISSING, self._handle_missing)
-        rpc.answer(cluster, _LISTED, self._listed)
+        rpc.register(cluster, _MISSING, self._handle_missing)
+        rpc.register(cluster, _LISTED, self._listed)
 
     def start(self) -> None:
         for thread in self._threads:
@@ -199,13 +199,13 @@ class Archiving:
                 self._give_up_lost()
                 self._check_current()
             elif missed is not None:
-                rpc.ask_leader(self._cluster, _MISSING, missed, _PATIENCE)
+                rpc.call_leader(self._cluster, _MISSING, missed, _PATIENCE)
 
     def _files_before(self, index: int, oldest: int) -> Iterable[FileInfo]:
         """Return a batch of `Parcels.files_before`. Ask the leader first: it is faster and needs no object store."""
         if not self._cluster.is_leader:
             with contextlib.suppress(rpc.UnansweredError):
-                rows = rpc.ask_leader(self._cluster, _LISTED, index, _PATIENCE)
+                rows = rpc.call_leader(self._cluster, _LISTED, index, _PATIENCE)
                 if isinstance(rows, list) and (files := [FileInfo(*one) for one in rows if one[0] >= oldest]):
                     return files
         return islice(self._archive.files_before(index, oldest), _FILES)

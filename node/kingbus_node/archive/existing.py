@@ -16,7 +16,7 @@ logger = logging.getLogger(__name__)
 
 _NAME: Final = re.compile(r"[0-9a-f]{16}")
 _INTERVAL: Final = 5.0
-_FIRST_ANSWER: Final = 5.0  # seconds for which `warnings` waits for the first answer of the store
+_FIRST_LIST_WAIT: Final = 5.0  # seconds for which `warnings` waits for the first answer of the store
 
 
 def archive_names(bucket: Bucket) -> list[str]:
@@ -33,7 +33,7 @@ class ExistingArchives:
         self._is_empty = is_empty
         self._names: Sequence[str] = ()
         self._error = "the object store has not responded"
-        self._asked = threading.Event()
+        self._listed = threading.Event()
         self._stopping = threading.Event()
 
     def start(self) -> None:
@@ -55,7 +55,7 @@ class ExistingArchives:
 
     def warnings(self) -> list[str]:
         """Return the warnings for a new, empty cluster that is about to start on this node."""
-        self._asked.wait(_FIRST_ANSWER)
+        self._listed.wait(_FIRST_LIST_WAIT)
         if self._names:
             name = self._names[0] if len(self._names) == 1 else "NAME"
             warning = (
@@ -79,5 +79,5 @@ class ExistingArchives:
                 self._names, self._error = names, ""
                 if is_news:
                     logger.info("%s", self.advice())
-            self._asked.set()
+            self._listed.set()
             self._stopping.wait(_INTERVAL)

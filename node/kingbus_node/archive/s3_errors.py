@@ -59,8 +59,8 @@ def describe(error: BaseException, endpoint: str) -> str:
     if found := _OWN_ERROR.search(text):  # the credentials file is read for each request
         return found[1]
     if found := _XML.search(text):
-        answer = ": ".join(_one_line(html.unescape(part)).rstrip(".") for part in found.groups() if part)
-        return ". ".join(filter(None, (answer, _ADVICE.get(found["code"]))))
+        response = ": ".join(_one_line(html.unescape(part)).rstrip(".") for part in found.groups() if part)
+        return ". ".join(filter(None, (response, _ADVICE.get(found["code"]))))
     if found := _CERTIFICATE.search(text):
         fault = _CERTIFICATE_FAULTS.get(found[1].removesuffix("Context"), f"is not valid ({found[1]})")
         return f"the TLS certificate of {endpoint} {fault}"

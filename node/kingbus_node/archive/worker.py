@@ -129,7 +129,7 @@ class Archivist:
                     self._turn = _Turn()
                     self._changed.notify_all()
             case "ask":
-                threading.Thread(target=self._answer, args=(message,), name="answer", daemon=True).start()
+                threading.Thread(target=self._respond, args=(message,), name="answer", daemon=True).start()
             case other:
                 raise AssertionError(f"the archive process received the unknown operation {other!r}")
 
@@ -147,9 +147,9 @@ class Archivist:
 
     # Requests
 
-    def _answer(self, message: Message) -> None:
+    def _respond(self, message: Message) -> None:
         index, within = number_of(message, "index"), message.get("within")
-        answer: Message = {}
+        response: Message = {}
         try:
             match text_of(message, "what"):
                 case "fetch":
@@ -158,20 +158,20 @@ class Archivist:
                     self._opened().forget(index)
                 case "oldest":
                     shelf = self._opened()
-                    answer["oldest"] = shelf.parcels.oldest(index)
-                    if answer["oldest"] == index == shelf.missing:
+                    response["oldest"] = shelf.parcels.oldest(index)
+                    if response["oldest"] == index == shelf.missing:
                         shelf.missing = None
                 case "files":
-                    answer["files"] = self._files(index, number_of(message, "oldest"))
+                    response["files"] = self._files(index, number_of(message, "oldest"))
                 case "start":
                     if (start := file_start(self._opened().parcels, index)) is not None:
-                        answer["start"] = [start.name, start.time, start.before.to_json()]
+                        response["start"] = [start.name, start.time, start.before.to_json()]
         except (StoreError, OSError) as error:
-            answer = {"later": str(error)}
+            response = {"later": str(error)}
         except Exception as error:
             logger.exception("unexpected error while reading the archive")
-            answer = {"later": repr(error)}
-        self._send({"op": "answer", "n": number_of(message, "n"), **answer})
+            response = {"later": repr(error)}
+        self._send({"op": "answer", "n": number_of(message, "n"), **response})
 
     def _files(self, index: int, oldest: int) -> list[Json]:
         """Return a batch of `Parcels.files_before`, as far back as the objects are readable."""

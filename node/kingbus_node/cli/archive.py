@@ -27,17 +27,17 @@ def status(client: AdminClient, form: Format) -> None:
     show(client.get("/v1/archive"), form, _report)
 
 
-def _report(answer: object) -> Report:
-    if field(answer, "url") is None:
+def _report(response: object) -> Report:
+    if field(response, "url") is None:
         return Report().pairs({"Archive": "none: archive.url is not set"})
     return Report().pairs(
         {
-            "Archive": text(field(answer, "url")),
-            "Oldest binlog": _earliest(answer),
-            "Recoverable": recoverable(answer),
-            "Size": f"{size(field(answer, 'bytes'))} in {text(field(answer, 'parcels'))} objects",
-            **({"Error": text(field(answer, "trouble"))} if field(answer, "trouble") else {}),
-            **({"Gap": text(field(answer, "hole"))} if field(answer, "hole") else {}),
+            "Archive": text(field(response, "url")),
+            "Oldest binlog": _earliest(response),
+            "Recoverable": recoverable(response),
+            "Size": f"{size(field(response, 'bytes'))} in {text(field(response, 'parcels'))} objects",
+            **({"Error": text(field(response, "trouble"))} if field(response, "trouble") else {}),
+            **({"Gap": text(field(response, "hole"))} if field(response, "hole") else {}),
         }
     )
 

@@ -40,7 +40,7 @@ _R = TypeVar("_R")
 _STALE: Final = "Kingbus-Stale"  # see `admin.server.STALE`
 
 
-class NoAnswerError(click.ClickException):
+class NoResponseError(click.ClickException):
     """No node responded, or one responded with a 5xx status. Other failures say nothing about the cluster's health."""
 
 
@@ -90,7 +90,7 @@ class AdminClient:
         leader = status.get("leader") if isinstance(status, dict) and not node.stale else None
         return str(leader) if leader else None
 
-    def ask_only_the_first(self) -> None:
+    def use_first_node(self) -> None:
         """Use only the first node, for a command that concerns one node and not the cluster."""
         del self._urls[1:]
 
@@ -109,8 +109,8 @@ class AdminClient:
         self, method: str, path: str, body: Mapping[str, object] | None = None, seconds: float | None = None
     ) -> object:
         """Send a command, and return its parsed JSON response or None. ``seconds`` is the timeout."""
-        answer = self._request(method, path, body, seconds)
-        return json.loads(answer) if answer else None
+        data = self._request(method, path, body, seconds)
+        return json.loads(data) if data else None
 
     @contextlib.contextmanager
     def stream(self, path: str) -> Iterator[Callable[[int], bytes]]:
@@ -141,10 +141,10 @@ class AdminClient:
         spinner = contextlib.nullcontext() if seconds is None else waiting(f"waiting for {self.url}")
         with spinner, self._open(method, path, body, seconds) as response:
             try:
-                answer: bytes = response.read()
+                data: bytes = response.read()
             except (OSError, http.client.HTTPException) as error:
-                raise NoAnswerError(f"the response of {self.url}{path} was cut short: {error}") from error
-            return answer
+                raise NoResponseError(f"the response of {self.url}{path} was cut short: {error}") from error
+            return data
 
     @contextlib.contextmanager
     def _open(
@@ -176,7 +176,7 @@ class AdminClient:
                     self._silent[self.url] = error
                     nobody = last or (attempt == nodes - 1 and not self._cut_off)
                     if nobody or (connected and method != "GET"):
-                        raise self._no_answer() from error
+                        raise self._no_response() from error
                     self._urls.append(self._urls.pop(0))
                     continue
                 stale = response.headers.get(_STALE, "")
@@ -187,7 +187,7 @@ class AdminClient:
                     continue
                 self.stale = stale and f"{self.url} may be out of date: {stale}"
                 if response.status >= 300:
-                    failure = NoAnswerError if response.status >= 500 else click.ClickException
+                    failure = NoResponseError if response.status >= 500 else click.ClickException
                     why = self._unauthorized() if response.status == HTTPStatus.UNAUTHORIZED else _refusal(response)
                     raise failure(f"{self.url}: {why}")
                 yield response
@@ -237,14 +237,14 @@ class AdminClient:
             return f"the node requires a token, and {self._token_origin} is empty"
         return "the node requires a token: set KINGBUS_ADMIN_TOKEN or give --token-file"
 
-    def _no_answer(self) -> click.ClickException:
+    def _no_response(self) -> click.ClickException:
         if any(isinstance(error, ssl.SSLCertVerificationError) for error in self._silent.values()):
             return click.ClickException(
                 f"{self.silent}: expected the cluster's ca.crt as --ca-file or KINGBUS_ADMIN_CA_FILE, and an address "
                 "that the node's certificate names"
             )
         more = "" if len(self._urls) > 1 else " To try another node of the cluster, use --admin URL"
-        return NoAnswerError(f"{self.silent}: is the node running, and is --admin its address?{more}")
+        return NoResponseError(f"{self.silent}: is the node running, and is --admin its address?{more}")
 
 
 def _refusal(response: http.client.HTTPResponse) -> str:

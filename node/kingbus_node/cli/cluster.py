@@ -63,22 +63,22 @@ def init(
     if from_archive:
         body |= {"from_archive": True, "archive": archive}
     client.refuse_if_others_lead()
-    client.ask_only_the_first()
+    client.use_first_node()
     path, shown = "/v1/init" + "?progress=true" * from_archive, ""
-    while field(answer := client.send("POST", path, body, COMMAND_TIMEOUT), "fetching"):
+    while field(response := client.send("POST", path, body, COMMAND_TIMEOUT), "fetching"):
         if not shown:
             click.echo("The node is reading the archive. It continues if you interrupt this command.", err=True)
-        step = text(field(answer, "progress") or "still reading the archive")
+        step = text(field(response, "progress") or "still reading the archive")
         if step != shown:
             click.echo(f"{time.strftime('%H:%M:%S')} {step}", err=True)
         shown = step
-    show(answer, form, _bootstrap_report)
+    show(response, form, _bootstrap_report)
 
 
-def _bootstrap_report(answer: object) -> Report:
+def _bootstrap_report(response: object) -> Report:
     made = Report()
-    made.pairs({"Cluster": text(field(answer, "cluster_id")), "Incarnation": text(field(answer, "disk"))})
-    for warning in items(field(answer, "warnings")):
+    made.pairs({"Cluster": text(field(response, "cluster_id")), "Incarnation": text(field(response, "disk"))})
+    for warning in items(field(response, "warnings")):
         made.pairs({"Warning": text(warning)})
     return made
 
@@ -96,8 +96,8 @@ def list_members(client: AdminClient, form: Format) -> None:
     show(client.get("/v1/members"), form, _members)
 
 
-def _members(answer: object) -> Report:
-    return Report().table(MEMBER_COLUMNS, [member_row(member) for member in items(answer)])
+def _members(response: object) -> Report:
+    return Report().table(MEMBER_COLUMNS, [member_row(member) for member in items(response)])
 
 
 @members.command("add")
@@ -124,8 +124,8 @@ def add_members(
     if name and len(addresses) > 1:
         raise click.UsageError("--name requires a single ADDRESS")
     addresses = [with_port(address, RAFT_PORT) for address in addresses]
-    answer: object = client.get("/v1/members") if len(addresses) > 1 else None
-    known = {field(member, "address") for member in items(answer)}  # skip those that an earlier attempt has added
+    response: object = client.get("/v1/members") if len(addresses) > 1 else None
+    known = {field(member, "address") for member in items(response)}  # skip those that an earlier attempt has added
     if known.issuperset(addresses):
         status = client.get("/v1/status?local=true")
         if field(status, "leader") is None:
@@ -136,8 +136,8 @@ def add_members(
             click.echo(f"{address} is a member already", err=True)
             continue
         body: dict[str, object] = {"address": address, "name": name, "role": role, "priority": priority}
-        answer = client.send("POST", "/v1/members", body, COMMAND_TIMEOUT)
-    show(answer, form, _members)
+        response = client.send("POST", "/v1/members", body, COMMAND_TIMEOUT)
+    show(response, form, _members)
 
 
 @members.command("remove")
@@ -161,19 +161,21 @@ def show_leader(client: AdminClient, form: Format) -> None:
     status = client.get("/v1/status?local=true")
     found = next((one for one in items(field(status, "members")) if field(one, "role") == "leader"), None)
     names = ("leader", "term")
-    answer = {name: field(status, name) for name in names} | {name: field(found, name) for name in ("address", "admin")}
-    if answer["leader"] is None:
+    response = {name: field(status, name) for name in names} | {
+        name: field(found, name) for name in ("address", "admin")
+    }
+    if response["leader"] is None:
         raise click.ClickException("there is no leader: run `kingbus status` for the reason")
-    show(answer, form, _leader)
+    show(response, form, _leader)
 
 
-def _leader(answer: object) -> Report:
+def _leader(response: object) -> Report:
     return Report().pairs(
         {
-            "Leader": text(field(answer, "leader")),
-            "Term": text(field(answer, "term")),
-            "Address": text(field(answer, "address")),
-            "Admin": text(field(answer, "admin")),
+            "Leader": text(field(response, "leader")),
+            "Term": text(field(response, "term")),
+            "Address": text(field(response, "address")),
+            "Admin": text(field(response, "admin")),
         }
     )
 
@@ -184,9 +186,9 @@ def _leader(answer: object) -> Report:
 @asks_a_node
 def transfer(client: AdminClient, form: Format, node: str | None) -> None:
     """Transfer leadership to NODE, or to the best follower. Replicas stay connected."""
-    answer = client.send("POST", "/v1/leader/transfer", {"to": node}, COMMAND_TIMEOUT)
-    leads = text(field(answer, "leader"))
-    print_result(answer, form, f"{leads} is the leader")
+    response = client.send("POST", "/v1/leader/transfer", {"to": node}, COMMAND_TIMEOUT)
+    leads = text(field(response, "leader"))
+    print_result(response, form, f"{leads} is the leader")
     priorities = {text(field(one, "name")): field(one, "priority") for one in items(client.get("/v1/members"))}
     higher = [name for name, priority in priorities.items() if _number(priority) > _number(priorities.get(leads))]
     if higher:

@@ -44,14 +44,14 @@ def check(path: Path, form: Format) -> None:
     show({"settings": effective_settings(loaded), "users": files.users, "warnings": warnings}, form, _report)
 
 
-def _report(answer: object) -> Report:
+def _report(response: object) -> Report:
     made = Report()
-    made.pairs(dict(_flatten(field(answer, "settings"))))
+    made.pairs(dict(_flatten(field(response, "settings"))))
     made.table(
         ("user", "has password", "require tls", "privileges", "query as"),
         [
             [_shown(field(user, key)) for key in ("user", "has_password", "require_tls", "privileges", "query_as")]
-            for user in items(field(answer, "users"))
+            for user in items(field(response, "users"))
         ],
     )
     return made

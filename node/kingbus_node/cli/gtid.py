@@ -17,12 +17,12 @@ def gtid() -> None:
     """
 
 
-def _asked(client: AdminClient, form: Format, name: str) -> None:
-    answer = {name: field(client.get("/v1/status?local=true"), "gtid", name)}
+def _print_set(client: AdminClient, form: Format, name: str) -> None:
+    response = {name: field(client.get("/v1/status?local=true"), "gtid", name)}
     if client.stale:
         click.echo(client.stale, err=True)
     print_result(
-        answer, form, visible(str(answer[name] or "").replace("\n", ""))
+        response, form, visible(str(response[name] or "").replace("\n", ""))
     )  # one line, for use in other commands
 
 
@@ -31,7 +31,7 @@ def _asked(client: AdminClient, form: Format, name: str) -> None:
 @asks_a_node
 def executed(client: AdminClient, form: Format) -> None:
     """Print the node's executed GTID set: all transactions in its log, including purged ones."""
-    _asked(client, form, "executed")
+    _print_set(client, form, "executed")
 
 
 @gtid.command("purged")
@@ -39,7 +39,7 @@ def executed(client: AdminClient, form: Format) -> None:
 @asks_a_node
 def purged(client: AdminClient, form: Format) -> None:
     """Print the node's purged GTID set: executed transactions that are in no binlog file."""
-    _asked(client, form, "purged")
+    _print_set(client, form, "purged")
 
 
 @gtid.command("subtract")

@@ -132,7 +132,7 @@ def _run(arguments: Sequence[str]) -> int:
     for pod in pods:
         if len(pods) > 1:
             _print_error(f"{pod}:")
-        if code := _ask(kubectl, pod, words, verdict):
+        if code := _run_on_pod(kubectl, pod, words, verdict):
             return code
     return 0
 
@@ -146,7 +146,7 @@ def _kingbus(words: Sequence[str]) -> int:
     return 0
 
 
-def _ask(kubectl: Sequence[str], pod: str, words: Sequence[str], verdict: str) -> int:
+def _run_on_pod(kubectl: Sequence[str], pod: str, words: Sequence[str], verdict: str) -> int:
     """Run a command against a pod, and return its exit code. Print `verdict` if the pod is unreachable."""
     forward = [*kubectl, "port-forward", "--address=127.0.0.1", pod, ":8080"]
     credentials = [*kubectl, "exec", pod, "--container=kingbus", "--", "sh", "-c", _CREDENTIALS]
@@ -235,7 +235,7 @@ def _switch(kubectl: Sequence[str], cluster: _Cluster, words: Sequence[str]) -> 
         return code
     after = cluster.before
     try:
-        code = _ask(kubectl, cluster.any_pod, words, cluster.verdict)
+        code = _run_on_pod(kubectl, cluster.any_pod, words, cluster.verdict)
         if code == 0:
             after = {"paused": after["paused"]}
     finally:

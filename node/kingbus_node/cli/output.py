@@ -126,31 +126,31 @@ class Report:
         return "\n".join(text for _, text in self._parts)
 
 
-def show(answer: object, form: Format, report: Callable[[object], Report]) -> None:
-    """Print ``answer`` in the requested format. ``report`` builds its table form."""
+def show(response: object, form: Format, report: Callable[[object], Report]) -> None:
+    """Print ``response`` in the requested format. ``report`` builds its table form."""
     if form == "json":
-        click.echo(as_json(answer, indent=2))
+        click.echo(as_json(response, indent=2))
     elif form == "yaml":
         import yaml
 
-        printed = yaml.safe_dump(answer, sort_keys=False, allow_unicode=True)
+        printed = yaml.safe_dump(response, sort_keys=False, allow_unicode=True)
         if visible(printed, lines=True) != printed:  # YAML leaves some control characters unescaped
-            printed = yaml.safe_dump(answer, sort_keys=False)
+            printed = yaml.safe_dump(response, sort_keys=False)
         click.echo(printed, nl=False)
     else:
         console = Console(highlight=False)
         if console.is_terminal:
-            console.print(report(answer).renderable)
+            console.print(report(response).renderable)
         else:
-            click.echo(report(answer).plain)
+            click.echo(report(response).plain)
 
 
-def print_result(answer: object, form: Format, sentence: str) -> None:
-    """Print `sentence` for the table format, or else `answer`. The caller must escape `sentence` with `visible`."""
+def print_result(response: object, form: Format, sentence: str) -> None:
+    """Print `sentence` for the table format, or else `response`. The caller must escape `sentence` with `visible`."""
     if form == "table":
         click.echo(sentence)
     else:
-        show(answer, form, lambda _: Report())
+        show(response, form, lambda _: Report())
 
 
 def _styled(value: str) -> Text:

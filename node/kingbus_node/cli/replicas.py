@@ -54,15 +54,15 @@ def list_replicas(client: AdminClient, form: Format, show_all: bool) -> None:
     acknowledged position in acked_file and acked_position.
     """
     # Unlike /v1/replicas, the status names the nodes that did not respond.
-    answer = client.get("/v1/status?all=true" if show_all else "/v1/status")
-    show(items(field(answer, "replicas")), form, _all if show_all else _replicas)
-    silent = [text(name) for name in items(field(answer, "silent"))]
+    response = client.get("/v1/status?all=true" if show_all else "/v1/status")
+    show(items(field(response, "replicas")), form, _all if show_all else _replicas)
+    silent = [text(name) for name in items(field(response, "silent"))]
     if silent:
         click.echo(f"{', '.join(silent)} did not respond: replicas connected there are not shown", err=True)
 
 
-def _replicas(answer: object) -> Report:
-    return add_connected(Report(), items(answer))
+def _replicas(response: object) -> Report:
+    return add_connected(Report(), items(response))
 
 
 def add_connected(made: Report, replicas: Sequence[object]) -> Report:
@@ -73,8 +73,8 @@ def add_connected(made: Report, replicas: Sequence[object]) -> Report:
     return made
 
 
-def _all(answer: object) -> Report:
-    return add_replicas(Report(), items(answer))
+def _all(response: object) -> Report:
+    return add_replicas(Report(), items(response))
 
 
 def add_replicas(made: Report, replicas: Sequence[object]) -> Report:

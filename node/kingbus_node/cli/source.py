@@ -192,20 +192,20 @@ def promote_source(
     if you name another server.
     """
     body = {"to": server, "accept_loss": accept_loss, "dry_run": dry_run or print_sql}
-    answer = client.send("POST", "/v1/source/promote", body, COMMAND_TIMEOUT)
-    if field(answer, "already_done"):
+    response = client.send("POST", "/v1/source/promote", body, COMMAND_TIMEOUT)
+    if field(response, "already_done"):
         if not print_sql:
-            show(answer, form, report_promotion)
-        new, old = text(field(answer, "to")), text(field(answer, "former"))
+            show(response, form, report_promotion)
+        new, old = text(field(response, "to")), text(field(response, "former"))
         click.echo(f"Nothing was changed: {new} has already replaced {old}. To promote again, name a server.", err=True)
         return
     if print_sql:
-        for step in items(field(answer, "steps")):
+        for step in items(field(response, "steps")):
             click.echo(f"-- {text(field(step, 'text'))}")
             for statement in items(field(step, "statements")):
                 click.echo(f"{text(statement)};  -- at {text(field(step, 'server'))}")
         return
-    show(answer, form, report_promotion)
+    show(response, form, report_promotion)
     if dry_run:
         click.echo("This was a dry run: nothing was changed.", err=True)
 
@@ -228,20 +228,20 @@ _PROTECTED = {"protected": "yes", "unprotected": "no", "off": "no: source.failov
 _ACCESS = {"closed": "fenced", "readable": "read-only", "open": "writable"}
 
 
-def report_primary(answer: object) -> Report:
+def report_primary(response: object) -> Report:
     """Format the response of ``GET /v1/source/primary``."""
     made = Report()
-    reasons = [text(reason) for reason in items(field(answer, "protected", "reasons"))]
-    is_open = field(answer, "open")
+    reasons = [text(reason) for reason in items(field(response, "protected", "reasons"))]
+    is_open = field(response, "open")
     access = "state unknown" if is_open is None else "writable" if is_open else "not writable"
-    state = text(field(answer, "protected", "state"))
+    state = text(field(response, "protected", "state"))
     made.pairs(
         {
-            "Source": f"{text(field(answer, 'server'))}, {access}",
+            "Source": f"{text(field(response, 'server'))}, {access}",
             "Protected": _PROTECTED.get(state, state),
             **{f"Reason {number}": reason for number, reason in enumerate(reasons, 1)},
-            **({"Promotion": text(field(answer, "promotion"))} if field(answer, "promotion") else {}),
-            **{f"Warning {number}": text(one) for number, one in enumerate(items(field(answer, "warnings")), 1)},
+            **({"Promotion": text(field(response, "promotion"))} if field(response, "promotion") else {}),
+            **{f"Warning {number}": text(one) for number, one in enumerate(items(field(response, "warnings")), 1)},
         }
     )
     made.table(
@@ -253,38 +253,38 @@ def report_primary(answer: object) -> Report:
                 _ACCESS.get(mode := text(field(one, "door")), mode),
                 "; ".join(text(reason) for reason in items(field(one, "reasons"))) or "-",
             ]
-            for one in items(field(answer, "candidates"))
+            for one in items(field(response, "candidates"))
         ],
     )
     return made
 
 
-def report_promotion(answer: object) -> Report:
+def report_promotion(response: object) -> Report:
     """Format the response of ``POST /v1/source/promote``."""
     made = Report()
     made.table(
         ("step", "seconds"),
         [
             [text(field(step, "text")), "-" if took is None else f"{took:.3f}"]
-            for step in items(field(answer, "steps"))
+            for step in items(field(response, "steps"))
             for took in [field(step, "seconds")]
         ],
     )
-    closed = field(answer, "closed_seconds")
+    closed = field(response, "closed_seconds")
     made.pairs(
         {
-            "Source": f"{text(field(answer, 'to'))}, previously {text(field(answer, 'former'))}",
+            "Source": f"{text(field(response, 'to'))}, previously {text(field(response, 'former'))}",
             **({"Writes paused": f"for {closed:.3f} s"} if isinstance(closed, float) else {}),
-            **{f"Warning {number}": text(one) for number, one in enumerate(items(field(answer, "warnings")), 1)},
+            **{f"Warning {number}": text(one) for number, one in enumerate(items(field(response, "warnings")), 1)},
         }
     )
     return made
 
 
-def report(answer: object) -> Report:
+def report(response: object) -> Report:
     """Format the response of ``GET /v1/source``."""
     made = Report()
-    settings, now = field(answer, "settings"), field(answer, "status")
+    settings, now = field(response, "settings"), field(response, "status")
     version = field(now, "version")
     semi_sync = "allowed" if field(settings, "semi_sync") else "disabled"
     allowed = ", ".join(text(one) for one in items(field(settings, "compression")))
@@ -293,22 +293,22 @@ def report(answer: object) -> Report:
             "Endpoints": ", ".join(text(endpoint) for endpoint in items(field(settings, "endpoints"))),
             "State": text(field(now, "state")),
             "Error": text(field(now, "error")),
-            "Missing GTIDs": text(field(answer, "missing")),
+            "Missing GTIDs": text(field(response, "missing")),
             "Reading from": text(field(now, "endpoint")) + (f" ({version})" if version else ""),
-            "Identity": text(field(answer, "identity")),
+            "Identity": text(field(response, "identity")),
             "Received": f"{field(now, 'file')}:{text(field(now, 'position'))}" if field(now, "file") else "-",
             "Lag": seconds(field(now, "lag_seconds")),
             "User": text(field(settings, "user")),
             "Server id": text(field(settings, "server_id")),
             "Semi-sync": f"{semi_sync} (now {'on' if field(now, 'semi_sync') else 'off'})",
-            "TLS": f"{text(field(settings, 'tls', 'mode'))} (now {text(field(answer, 'tls'))})",
-            "Compression": f"{allowed} (now {field(answer, 'compression') or 'uncompressed'})",
+            "TLS": f"{text(field(settings, 'tls', 'mode'))} (now {text(field(response, 'tls'))})",
+            "Compression": f"{allowed} (now {field(response, 'compression') or 'uncompressed'})",
             "Flavor": text(field(settings, "flavor")),
             "Start": text(field(settings, "start")),
             "Retry": f"{seconds(field(settings, 'retry', 'initial'))} to {seconds(field(settings, 'retry', 'max'))}",
             "Abandoned GTIDs": text(field(settings, "accept_missing")),
         }
     )
-    for warning in items(field(answer, "warnings")):
+    for warning in items(field(response, "warnings")):
         made.pairs({"Warning": text(warning)})
     return made

@@ -14,7 +14,7 @@ from rich.live import Live
 from rich.text import Text
 
 from kingbus_node.cli.archive import recoverable
-from kingbus_node.cli.client import AdminClient, NoAnswerError, asks_a_node
+from kingbus_node.cli.client import AdminClient, NoResponseError, asks_a_node
 from kingbus_node.cli.cluster import MEMBER_COLUMNS, member_row
 from kingbus_node.cli.health import Health, break_first_line
 from kingbus_node.cli.output import (
@@ -83,14 +83,14 @@ def _check(client: AdminClient, form: Format) -> NoReturn:
     failure on the client's side, such as a wrong token, leaves the health unknown.
     """
     try:
-        answer = client.get("/v1/status")
+        response = client.get("/v1/status")
     except click.ClickException as error:
-        state, code = ("down", 2) if isinstance(error, NoAnswerError) else ("unknown", 3)
+        state, code = ("down", 2) if isinstance(error, NoResponseError) else ("unknown", 3)
         print_result(
             {"state": state, "text": error.message}, form, f"{state.capitalize()}: {break_first_line(error.message)}"
         )
         sys.exit(code)
-    health = Health(field(answer, "verdict"), skipped=client.silent)
+    health = Health(field(response, "verdict"), skipped=client.silent)
     lines = [health.headline, *(f"- {line}" for line in health.details)]
     print_result({"state": health.state, "text": health.text}, form, "\n".join(lines))
     sys.exit({"healthy": 0, "degraded": 1}.get(health.state, 2))
@@ -104,11 +104,11 @@ def _watch(client: AdminClient, form: Format, interval: float) -> None:
                 live.update(_view(client), refresh=True)
                 time.sleep(interval)
     while True:
-        answer = client.get(_path(form))
+        response = client.get(_path(form))
         if form == "json":
-            click.echo(as_json(answer))  # one object per line, for line-based readers
+            click.echo(as_json(response))  # one object per line, for line-based readers
         else:
-            show(answer, form, report)
+            show(response, form, report)
             click.echo("---")
         time.sleep(interval)
 
@@ -121,48 +121,48 @@ def _view(client: AdminClient) -> RenderableType:
         return Text(break_first_line(error.message), style="bold red")
 
 
-def report(answer: object) -> Report:
+def report(response: object) -> Report:
     """Format the response of ``GET /v1/status``."""
     made = Report()
     source, storage, suspended, copying, waiting = (
-        field(answer, name) for name in ("source", "storage", "suspended", "copying", "waiting_for")
+        field(response, name) for name in ("source", "storage", "suspended", "copying", "waiting_for")
     )
-    overruled = "; ".join(text(sentence) for sentence in items(field(answer, "overruled")))
-    health, segments = Health(field(answer, "verdict")), field(storage, "segments")
+    overruled = "; ".join(text(sentence) for sentence in items(field(response, "overruled")))
+    health, segments = Health(field(response, "verdict")), field(storage, "segments")
     made.pairs(
         {
             "Cluster": health.headline,
             **{f"Problem {number}": line for number, line in enumerate(health.details, 1)},
-            "Node": "{}, {} in term {}".format(*(text(field(answer, name)) for name in ("node", "role", "term"))),
-            "Leader": text(field(answer, "leader")),
-            "Ready": _ready(answer, health),
+            "Node": "{}, {} in term {}".format(*(text(field(response, name)) for name in ("node", "role", "term"))),
+            "Leader": text(field(response, "leader")),
+            "Ready": _ready(response, health),
             **({"Waiting": health.once([waiting])} if waiting else {}),
             **({"Cannot lead": health.once(str(suspended).split(": ", 1))} if suspended else {}),
             **({"Copying": _copying(copying)} if copying else {}),
             "Log": "{} of {} entries committed, last entry from term {}".format(
-                *(text(field(answer, name)) for name in ("commit_index", "last_index", "last_term"))
+                *(text(field(response, name)) for name in ("commit_index", "last_index", "last_term"))
             ),
             "Source": _source(source),
             "Error": health.once([error]) if (error := field(source, "error")) else "-",
             **{f"Warning {number}": text(one) for number, one in enumerate(items(field(source, "warnings")), 1)},
-            **_protected(field(answer, "protected"), health),
-            **({"Archive": recoverable(archived)} if (archived := field(answer, "archive")) else {}),
-            **_queries(field(answer, "query_connections")),
+            **_protected(field(response, "protected"), health),
+            **({"Archive": recoverable(archived)} if (archived := field(response, "archive")) else {}),
+            **_queries(field(response, "query_connections")),
             **({"Not in effect": overruled} if overruled else {}),
             "Received": f"{field(source, 'file')}:{text(field(source, 'position'))}" if field(source, "file") else "-",
-            "Executed": text(field(answer, "gtid", "executed")),
-            "Purged": text(field(answer, "gtid", "purged")),
+            "Executed": text(field(response, "gtid", "executed")),
+            "Purged": text(field(response, "gtid", "purged")),
             "Storage": f"{size(field(storage, 'bytes'))} in {text(segments)} segment{'s' * (segments != 1)}, "
             f"oldest {_age(field(storage, 'oldest'))}, {size(field(storage, 'free_bytes'))} free"
             + (f", {text(field(storage, 'damaged'))} CORRUPT" if field(storage, "damaged") else ""),
         }
     )
-    members = items(field(answer, "members"))
+    members = items(field(response, "members"))
     made.table((*MEMBER_COLUMNS, "version"), [[*member_row(one), text(field(one, "version"))] for one in members])
-    replicas = items(field(answer, "replicas"))
+    replicas = items(field(response, "replicas"))
     here = [replica for replica in replicas if field(replica, "connected") is not False]
     add_connected(made, here)
-    silent = [text(name) for name in items(field(answer, "silent"))]
+    silent = [text(name) for name in items(field(response, "silent"))]
     no_response = {"No response": f"{', '.join(silent)}: replicas connected there are not shown"} if silent else {}
     if missing := _missing([replica for replica in replicas if field(replica, "connected") is False]) | no_response:
         made.pairs(missing)
@@ -192,9 +192,9 @@ def _missing(replicas: Sequence[object]) -> dict[str, str]:
     return {"Disconnected": f"{count}: see `kingbus replicas list --all`", **errors}
 
 
-def _ready(answer: object, health: Health) -> str:
-    reasons = health.once(items(field(answer, "reasons")))
-    return text(field(answer, "ready")) + (f" ({reasons})" if reasons else "")
+def _ready(response: object, health: Health) -> str:
+    reasons = health.once(items(field(response, "reasons")))
+    return text(field(response, "ready")) + (f" ({reasons})" if reasons else "")
 
 
 def _copying(copying: object) -> str:

@@ -25,13 +25,13 @@ def verify(context: click.Context, client: AdminClient, form: Format, repair: bo
     It checks every stored checksum, that entries are consecutive, and that no GTID occurs twice. It also reports gaps
     between GTIDs, which the source may have too. It exits with 1 if any corruption remains.
     """
-    client.ask_only_the_first()
+    client.use_first_node()
     report = _read(client)
     damaged = sorted({text(field(damage, "file")) for damage in items(field(report, "damages"))})
     if repair and damaged:
         for segment in damaged:
-            answer = client.send("POST", "/v1/verify/mend", {"segment": segment}, _LINE_SECONDS)
-            click.echo(f"{segment}: fetched from {text(field(answer, 'source'))}", err=True)
+            response = client.send("POST", "/v1/verify/mend", {"segment": segment}, _LINE_SECONDS)
+            click.echo(f"{segment}: fetched from {text(field(response, 'source'))}", err=True)
         report = _read(client)
     show(report, form, _report)
     if items(field(report, "damages")):
@@ -57,15 +57,15 @@ def _read(client: AdminClient) -> object:
     return report
 
 
-def _report(answer: object) -> Report:
+def _report(response: object) -> Report:
     made = Report()
-    damages = items(field(answer, "damages"))
+    damages = items(field(response, "damages"))
     made.pairs(
         {
-            "Read": f"{size(field(answer, 'bytes'))} in {text(field(answer, 'segments'))} segments",
-            "Entries": text(field(answer, "entries")),
-            "Transactions": text(field(answer, "transactions")),
-            "Gaps": text(field(answer, "gaps")),
+            "Read": f"{size(field(response, 'bytes'))} in {text(field(response, 'segments'))} segments",
+            "Entries": text(field(response, "entries")),
+            "Transactions": text(field(response, "transactions")),
+            "Gaps": text(field(response, "gaps")),
             "Corruptions": text(len(damages)),
         }
     )

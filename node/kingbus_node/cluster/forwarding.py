@@ -67,10 +67,10 @@ class ByLeader:
         self._proof = proof
         self._commands = commands
         self._names = {command: name for name, command in commands.items()}
-        self._answers: dict[str, type[object]] = {
+        self._return_types: dict[str, type[object]] = {
             name: get_type_hints(command)["return"] for name, command in self._commands.items()
         }
-        rpc.answer(cluster, stream, self._answer)
+        rpc.register(cluster, stream, self._handle)
 
     def __call__(self, command: Callable[P, T], *arguments: P.args, **options: P.kwargs) -> T:
         """Run `command` on the leader. Raises LeaderlessError, or Declined if it is rejected or the leader is lost."""
@@ -91,12 +91,12 @@ class ByLeader:
             if not cluster.cluster_id:  # not bootstrapped, so a retry would not help
                 raise Declined(HTTPStatus.SERVICE_UNAVAILABLE, text, leader=None)
             raise LeaderlessError(text, None)
-        question = [name, arguments, options, self._proof()]
+        request = [name, arguments, options, self._proof()]
         try:
-            response = rpc.ask_leader(cluster, self._stream, question, self._seconds, _Loss(cluster, leader))
+            response = rpc.call_leader(cluster, self._stream, request, self._seconds, _Loss(cluster, leader))
         except rpc.UnfinishedError as error:
             raise _lost(str(error)) from error
-        except rpc.RefusedQuestionError as error:
+        except rpc.UnsupportedRequestError as error:
             raise Declined(
                 HTTPStatus.BAD_GATEWAY,
                 f"cannot forward the command to the leader {leader}, so send it there directly: {error}",
@@ -105,9 +105,9 @@ class ByLeader:
         except rpc.UnansweredError as error:
             raise LeaderlessError(f"cannot forward the command to the leader {leader}: {error}", leader) from error
         match response:
-            case {"answer": answer, "index": int(index)}:
+            case {"answer": result, "index": int(index)}:
                 cluster.wait_readable(index, time.monotonic() + _FOLLOW_SECONDS)
-                return adapter(self._answers[name]).validate_python(answer)
+                return adapter(self._return_types[name]).validate_python(result)
             case {"declined": [int(status), str(text), dict(extra)]}:
                 raise Declined(status, text, **extra)
             case {"leads": False, "begun": False}:
@@ -119,8 +119,8 @@ class ByLeader:
                     HTTPStatus.BAD_GATEWAY, f"cannot parse the response of {leader}: does it run another version?"
                 )
 
-    def _answer(self, question: object) -> object:
-        match question:
+    def _handle(self, request: object) -> object:
+        match request:
             case [str(name), list(arguments), dict(options), str(proof)] if name in self._commands:
                 pass
             case _:
@@ -129,7 +129,7 @@ class ByLeader:
             return {"leads": False, "begun": False}
         try:
             self._check(proof)
-            answer = self._commands[name](*arguments, **options)
+            result = self._commands[name](*arguments, **options)
         except NotLeaderError as error:
             return {"leads": False, "begun": isinstance(error, UndecidedError)}
         except Declined as refusal:
@@ -137,7 +137,7 @@ class ByLeader:
         except Exception:  # an RPC boundary: log the error here, and still respond
             logger.exception("the forwarded command %s failed", name)
             return {"declined": [HTTPStatus.INTERNAL_SERVER_ERROR, "the command failed on the leader: see its log", {}]}
-        encoded = adapter(self._answers[name]).dump_python(answer, mode="json")
+        encoded = adapter(self._return_types[name]).dump_python(result, mode="json")
         return {"answer": encoded, "index": self._cluster.commit_index}
 
     def _check(self, proof: str) -> None:

@@ -101,11 +101,11 @@ class SegmentServer:
         try:
             with connection.makefile("rb") as requests:
                 while not self._stopping.is_set() and (request := receive_json(requests)) is not None:
-                    self._answer(connection, request, throttle)
+                    self._handle(connection, request, throttle)
         except (OSError, RaftError, StoreError) as error:
             logger.info("stopped sending segments to %s: %s", peer.name, error)
 
-    def _answer(self, connection: socket.socket, request: Json, throttle: Throttle) -> None:
+    def _handle(self, connection: socket.socket, request: Json, throttle: Throttle) -> None:
         match request:
             case {"op": "list", **more}:
                 send_json(connection, [offer.to_json(age="ages" in more) for offer in offers(self._log)])
@@ -139,30 +139,30 @@ class SegmentServer:
 def segment_stream(peer: str, open_stream: OpenStream) -> Iterator[tuple[socket.socket, BinaryIO]]:
     with (
         open_stream(peer, STREAM, time.monotonic() + _REACH_SECONDS) as connection,
-        connection.makefile("rb") as answers,
+        connection.makefile("rb") as responses,
     ):
         connection.settimeout(_IDLE_SECONDS)
-        yield connection, answers
+        yield connection, responses
 
 
-def _offered(connection: socket.socket, answers: BinaryIO, peer: str) -> list[SegmentOffer]:
+def _offered(connection: socket.socket, responses: BinaryIO, peer: str) -> list[SegmentOffer]:
     send_json(connection, {"op": "list", "ages": True})
-    listed = receive_json(answers)
+    listed = receive_json(responses)
     if not isinstance(listed, list):
         raise ProtocolError(f"{peer} sent {str(listed)[:100]!r}, expected a list of segments")
     return [SegmentOffer.from_json(offer) for offer in listed]
 
 
 def _read(
-    connection: socket.socket, answers: BinaryIO, intake: Intake, offer: SegmentOffer, offset: int
+    connection: socket.socket, responses: BinaryIO, intake: Intake, offer: SegmentOffer, offset: int
 ) -> Iterator[int]:
     """Receive a segment from `offset` on, yielding the size of each block."""
     send_json(connection, {"op": "read", "first": offer.first_index, "offset": offset})
-    left = receive_json(answers)
+    left = receive_json(responses)
     if left != offer.size - offset:
         raise CopyError(f"segment {offer.first_index} has {left} bytes after {offset}, expected {offer.size - offset}")
     while offset < offer.size:
-        data = answers.read(min(_BLOCK, offer.size - offset))
+        data = responses.read(min(_BLOCK, offer.size - offset))
         if not data:
             raise CopyError(f"the connection closed in the middle of segment {offer.first_index}")
         intake.write(offer, offset, data)
@@ -298,21 +298,21 @@ class Copier:
             self._wake()
 
     def _copy(self, peer: str) -> Staged | None:
-        with segment_stream(peer, self._open_stream) as (connection, answers):
+        with segment_stream(peer, self._open_stream) as (connection, responses):
             self._connection = connection
-            wanted = _offered(connection, answers, peer)
+            wanted = _offered(connection, responses, peer)
             if not wanted or wanted[-1].last_index <= self._log.last_index:
                 shutil.rmtree(self._log.directory / INCOMING, ignore_errors=True)
                 return None
-            return self._fetch(Intake(self._log.directory, wanted), connection, answers, peer)
+            return self._fetch(Intake(self._log.directory, wanted), connection, responses, peer)
 
-    def _fetch(self, intake: Intake, connection: socket.socket, answers: BinaryIO, peer: str) -> Staged | None:
+    def _fetch(self, intake: Intake, connection: socket.socket, responses: BinaryIO, peer: str) -> Staged | None:
         done, total = intake.done_bytes, intake.total_bytes
         self._progress = CopyProgress(peer, done, total)  # before the space check, so that retention sees the need
         self._journal.check_room(total - done)
         begun, before, logged = time.monotonic(), done, time.monotonic()
         while (needed := intake.next()) is not None:
-            for count in _read(connection, answers, intake, *needed):
+            for count in _read(connection, responses, intake, *needed):
                 if self._stopping.is_set() or self._abandoned.is_set():
                     return None
                 done += count

@@ -138,7 +138,7 @@ class Loop:
         self.links: dict[str, Link] = {}
         self.greetings: dict[str, Hello] = {}
         """The last greeting from each connected node, and from each member that was connected, by address."""
-        self._asked_to_suspend: str | None = None
+        self._suspend_reason: str | None = None
         self._log = log
         self._journal = journal
         self.name = name
@@ -218,7 +218,7 @@ class Loop:
 
     def suspend(self, reason: str | None) -> None:
         """See ``Cluster.suspend``. Thread-safe."""
-        self._asked_to_suspend = reason
+        self._suspend_reason = reason
         self._next_check = self._next_beat = 0.0
         self.wake()
 
@@ -677,7 +677,7 @@ class Loop:
     def _check_disk(self, now: float) -> None:
         """Suspend this node while its disk is full or hangs, or its data is corrupt or belongs to another cluster."""
         raft = self.raft
-        reason = stranger(raft.data_dir.identity.cluster, self.options.own_cluster) or self._asked_to_suspend
+        reason = stranger(raft.data_dir.identity.cluster, self.options.own_cluster) or self._suspend_reason
         if reason is None:
             reason = self._journal.unwritable_reason or self._journal.spoiled_reason
         begun = self._sync_begun

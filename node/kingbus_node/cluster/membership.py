@@ -13,7 +13,7 @@ from kingbus_node.raft.configuration import Configuration, Member, MemberRole
 from kingbus_node.raft.errors import ChangeRefusedError, DeadlineError, RaftError
 from kingbus_node.util.addresses import Address
 
-ASK_SECONDS = 5.0
+PROBE_SECONDS = 5.0
 """Seconds that a prospective member has to respond."""
 
 
@@ -62,9 +62,9 @@ class Membership:
             )
         if address == self._raft.address:
             raise ChangeRefusedError(f"{address} is this node's own address")
-        patience = min(deadline, time.monotonic() + ASK_SECONDS)
+        patience = min(deadline, time.monotonic() + PROBE_SECONDS)
         try:
-            there = self._transport.ask_who(address, patience)
+            there = self._transport.fetch_greeting(address, patience)
             self._transport.check_way_back(address, patience)
         except (OSError, RaftError) as error:
             raise ChangeRefusedError(

@@ -50,24 +50,24 @@ class _Case:
 class _Holder:
     """A `store.repair.Holder` that reads from a peer's `SegmentServer`."""
 
-    def __init__(self, connection: socket.socket, answers: BinaryIO, peer: str) -> None:
+    def __init__(self, connection: socket.socket, responses: BinaryIO, peer: str) -> None:
         self._connection = connection
-        self._answers = answers
+        self._responses = responses
         self._peer = peer
 
     def entries(self, first: int, last: int) -> bytes:
         send_json(self._connection, {"op": "entries", "first": first, "last": last})
-        size = receive_json(self._answers)
+        size = receive_json(self._responses)
         if not isinstance(size, int) or not 0 < size <= _MAX_ENTRIES:
             raise CopyError(f"{self._peer} has no entry {first}")
-        data = self._answers.read(size)
+        data = self._responses.read(size)
         if len(data) < size:
             raise CopyError(f"the connection to {self._peer} closed while reading from entry {first}")
         return data
 
     def state(self, index: int) -> dict[str, Json]:
         send_json(self._connection, {"op": "state", "index": index})
-        state = receive_json(self._answers)
+        state = receive_json(self._responses)
         if not isinstance(state, dict):
             raise CopyError(f"{self._peer} has no state after entry {index}")
         return state
@@ -159,9 +159,9 @@ class Mender:
         raise CopyError(f"no member has an intact copy: {'; '.join(problems) or 'no other member is connected'}")
 
     def _repair_from(self, peer: str, first_index: int) -> None:
-        with segment_stream(peer, self._open_stream) as (connection, answers):
+        with segment_stream(peer, self._open_stream) as (connection, responses):
             try:
-                mend(self._log, first_index, _Holder(connection, answers, peer))
+                mend(self._log, first_index, _Holder(connection, responses, peer))
             except CopyError:
                 send_json(connection, {"op": "look", "entry": first_index})
                 raise

@@ -20,8 +20,8 @@ logger = logging.getLogger(__name__)
 
 _GREETING_SECONDS: Final = 5.0
 _GLANCE: Final = 0.2
-_MAX_QUESTION: Final = 128 << 10
-_MAX_ANSWER: Final = 4 << 20
+_MAX_REQUEST: Final = 128 << 10
+_MAX_RESPONSE: Final = 4 << 20
 """Bytes. Lists of GTID sets, and errors that quote them, can be far larger than a few kilobytes."""
 
 
@@ -29,7 +29,7 @@ class UnansweredError(ConsensusError):
     """The RPC got no response. The message gives the reason."""
 
 
-class RefusedQuestionError(UnansweredError):
+class UnsupportedRequestError(UnansweredError):
     """The request is too large, or the peer does not support its kind."""
 
 
@@ -37,18 +37,18 @@ class UnfinishedError(UnansweredError):
     """The request may have arrived, but the response timed out, was truncated or is invalid."""
 
 
-def ask(
+def call(
     cluster: Cluster,
     member: MemberStatus,
     kind: str,
-    question: object,
+    request: object,
     seconds: float,
     is_moot: Callable[[], bool] = lambda: False,
 ) -> object:
     """Return the response of `member`. Raises UnansweredError on failure, after `seconds`, or once `is_moot` holds."""
-    line = _line(question)
-    if len(line) > _MAX_QUESTION:
-        raise RefusedQuestionError(f"the request is too large: {len(line)} bytes")
+    line = _line(request)
+    if len(line) > _MAX_REQUEST:
+        raise UnsupportedRequestError(f"the request is too large: {len(line)} bytes")
     try:
         with cluster.open_stream(
             member.address, kind, time.monotonic() + min(seconds, _GREETING_SECONDS)
@@ -62,23 +62,23 @@ def ask(
             except OSError as error:
                 raise UnfinishedError(f"lost the connection to {member.name}: {error}") from error
     except RefusedError as error:  # other refusals are temporary: the peer is busy, or does not know this node yet
-        refusal = RefusedQuestionError if UNSERVED in str(error) else UnansweredError
+        refusal = UnsupportedRequestError if UNSERVED in str(error) else UnansweredError
         raise refusal(f"{member.name} refused the request: {error}") from error
     except (OSError, RaftError) as error:
         raise UnansweredError(f"cannot reach {member.name}: {error}") from error
     if not line.endswith(b"\n"):
         raise UnfinishedError(f"the response from {member.name} is truncated after {len(line)} bytes")
     try:
-        answer: object = json.loads(line)
+        response: object = json.loads(line)
     except (ValueError, RecursionError) as error:
         raise UnfinishedError(f"cannot decode the response from {member.name}: {error}") from error
-    return answer
+    return response
 
 
 def _receive(connection: socket.socket, deadline: float, is_moot: Callable[[], bool]) -> bytes:
     """Read one line, which is incomplete if the peer closes early or it is too long. Raises TimeoutError, OSError."""
     line = bytearray()
-    while not line.endswith(b"\n") and len(line) < _MAX_ANSWER:
+    while not line.endswith(b"\n") and len(line) < _MAX_RESPONSE:
         connection.settimeout(max(0.001, min(_GLANCE, deadline - time.monotonic())))
         try:
             piece = connection.recv(64 << 10)
@@ -92,25 +92,25 @@ def _receive(connection: socket.socket, deadline: float, is_moot: Callable[[], b
     return bytes(line)
 
 
-def ask_leader(
-    cluster: Cluster, kind: str, question: object, seconds: float, is_moot: Callable[[], bool] = lambda: False
+def call_leader(
+    cluster: Cluster, kind: str, request: object, seconds: float, is_moot: Callable[[], bool] = lambda: False
 ) -> object:
-    """Like `ask`, to the leader, which must be another node. Also raises UnansweredError if there is no leader."""
+    """Like `call`, to the leader, which must be another node. Also raises UnansweredError if there is no leader."""
     name = cluster.leader
     leader = next((member for member in cluster.members() if member.name == name), None)
     if leader is None:
         raise UnansweredError("there is no leader now")
-    return ask(cluster, leader, kind, question, seconds, is_moot)
+    return call(cluster, leader, kind, request, seconds, is_moot)
 
 
-def answer(cluster: Cluster, kind: str, answerer: Callable[[object], object]) -> None:
+def register(cluster: Cluster, kind: str, answerer: Callable[[object], object]) -> None:
     """Register `answerer` as the handler for requests of this kind. Each request runs in its own thread."""
 
     def serve(connection: socket.socket, peer: Hello) -> None:
         try:
             connection.settimeout(_GREETING_SECONDS)
             with connection.makefile("rb") as lines:
-                line = lines.readline(_MAX_QUESTION)
+                line = lines.readline(_MAX_REQUEST)
             if line.endswith(b"\n"):  # otherwise the caller was cut off, and assumes that nothing arrived
                 connection.sendall(_line(answerer(json.loads(line))))
         except (OSError, ValueError, RecursionError) as error:  # RecursionError: deeply nested JSON

@@ -33,9 +33,9 @@ def wait_until(
     """
     begun = time.monotonic()
     while True:
-        answer = condition()
-        if answer:
-            return answer
+        result = condition()
+        if result:
+            return result
         waited = time.monotonic() - begun
         if waited >= timeout:
             raise Timeout(f"waited {timeout:g} s for {what}" + (f"; found {found()}" if found else ""))

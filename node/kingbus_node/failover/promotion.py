@@ -250,13 +250,13 @@ class Promoting:
             self._servers.note(leader_term, finished, over=wanted)  # last: a new leader must enable events
 
     def _await_acknowledged(self, leader_term: LeaderTerm, target: Address, server: ManagedServer) -> None:
-        ends, asked = time.monotonic() + _ACKNOWLEDGED, False
+        ends, reconnected = time.monotonic() + _ACKNOWLEDGED, False
         while not self._servers.reads(target) or self._servers.own(server.poll()):
             leader_term.check()
             now = self._work.status()
-            if now.state is SourceState.CONNECTED and not now.semi_sync and not asked:
+            if now.state is SourceState.CONNECTED and not now.semi_sync and not reconnected:
                 self._work.resume()  # the reader connected before semi-sync was enabled
-                asked = True
+                reconnected = True
             if time.monotonic() > ends:
                 raise Declined(
                     HTTPStatus.CONFLICT,

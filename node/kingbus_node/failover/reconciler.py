@@ -59,7 +59,7 @@ class TopologyReconciler:
         self._begin = begin
         self._unacknowledged = "", 0  # the source, and its count of unacknowledged commits at the last poll
         self._full: set[Address] = set()  # servers that were fenced, but may still have clients
-        rpc.answer(cluster, _REACH, self._reaches)
+        rpc.register(cluster, _REACH, self._reaches)
 
     def reconcile_source(self, leader_term: LeaderTerm) -> None:
         """Reconcile the source. After a restart it is fenced: make it writable once the log has caught up with it."""
@@ -232,7 +232,7 @@ class TopologyReconciler:
         target = self._best()
         if target is None:
             raise Declined(HTTPStatus.CONFLICT, f"{gone}, and no candidate can be promoted")
-        reached, silent = self._asked(source)
+        reached, silent = self._ask_voters(source)
         if reached is not None:
             logger.warning("%s, but node %s reaches it: transferring the leadership there", gone, reached)
             self._cluster.transfer(reached, time.monotonic() + _HANDOVER)
@@ -260,14 +260,14 @@ class TopologyReconciler:
 
         return min(able, key=lacks, default=None)
 
-    def _asked(self, source: Address) -> tuple[str | None, bool]:
+    def _ask_voters(self, source: Address) -> tuple[str | None, bool]:
         """Ask the other voters whether they reach the source. Return the name of one that does, if any, and whether
         none of them answered. Raises Declined if the server responds but refuses the login.
         """
         silent, own = True, self._cluster.address
         for member in (one for one in self._cluster.members() if one.address != own and one.role == "voter"):
             with contextlib.suppress(rpc.UnansweredError):
-                response = rpc.ask(self._cluster, member, _REACH, str(source), _REACH_SECONDS)
+                response = rpc.call(self._cluster, member, _REACH, str(source), _REACH_SECONDS)
                 if response is True:
                     return member.name, False
                 if isinstance(response, str):
@@ -276,10 +276,10 @@ class TopologyReconciler:
                 silent = silent and response is not False
         return None, silent
 
-    def _reaches(self, question: object) -> object:
+    def _reaches(self, request: object) -> object:
         """Return whether a managed server responds with the source's identity, or the error if it refuses the login."""
         servers = {str(one): one for one in self._servers.settings().servers}
-        endpoint = servers.get(str(question))
+        endpoint = servers.get(str(request))
         if endpoint is None:
             return None
         try:

@@ -244,7 +244,7 @@ class LeaderWork:
         return None
 
     def ask_source(self, what: str, seconds: float) -> int | None:
-        """Answer a query of `serve.dump.replica_ahead.AskedSource`. Return None on a timeout or without a reader."""
+        """Answer a query of `serve.dump.replica_ahead.SourceQueries`. Return None on a timeout or without a reader."""
         reading, deadline = self._probe, time.monotonic() + seconds
         if reading is None:
             return None

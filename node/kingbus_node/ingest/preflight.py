@@ -66,7 +66,7 @@ def survey(
     failures: list[str] = []
     for endpoint in settings.endpoints:
         try:
-            info, without_gtid = _ask(endpoint, settings, replica, flavor, place)
+            info, without_gtid = _query_server(endpoint, settings, replica, flavor, place)
         except Disconnected as error:
             failures.append(f"{endpoint}: {error}")
             continue
@@ -78,7 +78,7 @@ def survey(
     raise Disconnected(failures[0] if len(failures) == 1 else "no endpoint is reachable: " + "; ".join(failures))
 
 
-def _ask(
+def _query_server(
     endpoint: Address, settings: SourceSettings, replica: Replica, flavor: Flavor | None, place: LogEnd | None
 ) -> tuple[SourceInfo, str]:
     with contextlib.closing(SourceConnection.open(endpoint, settings, Wakeup())) as connection:

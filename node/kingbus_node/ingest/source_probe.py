@@ -87,7 +87,7 @@ class SourceProbe:
         deadline = time.monotonic() + seconds
         reader = self._reader
         now, connection = reader.status(), reader.connections
-        end = self._ask(now, _end, seconds)
+        end = self._query(now, _end, seconds)
         if end is None:
             return None
         received: Place | None = None
@@ -124,7 +124,7 @@ class SourceProbe:
 
     def clock(self, seconds: float) -> float | None:
         """Return the source's current time in Unix seconds, or None if it does not respond."""
-        offset = self._ask(self._reader.status(), clock_offset_of, seconds)
+        offset = self._query(self._reader.status(), clock_offset_of, seconds)
         if offset is None:
             return None
         self._reader.clock_offset = offset
@@ -135,11 +135,11 @@ class SourceProbe:
         if known_identity(state) != now.identity:
             return None  # the log has nothing from this source yet
         if isinstance(state.executed, MariadbState):
-            return self._ask(now, partial(_forgotten, state), deadline - time.monotonic())
+            return self._query(now, partial(_forgotten, state), deadline - time.monotonic())
         return self._never_logged(now, deadline)
 
     def _never_logged(self, now: SourceStatus, deadline: float) -> str | None:
-        purged = self._ask(now, _purged, deadline - time.monotonic())
+        purged = self._query(now, _purged, deadline - time.monotonic())
         if purged is None:
             return None
         if self._lacking(purged) and self.source_catch_up_index(deadline - time.monotonic()) is None:
@@ -150,8 +150,8 @@ class SourceProbe:
         executed = self._log.state.executed
         return gtids - executed if isinstance(executed, GtidSet) else gtids
 
-    def _ask(self, now: SourceStatus, question: Callable[[SourceConnection], T], seconds: float) -> T | None:
-        """Run `question` on the source. Returns None if the reader is not connected, or on an error or timeout."""
+    def _query(self, now: SourceStatus, query: Callable[[SourceConnection], T], seconds: float) -> T | None:
+        """Run `query` on the source. Returns None if the reader is not connected, or on an error or timeout."""
         if now.state is not SourceState.CONNECTED or not self._lock.acquire(timeout=max(0.0, seconds)):
             return None
         deadline, rested = time.monotonic() + seconds, self._connection is not None
@@ -159,12 +159,12 @@ class SourceProbe:
         try:
             impatience.start()
             try:
-                return question(self._connected(now))
+                return query(self._connected(now))
             except SourceError:
                 if not rested or time.monotonic() >= deadline:
                     raise
                 self._hang_up()  # the source may have closed an idle connection
-                return question(self._connected(now))
+                return query(self._connected(now))
         except Exception as error:  # noqa: BLE001 - dumps can start without the result
             logger.debug("cannot query the source on the second connection: %s", error)
             self._hang_up()

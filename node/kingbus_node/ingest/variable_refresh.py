@@ -113,7 +113,7 @@ class VariableRefresher:
         try:
             opened = SourceConnection.open(now.endpoint, self._settings, self._stop_signal, self._line.opened, _TIMEOUT)
             with closing(opened) as connection:
-                connection.answer_within(_TIMEOUT)
+                connection.set_timeout(_TIMEOUT)
                 listing = list_globals(connection)
                 identities = [f"{kind}:{listing.get(name, '').lower()}" for kind, name in IDENTITY_VARIABLES.items()]
                 if now.identity not in identities:

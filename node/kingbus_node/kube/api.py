@@ -92,14 +92,14 @@ class ServiceApi:
             path = f"/{version}/namespaces/{quote(self.namespace)}/{self.kind}/{rest}"
             try:
                 connection.request(method, path, data, headers)
-                answer = connection.getresponse()
-                text = answer.read().decode("utf-8", "replace")
+                response = connection.getresponse()
+                text = response.read().decode("utf-8", "replace")
             finally:
                 connection.close()
         except (OSError, http.client.HTTPException) as error:
             raise ApiError(0, f"the Kubernetes API at {self.server} does not respond: {error}") from error
-        if answer.status >= 300:
-            raise ApiError(answer.status, _message(text))
+        if response.status >= 300:
+            raise ApiError(response.status, _message(text))
         try:
             found: Json = json.loads(text)
         except ValueError as error:

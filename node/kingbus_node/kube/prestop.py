@@ -27,7 +27,7 @@ _DEADLINE = 20.0
 _STEP = 0.1
 
 
-class _NoAnswerError(Exception):
+class _AdminError(Exception):
     """A failed or rejected request to the admin API."""
 
 
@@ -36,7 +36,7 @@ def main(environ: Mapping[str, str] = os.environ, report: Callable[[str], object
         if _admin(environ, "GET", "/v1/status").get("role") != "leader":
             return 0
         _admin(environ, "POST", "/v1/leader/transfer", {})
-    except _NoAnswerError as error:
+    except _AdminError as error:
         report(f"could not transfer leadership: {error}\n")
         return 0
     service, pod, services = environ.get("KINGBUS_LEADER_SERVICE"), environ.get("POD_NAME"), ServiceApi.in_pod(environ)
@@ -75,15 +75,15 @@ def _admin(environ: Mapping[str, str], method: str, path: str, body: Json | None
             connection = http.client.HTTPConnection(host, url.port, timeout=_DEADLINE)
         try:
             connection.request(method, path, None if body is None else json.dumps(body), headers)
-            answer = connection.getresponse()
-            text = answer.read()
+            response = connection.getresponse()
+            text = response.read()
         finally:
             connection.close()
-        if answer.status >= 300:
-            raise _NoAnswerError(f"{method} {path}: HTTP {answer.status}: {text[:300].decode('utf-8', 'replace')}")
+        if response.status >= 300:
+            raise _AdminError(f"{method} {path}: HTTP {response.status}: {text[:300].decode('utf-8', 'replace')}")
         found: object = json.loads(text) if text else {}
     except (OSError, ValueError, http.client.HTTPException) as error:
-        raise _NoAnswerError(f"{method} {path}: {error}") from error
+        raise _AdminError(f"{method} {path}: {error}") from error
     return found if isinstance(found, dict) else {}
 
 

@@ -384,7 +384,7 @@ class Raft:
         if self.leadership is not None:
             self.leadership.connected(peer, greeting.incarnation)
         elif self.role is not Role.FOLLOWER and self.configuration.is_voter(peer) and peer not in self._votes:
-            self._ask_for_vote(peer)
+            self._request_vote(peer)
 
     def disconnected(self, peer: str, now: float) -> None:
         """Register that the connection to `peer` is closed, and that messages in flight are lost."""
@@ -639,10 +639,10 @@ class Raft:
         self._votes = {self.address: True}
         for peer in self.configuration.voters:
             if peer != self.address and peer in self.peers:
-                self._ask_for_vote(peer)
+                self._request_vote(peer)
         self._count_votes()
 
-    def _ask_for_vote(self, peer: str) -> None:
+    def _request_vote(self, peer: str) -> None:
         last = self.storage.last_index
         last_term = self._term_at(last)
         if self.role is Role.PRE_CANDIDATE:

@@ -125,7 +125,7 @@ class Leadership:
             progress.contact = sent
             progress.round_trip = self._raft.now - sent
         if reply.sent:
-            progress.answered = self._raft.now, reply.sent / 1e6
+            progress.last_response = self._raft.now, reply.sent / 1e6
         if progress.full and not reply.full:
             progress.connect(self._storage.last_index)
         progress.full = reply.full
@@ -210,7 +210,7 @@ class Leadership:
         self._next_heartbeat = raft.now + raft.settings.heartbeat_interval
         for progress in self.progress.values():
             if progress.connected:
-                progress.asked = False
+                progress.probe_sent = False
                 self._heartbeat(progress)
         self._hand_over()
         if raft.is_leader:
@@ -269,12 +269,12 @@ class Leadership:
         raft, storage = self._raft, self._storage
         if progress.full and self._spares(progress):
             return
-        if progress.mode is Mode.PROBE and not progress.asked:
+        if progress.mode is Mode.PROBE and not progress.probe_sent:
             prev_term = storage.term_at(progress.next - 1)
             if prev_term is None:
                 self._send_snapshot(progress)
                 return
-            progress.asked = True
+            progress.probe_sent = True
             raft.send(
                 progress.address, Append(raft.term, self._clock(), progress.next - 1, prev_term, raft.commit_index)
             )
@@ -324,7 +324,7 @@ class Leadership:
             if raft.now - progress.tried < raft.settings.election_timeout:
                 return True
             progress.tried = raft.now
-            progress.ask_again()
+            progress.retry_refused()
         return False
 
     def _send_snapshot(self, progress: Progress) -> None:
@@ -365,8 +365,8 @@ class Leadership:
         Simulation: ``believe-new-leaders``, seed 47.
         """
         contact = 0.0
-        if progress.answered is not None and self.ready:
-            here, there = progress.answered
+        if progress.last_response is not None and self.ready:
+            here, there = progress.last_response
             contact = there - max(0.0, here - self.contact())
         self._send_empty_append(progress, self._clock(), max(1, int(contact * 1e6)))
 

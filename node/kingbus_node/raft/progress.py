@@ -26,7 +26,7 @@ class Progress:
     :param match: matchIndex, the last entry that matches the leader's log and is durable on the follower
     :param received: the last entry that matches the leader's log, durable or not
     :param contact: when the leader sent the newest message that the follower has responded to
-    :param answered: when the newest response arrived (leader's clock) and was sent (follower's clock); None if there
+    :param last_response: when the newest response arrived (leader's clock) and was sent (follower's clock); None if there
         was none on this connection
     :param commit_sent: the last commit index sent to the follower
     :param incarnation: the incarnation that the follower reports; 0 before its first response
@@ -44,7 +44,7 @@ class Progress:
     received: int = 0
     mode: Mode = Mode.PROBE
     connected: bool = False
-    asked: bool = False
+    probe_sent: bool = False
     commit_sent: int = 0
     incarnation: int = 0
     belongs: bool = False
@@ -52,7 +52,7 @@ class Progress:
     full: bool = False
     tried: float = float("-inf")
     round_trip: float | None = None
-    answered: tuple[float, float] | None = None
+    last_response: tuple[float, float] | None = None
     in_flight_bytes: int = 0
     _in_flight: deque[tuple[int, int]] = field(default_factory=deque)
     keeps_up: bool = False
@@ -77,7 +77,7 @@ class Progress:
         """Forget the messages in flight, which are lost with the connection."""
         self._probe(self.match + 1 if self.match else self.next)
         self.connected = False
-        self.answered = None  # a reboot would reset the follower's clock
+        self.last_response = None  # a reboot would reset the follower's clock
 
     def sent(self, last_index: int, size: int) -> None:
         """Record that entries up to `last_index`, of `size` bytes, are in flight."""
@@ -116,7 +116,7 @@ class Progress:
             return
         self._probe(max(self.match + 1, min(rejected, next_index)))
 
-    def ask_again(self) -> None:
+    def retry_refused(self) -> None:
         """Resume after the last received entry, because the follower had no space for the later ones."""
         self._probe(self.received + 1)
 
@@ -146,7 +146,7 @@ class Progress:
 
     def _probe(self, next_index: int) -> None:
         self.mode = Mode.PROBE
-        self.asked = False
+        self.probe_sent = False
         self.next = next_index
         self._forget_in_flight()
 

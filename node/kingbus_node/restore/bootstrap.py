@@ -55,7 +55,7 @@ from kingbus_node.util.errors import Declined
 logger = logging.getLogger(__name__)
 
 FOLDER: Final = "from-archive"  # the staging directory for the new log, inside the log's directory
-_ANSWER: Final = 30.0  # seconds after which the caller gets a progress report instead of the result
+_PROGRESS_AFTER: Final = 30.0  # seconds after which the caller gets a progress report instead of the result
 _WATCHED: Final = 120.0  # the most seconds to watch an archive for growth, however long ``archive.interval`` is
 _CLAIM: Final = 200  # the most bytes of a claim to read
 _SETTLED: Final = 3.0  # before reading a claim back: of two simultaneous uploads, some stores keep the later
@@ -89,7 +89,7 @@ class Bootstrap:
             begun, outcome = work = self._work
         if begun != request:
             raise Declined(HTTPStatus.CONFLICT, "a different bootstrap is running: restart the node to cancel it")
-        if not futures.wait([outcome], _ANSWER if wait is None else wait).done:
+        if not futures.wait([outcome], _PROGRESS_AFTER if wait is None else wait).done:
             return BootstrapResult("", str(self._cluster.incarnation), fetching=True, progress=self.progress)
         with self._lock:
             if outcome.exception() is not None and self._work is work:

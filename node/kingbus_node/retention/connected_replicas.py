@@ -25,7 +25,7 @@ class ReplicaFloors:
     def __init__(self, cluster: Cluster, own: Callable[[], Iterable[int]]) -> None:
         self._cluster = cluster
         self._own = own
-        rpc.answer(cluster, STREAM, lambda _: min(self._own(), default=None))
+        rpc.register(cluster, STREAM, lambda _: min(self._own(), default=None))
 
     def __call__(self) -> list[int]:
         """Ask the other nodes, waiting a few seconds at most for each."""
@@ -37,8 +37,8 @@ class ReplicaFloors:
 
     def _ask(self, member: MemberStatus) -> list[int]:
         try:
-            answer = rpc.ask(self._cluster, member, STREAM, None, _SECONDS)
+            response = rpc.call(self._cluster, member, STREAM, None, _SECONDS)
         except rpc.UnansweredError as error:
             logger.info("not purging, because node %s did not report its replicas' positions: %s", member.name, error)
             return [EVERYTHING]
-        return [answer] if isinstance(answer, int) else []
+        return [response] if isinstance(response, int) else []

@@ -78,7 +78,7 @@ class RetentionKeeper:
         archived: Callable[[], int | None] = lambda: NO_ARCHIVE,
         on_hole: Callable[[str], None] = logger.error,
         readers_away: Callable[[], Sequence[disconnected_replicas.Away]] = tuple,
-        ask_for_readers: Callable[[], object] = tuple,
+        fetch_disconnected: Callable[[], object] = tuple,
         room: Callable[[], int | None] = lambda: None,
         in_archive: Callable[[int], bool] = lambda _: True,
         interval: float = INTERVAL,  # seconds between checks
@@ -90,7 +90,7 @@ class RetentionKeeper:
         :param archived: the index up to which the archive is complete; None if unknown; or `NO_ARCHIVE`
         :param on_hole: called with a message when a purge leaves a gap in the archive
         :param readers_away: the disconnected readers that this node knows of
-        :param ask_for_readers: fetches the other nodes' lists of disconnected readers
+        :param fetch_disconnected: fetches the other nodes' lists of disconnected readers
         :param room: asks the nodes how many bytes of log fit on a majority of the disks; None if unknown
         :param in_archive: asks the object store whether it still has an entry. It may raise LaterError
         """
@@ -103,7 +103,7 @@ class RetentionKeeper:
         self._archived = archived
         self._on_hole = on_hole
         self._away = readers_away
-        self._ask_for_readers = ask_for_readers
+        self._fetch_disconnected = fetch_disconnected
         self._room = room
         self._in_archive = in_archive
         self.losing: list[disconnected_replicas.Losing] = []
@@ -154,7 +154,7 @@ class RetentionKeeper:
             decision = self._sparing(segments, free_bytes, ())
             if decision.cut is not None:  # ask the other nodes only when there is something to purge
                 floors = list(self._floors())
-                self._ask_for_readers()
+                self._fetch_disconnected()
                 decision = self._sparing(segments, free_bytes, floors)
             if decision.cut is None:
                 return decision
@@ -230,7 +230,7 @@ class RetentionKeeper:
         with self._one_at_a_time:
             floors = self._floors()
             found = self._purger.to_file(to, floors) if to is not None else self._purger.before(before or 0.0, floors)
-            return self._asked_for(leader_term, found, dry_run=dry_run)
+            return self._run_requested(leader_term, found, dry_run=dry_run)
 
     def free_disk(self, to: str | None, before: float | None, *, dry_run: bool = False) -> int:
         """Delete this disk's copy of the files that `purge` selects, and return the bytes freed. Followers then do the
@@ -266,7 +266,7 @@ class RetentionKeeper:
         leader_term.catch_up(time.monotonic() + _PATIENCE)
         return leader_term
 
-    def _asked_for(
+    def _run_requested(
         self, leader_term: LeaderTerm, plan: PurgePlan | NothingGoes | None, *, dry_run: bool
     ) -> PurgeOutcome | None:
         if plan is None:
@@ -304,11 +304,11 @@ class RetentionKeeper:
             raise PurgeUnfinishedError(f"the purge up to {plan.oldest.name} was not committed within {_PATIENCE:g} s")
 
     def _run(self) -> None:
-        trouble, asked = "", time.monotonic()
+        trouble, queried = "", time.monotonic()
         while not self._stopping.wait(self._interval):
-            if self._cluster.is_leader and time.monotonic() - asked >= CLOCK_INTERVAL:
+            if self._cluster.is_leader and time.monotonic() - queried >= CLOCK_INTERVAL:
                 self._source_clock()
-                asked = time.monotonic()
+                queried = time.monotonic()
             try:
                 self.run_once()
                 trouble = ""

@@ -23,7 +23,7 @@ class Room:
         self._cluster = cluster
         self._log = log
         self._spare = int(TIGHT * min_free_bytes)
-        rpc.answer(cluster, _STREAM, lambda _: self._own())
+        rpc.register(cluster, _STREAM, lambda _: self._own())
 
     def __call__(self) -> int | None:
         voters = [one for one in self._cluster.members() if one.role != "learner"]
@@ -31,7 +31,7 @@ class Room:
         for member in voters:
             if member.address != self._cluster.address and member.reachable:
                 with contextlib.suppress(rpc.UnansweredError):
-                    responses.append(rpc.ask(self._cluster, member, _STREAM, None, _SECONDS))
+                    responses.append(rpc.call(self._cluster, member, _STREAM, None, _SECONDS))
         sizes = sorted((one for one in responses if isinstance(one, int)), reverse=True)
         return next(iter(sizes[len(voters) // 2 :]), None)
 

@@ -28,7 +28,7 @@ class KnownReplicas:
         self._cluster = cluster
         self._supervisor = supervisor
         self.file = RememberedFile(path, supervisor, self._fetch_from_peers)
-        rpc.answer(cluster, _RPC, lambda _: self.file.shared())
+        rpc.register(cluster, _RPC, lambda _: self.file.shared())
 
     def disconnected(self) -> list[ReplicaReport]:
         """Return the disconnected replicas, except one that has been promoted to source."""
@@ -44,4 +44,4 @@ class KnownReplicas:
         for member in self._cluster.members():
             if member.reachable and member.address != self._cluster.address:
                 with contextlib.suppress(rpc.UnansweredError):
-                    yield rpc.ask(self._cluster, member, _RPC, None, _RPC_TIMEOUT)
+                    yield rpc.call(self._cluster, member, _RPC, None, _RPC_TIMEOUT)

@@ -23,14 +23,14 @@ class LeaderStart:
         self._cluster = cluster
         self._has_archive = has_archive
         self._next_poll = 0.0
-        rpc.answer(cluster, _RPC, lambda _: log.first_index)
+        rpc.register(cluster, _RPC, lambda _: log.first_index)
 
     def __call__(self) -> int:
         if not self._cluster.lacks_room and (not self._has_archive or time.monotonic() < self._next_poll):
             return 0
         self._next_poll = time.monotonic() + _POLL_INTERVAL
         try:
-            first = rpc.ask_leader(self._cluster, _RPC, None, _RPC_TIMEOUT)
+            first = rpc.call_leader(self._cluster, _RPC, None, _RPC_TIMEOUT)
         except rpc.UnansweredError as error:
             logger.debug("cannot get the first log index from the leader: %s", error)
             return 0

@@ -20,7 +20,7 @@ from kingbus_node.serve.keys import RsaPair
 from kingbus_node.serve.login_throttle import Attempts, Complaints
 from kingbus_node.serve.memory import Memory, Share
 from kingbus_node.serve.session_state import ConnectionInfo
-from kingbus_node.serve.sql.executor import Answer, SqlSession
+from kingbus_node.serve.sql.executor import SqlResult, SqlSession
 from kingbus_node.serve.sql.lexer import Dialect
 from kingbus_node.serve.sql.privileges import Privilege, check
 from kingbus_node.serve.sql.view import Neighbours, Process, ServerView
@@ -73,7 +73,7 @@ _RESULT_CHUNK: Final = 64 * 1024
 _LONGEST_PIECE: Final = limits.DUMP_COMMAND + 64 * 1024  # a compressed packet: one command plus framing
 # Measured memory use, in bytes per byte:
 _COMMAND_FACTOR: Final = 4  # of a command: the packet, its arguments and their parsed form
-_ANSWER_FACTOR: Final = 3  # of a result: the values, the row and the packets
+_RESULT_FACTOR: Final = 3  # of a result: the values, the row and the packets
 _SET_FACTOR: Final = 12  # of a dump's GTID set: the set and the filter's state
 _COLUMN: Final = 512  # bytes per column, regardless of its content
 
@@ -498,20 +498,20 @@ class Session:
         if len(statement) > limits.STATEMENT:  # only a statement for the source may be longer
             raise too_large()
         try:
-            answer = self._sql.execute(statement)
+            result = self._sql.execute(statement)
         except MySQLError as problem:
             if self._pass_through is None or isinstance(problem, MalformedError):
                 raise
             raise self._pass_through.explain(problem) from None
         self._share.kept = self._sql.kept
-        self._share.hold(_COMMAND_FACTOR * len(arguments) + _held_for(answer))
-        self._send(answer)
+        self._share.hold(_COMMAND_FACTOR * len(arguments) + _held_for(result))
+        self._send(result)
 
-    def _send(self, answer: Answer) -> None:
-        if isinstance(answer, Ok):
-            self._channel.send_packet(ok_packet(status=self._status, warnings=answer.warnings, info=answer.info))
+    def _send(self, result: SqlResult) -> None:
+        if isinstance(result, Ok):
+            self._channel.send_packet(ok_packet(status=self._status, warnings=result.warnings, info=result.info))
             return
-        packets = result_set_packets(answer, self._agreed, charset=self._charset, status=self._status)
+        packets = result_set_packets(result, self._agreed, charset=self._charset, status=self._status)
         self._send_in_chunks(packets)
 
     def _send_in_chunks(self, packets: Iterable[bytes]) -> None:
@@ -573,12 +573,12 @@ _DUMP_STATE: Final = {
 }
 
 
-def _held_for(answer: Answer) -> int:
+def _held_for(result: SqlResult) -> int:
     """Return the memory that a result holds until it is sent. Lazily generated rows count as 0."""
-    if isinstance(answer, Ok) or not isinstance(answer.rows, list):
+    if isinstance(result, Ok) or not isinstance(result.rows, list):
         return 0
-    values = sum(len(value) for row in answer.rows for value in row if value is not None)
-    return _ANSWER_FACTOR * values + _COLUMN * len(answer.columns)
+    values = sum(len(value) for row in result.rows for value in row if value is not None)
+    return _RESULT_FACTOR * values + _COLUMN * len(result.columns)
 
 
 def _new_scramble() -> bytes:

@@ -102,7 +102,7 @@ class Supervisor:
 
         source_status: returns the row of SHOW REPLICA STATUS; see `status.replica_status`.
         purge: runs PURGE BINARY LOGS TO a file or BEFORE a Unix time. It may block; its errors go to the client.
-        ask_source: sends a query of `replica_ahead.AskedSource`, which is "level" or "untold".
+        ask_source: sends a query of `replica_ahead.SourceQueries`, which is "level" or "untold".
         mended: see `cluster.repair.Mender.mended`.
         fetch: downloads an entry's binlogs to `ServeOptions.archived` within a timeout, or raises LaterError.
         query_route: see `route.current_route`.
@@ -500,12 +500,14 @@ class Supervisor:
                 if what in _BLOCKING:
                     arguments = (worker, what, message)
                     try:
-                        threading.Thread(target=self._answer_later, args=arguments, name=what, daemon=True).start()
+                        threading.Thread(target=self._handle_blocking, args=arguments, name=what, daemon=True).start()
                     except RuntimeError as problem:  # thread limit: fail the request, not the node
                         logger.warning("cannot handle a client's request (%s): %s", what, problem)
                         self._send(worker, {"op": "answer", "n": number_of(message, "n"), "problem": str(problem)})
                     return
-                self._send(worker, {"op": "answer", "n": number_of(message, "n"), **self._answer(what, message)})
+                self._send(
+                    worker, {"op": "answer", "n": number_of(message, "n"), **self._handle_request(what, message)}
+                )
             case "dump":
                 uuid, server_id = text_of(message, "uuid"), number_of(message, "server_id")
                 number = number_of(message, "id")
@@ -519,11 +521,11 @@ class Supervisor:
                 with self._lock:
                     self._table.note(worker.slot, message)
 
-    def _answer_later(self, worker: _Worker, what: str, message: Message) -> None:
-        answer = self._answer(what, message)
+    def _handle_blocking(self, worker: _Worker, what: str, message: Message) -> None:
+        response = self._handle_request(what, message)
         with self._wake_lock:  # excludes `stop`, as in `wake`
             if self._wake_fds:
-                self._call_soon(lambda: self._send(worker, {"op": "answer", "n": number_of(message, "n"), **answer}))
+                self._call_soon(lambda: self._send(worker, {"op": "answer", "n": number_of(message, "n"), **response}))
 
     def _purge_for(self, message: Message) -> Message:
         to, before = message.get("to"), message.get("before")
@@ -547,7 +549,7 @@ class Supervisor:
             logger.warning("cannot get the source's status for SHOW REPLICA STATUS: %s", problem)
             return {"problem": str(problem)}
 
-    def _answer(self, what: str, message: Message) -> Message:
+    def _handle_request(self, what: str, message: Message) -> Message:
         match what:
             case "replicas":
                 registered = (

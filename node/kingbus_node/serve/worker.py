@@ -53,7 +53,7 @@ from kingbus_node.util.control import (
     ControlSocket,
     Json,
     Message,
-    Questions,
+    PendingRequests,
     number_of,
     owner_in,
     text_of,
@@ -69,7 +69,7 @@ logger = logging.getLogger(__name__)
 
 _REPORT_SECONDS: Final = 1.0
 _ALIVE_SECONDS: Final = 1.0
-_ASK_SECONDS: Final = 10.0
+_REQUEST_SECONDS: Final = 10.0
 _PURGE_SECONDS: Final = 40.0
 _MEND_SECONDS: Final = 5.0  # how long a reader waits for a corrupt part of the log to be repaired from another node
 _FETCH_SECONDS: Final = 25.0
@@ -91,7 +91,7 @@ def _dump_settings(options: ServeOptions) -> DumpSettings:
 
 
 class Worker:
-    """A serve process. It implements `replica_ahead.AskedSource` for its dumps."""
+    """A serve process. It implements `replica_ahead.SourceQueries` for its dumps."""
 
     def __init__(self, settings: WorkerSettings) -> None:
         options = settings.options
@@ -123,7 +123,7 @@ class Worker:
         self._unserved: deque[int] = deque()  # connections that could not be started; sent with the next report
         self._not_serving: str | None = "starting"
         self._stopping: float | None = None
-        self._questions = Questions(self._try_send)
+        self._requests = PendingRequests(self._try_send)
         self._server = Shared(
             view=self._view,
             users=Users(options.users_file),
@@ -188,7 +188,7 @@ class Worker:
             case "serving":
                 self._not_serving = None
             case "answer":
-                self._questions.take(message)
+                self._requests.take(message)
             case "stop":
                 self._stop()
             case other:
@@ -276,7 +276,7 @@ class Worker:
         services = Services(
             self._reader,
             self._view,
-            admit=lambda: self.ask("query", id=number),
+            admit=lambda: self.request("query", id=number),
             release=lambda: self._try_send({"op": "query_closed", "id": number}),
         )
         return PassThrough(sql, channel, services)
@@ -329,7 +329,7 @@ class Worker:
 
     def _ask_source(self, what: str, seconds: float) -> int | None:
         try:
-            index = self.ask(what, seconds, within=seconds).get("index")
+            index = self.request(what, seconds, within=seconds).get("index")
         except MySQLError:  # no answer in time
             return None
         return index if isinstance(index, int) else None
@@ -337,10 +337,10 @@ class Worker:
     def _mended(self, damage: CorruptLogError) -> bool:
         """Ask the core to repair a corrupt segment, and return whether it did. Implements `retry.Heal`."""
         try:
-            answer = self.ask("mend", _MEND_SECONDS, entry=damage.segment or 0, within=_MEND_SECONDS)
+            response = self.request("mend", _MEND_SECONDS, entry=damage.segment or 0, within=_MEND_SECONDS)
         except MySQLError:  # no answer in time
             return False
-        return answer.get("mended") is True
+        return response.get("mended") is True
 
     def _dump_begins(self, dump: Dump) -> None:
         info, registration = dump.info, dump.info.registration
@@ -438,16 +438,18 @@ class Worker:
         except ControlClosedError:
             logger.debug("the core process is gone: message %s not sent", message.get("op"))
 
-    def ask(self, what: str, seconds: float = _ASK_SECONDS, *, late: str = "try again", **more: Json) -> Message:
+    def request(
+        self, what: str, seconds: float = _REQUEST_SECONDS, *, late: str = "try again", **more: Json
+    ) -> Message:
         """Send a request to the core and return its response.
 
         :param late: advice to add to the timeout error
         :raises MySQLError: on timeout, which must not be mistaken for an empty result
         """
-        answer = self._questions.ask(what, seconds, **more)
-        if answer is None:
+        response = self._requests.request(what, seconds, **more)
+        if response is None:
             raise error(ErrorCode.UNKNOWN_ERROR, f"The node's core process did not answer within {seconds:g} s: {late}")
-        return answer
+        return response
 
 
 def _progress(dump: Dump) -> Message:
@@ -475,10 +477,10 @@ class _Archived:
 
     def fetch(self, index: int) -> None:
         try:
-            answer = self._worker.ask("fetch", _FETCH_SECONDS, entry=index, within=_FETCH_SECONDS)
+            response = self._worker.request("fetch", _FETCH_SECONDS, entry=index, within=_FETCH_SECONDS)
         except MySQLError as silence:
             raise LaterError(str(silence)) from silence
-        if text := text_of(answer, "later"):
+        if text := text_of(response, "later"):
             raise LaterError(text)
 
 
@@ -489,13 +491,13 @@ class _Neighbours:
         self._worker = worker
 
     def replicas(self) -> Sequence[ConnectedReplica]:
-        rows = self._worker.ask("replicas").get("rows")
+        rows = self._worker.request("replicas").get("rows")
         found = [replica_from_json(row) for row in rows] if isinstance(rows, list) else []
         return [replica for replica in found if replica is not None]
 
     def processes(self) -> Sequence[Process]:
         own = self._worker.own_processes()
-        rows = self._worker.ask("processes").get("rows")
+        rows = self._worker.request("processes").get("rows")
         for row in rows if isinstance(rows, list) else []:
             process = process_from_json(row)
             if process is not None:
@@ -506,28 +508,28 @@ class _Neighbours:
         outcome = self._worker.kill_own(connection_id, owner, query_only=query_only)
         if outcome is KillOutcome.UNKNOWN:
             late = "the connection may still be ended"
-            answer = self._worker.ask("kill", late=late, id=connection_id, owner=owner, query=query_only)
-            outcome = KillOutcome(text_of(answer, "end"))
+            response = self._worker.request("kill", late=late, id=connection_id, owner=owner, query=query_only)
+            outcome = KillOutcome(text_of(response, "end"))
         return outcome
 
     def purge(self, to_file: str | None, before: float | None) -> PurgeOutcome | None:
         late = "the purge continues, but has not been committed yet"
-        answer = self._worker.ask("purge", _PURGE_SECONDS, late=late, to=to_file, before=before)
-        if answer.get("unknown"):
+        response = self._worker.request("purge", _PURGE_SECONDS, late=late, to=to_file, before=before)
+        if response.get("unknown"):
             raise error(ErrorCode.UNKNOWN_TARGET_BINLOG, "Target log not found in binlog index")
-        if problem := text_of(answer, "problem"):
+        if problem := text_of(response, "problem"):
             raise error(ErrorCode.UNKNOWN_ERROR, problem)
-        match answer.get("done"):
+        match response.get("done"):
             case [str(oldest), int(purged), int(held), int(readers)]:
                 return PurgeOutcome(oldest, purged, held, readers)
             case _:
                 return None
 
     def source_status(self) -> dict[str, str | int | None]:
-        answer = self._worker.ask("source")
-        if problem := text_of(answer, "problem"):
+        response = self._worker.request("source")
+        if problem := text_of(response, "problem"):
             raise error(ErrorCode.UNKNOWN_ERROR, problem)
-        status = answer.get("status")
+        status = response.get("status")
         if not isinstance(status, dict):
             return {}
         return {key: value for key, value in status.items() if value is None or isinstance(value, str | int)}

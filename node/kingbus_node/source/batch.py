@@ -227,7 +227,7 @@ class Batcher:
         tally.events += len(found.packets)
         tally.bytes += len(found.payload)
         tally.transactions += found.transactions
-        tally.asked += found.ack is not None
+        tally.ack_requests += found.ack is not None
         tally.timestamp = found.timestamp or tally.timestamp
         return Batch((entry,), 0, None if found.ack is None else (self._file, found.ack))
 

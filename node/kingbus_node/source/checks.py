@@ -172,8 +172,8 @@ def _introduce(
         )
     clusters = _clusters(connection, replica)
     replicates = _refuse_replica(connection, flavor, replica)
-    ask = _ask_mysql if flavor is Flavor.MYSQL else _ask_mariadb
-    info = ask(connection, settings, replica, int(heartbeat * 1e9), version, server_id, clock_offset)
+    query = _query_mysql if flavor is Flavor.MYSQL else _query_mariadb
+    info = query(connection, settings, replica, int(heartbeat * 1e9), version, server_id, clock_offset)
     return replace(info, clusters=clusters, replicates=replicates)
 
 
@@ -226,7 +226,7 @@ def _clusters(connection: SourceConnection, replica: Replica) -> str:
     return clusters
 
 
-def _ask_mysql(
+def _query_mysql(
     connection: SourceConnection,
     settings: SourceSettings,
     replica: Replica,
@@ -285,7 +285,7 @@ def _ask_mysql(
     )
 
 
-def _ask_mariadb(
+def _query_mariadb(
     connection: SourceConnection,
     settings: SourceSettings,
     replica: Replica,

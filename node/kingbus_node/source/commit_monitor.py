@@ -81,7 +81,7 @@ class CommitMonitor:
         if self._connection is None or self._connection.endpoint != endpoint:
             self._disconnect()
             self._connection = SourceConnection.open(endpoint, settings, self._wakeup, self._line.opened, _TIMEOUT)
-            self._connection.answer_within(_TIMEOUT)
+            self._connection.set_timeout(_TIMEOUT)
         rows = self._connection.query(_STATUS)
         status = {str(name).lower().replace("master", "source"): int(value or 0) for name, value in rows}
         if "threads_connected" not in status:

@@ -47,10 +47,10 @@ CONNECT_TIMEOUT: Final = 10.0
 """Timeout in seconds for the TCP connect, and for each reply during handshake and login."""
 QUERY_TIMEOUT: Final = 120.0
 """Timeout in seconds for a statement. MariaDB's BINLOG_GTID_POS reads a whole binlog file before it returns."""
-ANSWER: Final = 32 << 20
+MAX_REPLY: Final = 32 << 20
 """Maximum bytes of a reply before the dump. Fits SHOW BINARY LOGS of 100,000 files, or a million GTID intervals."""
 PACKET_COST: Final = 256
-"""Bytes that each packet counts toward `ANSWER` on top of its length: its minimum memory overhead."""
+"""Bytes that each packet counts toward `MAX_REPLY` on top of its length: its minimum memory overhead."""
 
 _WRONG_COMPRESSION: Final = 3922
 _FOR_ANOTHER: Final = (62, 64)
@@ -197,7 +197,7 @@ class _Client(Connection):
             self.client_flag &= ~CLIENT.SSL
 
     def connect(self, sock: socket.socket | None = None) -> None:
-        self._expect_answer()
+        self._reset_reply_limits()
         forget_tls_errors()  # left by an earlier connection in this thread
         super().connect(sock)
 
@@ -206,7 +206,7 @@ class _Client(Connection):
         if self._login is None:
             super().set_character_set(charset, collation)
 
-    def answer_within(self, seconds: float) -> None:
+    def set_timeout(self, seconds: float) -> None:
         self._read_timeout = seconds
 
     @property
@@ -252,9 +252,9 @@ class _Client(Connection):
             packet = process(name, packet, self._get_auth_plugin_handler(name))  # type: ignore[attr-defined]
         return packet
 
-    def exchange(self, answer: bytes | None) -> MysqlPacket:
-        if answer is not None:
-            self.write_packet(answer)
+    def exchange(self, response: bytes | None) -> MysqlPacket:
+        if response is not None:
+            self.write_packet(response)
         return self._read_packet()  # type: ignore[no-any-return,no-untyped-call]
 
     def write_packet(self, payload: bytes) -> None:
@@ -269,17 +269,17 @@ class _Client(Connection):
 
     def _write_bytes(self, data: bytes) -> None:
         super()._write_bytes(data if self.stream is None else self.stream.command(data))  # type: ignore[misc]
-        self._expect_answer()
+        self._reset_reply_limits()
 
-    def _expect_answer(self) -> None:
-        self._left, self._deadline = ANSWER, time.monotonic() + (self._read_timeout or QUERY_TIMEOUT)
+    def _reset_reply_limits(self) -> None:
+        self._left, self._deadline = MAX_REPLY, time.monotonic() + (self._read_timeout or QUERY_TIMEOUT)
 
     def _read_bytes(self, count: int) -> bytes:
         """Read part of a reply, within the size and time limits. PyMySQL alone would buffer an endless reply."""
         self._left -= count + PACKET_COST // 2  # PyMySQL reads twice per packet: header and payload
         if self._left < 0:
             self._force_close()  # type: ignore[attr-defined]
-            raise Disconnected(f"{self.host} sent a reply of more than {ANSWER >> 20} MiB")
+            raise Disconnected(f"{self.host} sent a reply of more than {MAX_REPLY >> 20} MiB")
         data = bytearray()
         while len(data) < count:
             piece = self._read_some(count - len(data))
@@ -419,7 +419,7 @@ class SourceConnection:
             if opened is not None:
                 opened(sock)
             client.connect(sock)
-            client.answer_within(QUERY_TIMEOUT)
+            client.set_timeout(QUERY_TIMEOUT)
         except pymysql.err.MySQLError as error:
             sock.close()
             what = f"cannot log in to {endpoint} as {user!r}"
@@ -434,16 +434,16 @@ class SourceConnection:
             raise
         return cls(client, endpoint)
 
-    def answer_within(self, seconds: float) -> None:
-        self._client.answer_within(seconds)
+    def set_timeout(self, seconds: float) -> None:
+        self._client.set_timeout(seconds)
 
     def query(self, sql: str) -> Sequence[Row]:
         """Run a query and return its rows as text. Raises QueryError, Refused or Disconnected."""
-        return self._answer(sql)[1]
+        return self._fetch(sql)[1]
 
     def table(self, sql: str) -> Sequence[Mapping[str, str | None]]:
         """Run a query like `query`, and return each row as a mapping by column name."""
-        names, rows = self._answer(sql)
+        names, rows = self._fetch(sql)
         return [dict(zip(names, row, strict=True)) for row in rows]
 
     def allow_several(self) -> None:
@@ -459,7 +459,7 @@ class SourceConnection:
             while cursor.nextset():
                 pass
 
-    def _answer(self, sql: str) -> tuple[list[str], Sequence[Row]]:
+    def _fetch(self, sql: str) -> tuple[list[str], Sequence[Row]]:
         with self._cursor() as cursor:
             cursor.execute(sql)
             names = [column[0] for column in cursor.description or ()]

@@ -187,7 +187,7 @@ class Tally:
     bytes: int = 0
     transactions: int = 0
     timestamp: int = 0  # of the newest event, in Unix seconds by the source's clock
-    asked: int = 0  # how often the source has requested a semi-sync acknowledgement
+    ack_requests: int = 0  # how often the source has requested a semi-sync acknowledgement
 
 
 @dataclass(slots=True)
@@ -237,7 +237,7 @@ class Piles:
 
     def _count(self, pile: Pile) -> None:
         self._tally.transactions += pile.transactions
-        self._tally.asked += pile.ack is not None
+        self._tally.ack_requests += pile.ack is not None
         self._tally.timestamp = pile.timestamp or self._tally.timestamp
 
     def complete(self) -> None:

@@ -64,7 +64,7 @@ class _Known:
 
 
 @dataclass(frozen=True, slots=True)
-class _Question:
+class _DumpRequest:
     gtid: str
     command: bytes
     connect_state: str | None = None
@@ -78,12 +78,12 @@ def refuse_unlike(
     """
     checked = format_checksum(head) is ChecksumAlgorithm.CRC32
     known, before = _newest(log, checked)
-    question = None if known is None else _question(known.gtid, before, info, log, server_id)
-    if known is None or question is None:
+    request = None if known is None else _dump_request(known.gtid, before, info, log, server_id)
+    if known is None or request is None:
         return
     try:
-        with closing(open_dump(question.command, question.connect_state)) as link:
-            committed = _committed(link, question.gtid, stopping)
+        with closing(open_dump(request.command, request.connect_state)) as link:
+            committed = _committed(link, request.gtid, stopping)
     except Stopped:
         raise
     except (SourceError, BinlogError) as error:
@@ -92,10 +92,10 @@ def refuse_unlike(
     if committed is None or _alike(known, committed):
         return
     raise Diverged(
-        f"the source has reused {question.gtid} for a different transaction: it was written to after a restore, or "
+        f"the source has reused {request.gtid} for a different transaction: it was written to after a restore, or "
         "after losing transactions in a crash. Switch to a server that matches the log, or use --reset-log and "
         "rebuild the replicas. With --force, transactions with reused GTIDs never reach the replicas",
-        missing=question.gtid,
+        missing=request.gtid,
     )
 
 
@@ -110,13 +110,13 @@ def find_reused_gtid(log: ReadableLog, info: SourceInfo, server_id: int, open_du
         checked = bool(events) and _is_checked(log, index)
         for event in reversed(events):
             begun = _parse(event, checked) if event[4] in _BEGINNINGS else None
-            question = _question(begun, None, info, log, server_id) if isinstance(begun, Gtid) else None
-            if question is None or not isinstance(begun, Gtid):
+            request = _dump_request(begun, None, info, log, server_id) if isinstance(begun, Gtid) else None
+            if request is None or not isinstance(begun, Gtid):
                 continue  # the newest common transaction is older
-            with closing(open_dump(question.command, None)) as link:
-                committed = _committed(link, question.gtid, threading.Event())
+            with closing(open_dump(request.command, None)) as link:
+                committed = _committed(link, request.gtid, threading.Event())
             known = _Known(begun, begun.original_commit_timestamp)
-            return "" if committed is None or _alike(known, committed) else question.gtid
+            return "" if committed is None or _alike(known, committed) else request.gtid
     return ""
 
 
@@ -171,9 +171,9 @@ def _backwards(log: ReadableLog) -> Iterator[memoryview]:
                 yield event_of(view, packet)
 
 
-def _question(
+def _dump_request(
     newest: Gtid | MariadbGtidEvent, before: MariadbGtid | None, info: SourceInfo, log: ReadableLog, server_id: int
-) -> _Question | None:
+) -> _DumpRequest | None:
     """Build the dump request for `newest`. Returns None if it is not in the source's binlogs or cannot be compared."""
     theirs, ours = info.executed, log.state.executed
     flags = int(DumpFlag.NON_BLOCK)
@@ -185,7 +185,7 @@ def _question(
             one.add(newest.uuid, newest.number, newest.tag)
         if not newest.original_commit_timestamp or not (theirs - info.purged).overlaps(one):
             return None
-        return _Question(
+        return _DumpRequest(
             str(one), requests.binlog_dump_gtid("", FIRST_POSITION, flags, server_id, (theirs - one).encode())
         )
     assert isinstance(theirs, MariadbState)
@@ -204,7 +204,7 @@ def _question(
         return None
     place[before.domain] = before
     state = ",".join(str(gtid) for gtid in place.values() if gtid.sequence)
-    return _Question(str(wanted), requests.binlog_dump("", FIRST_POSITION, flags, server_id), state)
+    return _DumpRequest(str(wanted), requests.binlog_dump("", FIRST_POSITION, flags, server_id), state)
 
 
 def _committed(link: DumpSocket, gtid: str, stopping: threading.Event) -> int | None:

@@ -76,8 +76,8 @@ class Client(Protocol):
     @property
     def tls_version(self) -> str | None: ...
 
-    def exchange(self, answer: bytes | None) -> MysqlPacket:
-        """Send `answer`, unless it is None, and return the server's next packet."""
+    def exchange(self, response: bytes | None) -> MysqlPacket:
+        """Send `response`, unless it is None, and return the server's next packet."""
 
 
 class _AsksForPassword:
@@ -87,15 +87,15 @@ class _AsksForPassword:
 
     def __init__(self, client: Client) -> None:
         self._client = client
-        self._asked = False
+        self._key_requested = False
 
     def authenticate(self, packet: MysqlPacket) -> MysqlPacket:
         client = self._client
         if packet.is_auth_switch_request():
             client.salt = packet.read_all()[:SCRAMBLE_LENGTH]  # type: ignore[no-untyped-call]
-            return client.exchange(self.first_answer())
+            return client.exchange(self.scramble_response())
         data: bytes = packet.get_all_data()[1:]  # type: ignore[no-untyped-call]
-        if self._asked:
+        if self._key_requested:
             return client.exchange(self._encrypted(data))
         if data == bytes((FAST_AUTH_OK,)):
             if not self._trusts():
@@ -103,7 +103,7 @@ class _AsksForPassword:
             return client.exchange(None)
         return client.exchange(self.password())
 
-    def first_answer(self) -> bytes:
+    def scramble_response(self) -> bytes:
         raise NotImplementedError
 
     def password(self) -> bytes:
@@ -112,7 +112,7 @@ class _AsksForPassword:
         if not self._trusts():
             raise Refused(f"{client.host} {_ASKS} {_PROVES_ITSELF}")
         if client.tls_version is None:
-            self._asked = True
+            self._key_requested = True
             return self.request
         verified = client.settings.tls.mode.startswith("verify")
         if client.settings.get_public_key and (verified or client.settings.public_key_file is None):
@@ -141,14 +141,14 @@ class _AsksForPassword:
 class CachingSha2(_AsksForPassword):
     request = REQUEST_PUBLIC_KEY
 
-    def first_answer(self) -> bytes:
+    def scramble_response(self) -> bytes:
         return sha2_response(self._client.password, self._client.salt)
 
 
 class Sha256(_AsksForPassword):
     request = b"\x01"
 
-    def first_answer(self) -> bytes:
+    def scramble_response(self) -> bytes:
         return self.password() if self._client.password else b""
 
 

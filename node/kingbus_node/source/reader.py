@@ -251,7 +251,7 @@ class SourceReader:
         self._all_here = False
         self._newest_came = 0.0
         self._before = 0  # transactions received on earlier connections
-        self._asked_before = 0  # acknowledgements that were requested on former connections
+        self._earlier_ack_requests = 0  # acknowledgements that were requested on former connections
         self._begun = 0.0
         self._unasked_since: float | None = None
         self._newest_whole = 0.0
@@ -342,7 +342,7 @@ class SourceReader:
 
     def _uses_semi_sync(self, info: SourceInfo) -> bool:
         """Return whether the source has had semi-sync enabled at some time during this connection."""
-        return info.semi_sync and (not info.semi_sync_dormant or self._tally.asked > self._asked_before)
+        return info.semi_sync and (not info.semi_sync_dormant or self._tally.ack_requests > self._earlier_ack_requests)
 
     def _lag(self, connected: bool) -> float | None:
         info, last_contact = self._info, self._last_contact
@@ -592,7 +592,7 @@ class SourceReader:
             changes[KEY_VARIABLES] = variables.to_metadata(info.identity)
         self._batcher = batcher
         self._before, self._begun = self._tally.transactions, time.monotonic()
-        self._asked_before = self._tally.asked
+        self._earlier_ack_requests = self._tally.ack_requests
         with Outbox(self._consensus, self._notice.set) as outbox:
             try:
                 self._receive(link, framer, batcher, outbox, changes, searching=plan.connect_state is not None)
@@ -676,13 +676,17 @@ class SourceReader:
         tally, counted = self._tally, self._counted
         if tally.transactions != counted.transactions:  # only the end of a transaction is ever acknowledged
             self._newest_whole = self._newest_came = self._last_contact = time.monotonic()
-            if tally.asked > counted.asked:
+            if tally.ack_requests > counted.ack_requests:
                 self._unasked_since = None
             elif self._unasked_since is None and self._is_fresh():  # a source never asks for old transactions
                 self._unasked_since = self._newest_came
         elif tally.timestamp != counted.timestamp:
             self._newest_came = time.monotonic()
-        counted.transactions, counted.timestamp, counted.asked = tally.transactions, tally.timestamp, tally.asked
+        counted.transactions, counted.timestamp, counted.ack_requests = (
+            tally.transactions,
+            tally.timestamp,
+            tally.ack_requests,
+        )
 
     def _go_live(
         self, lend: Lender, link: DumpSocket, framer: Framer, batcher: Batcher, outbox: Outbox, patience: float

@@ -4,9 +4,9 @@ A message of any size is split into packets, each prefixed with a byte that says
 carries no secrets and is not reachable from the network. `archive.worker` defines its own messages.
 
 Core to a serve process: ``accept`` (with a connected socket), ``evict`` (a replica has reconnected elsewhere),
-``kill``, ``serving`` (``reason``: why not, or null), ``answer`` (to an ``ask``), ``stop``.
+``kill``, ``serving`` (``reason``: why not, or null), ``answer`` (to an ``request``), ``stop``.
 Serve process to core: ``ready``, ``alive`` (every second, from its main thread), ``login``, ``closed``, ``dump``,
-``progress``, ``undump``, ``latency``, ``query_closed`` (a pass-through connection has ended), ``ask`` (replicas,
+``progress``, ``undump``, ``latency``, ``query_closed`` (a pass-through connection has ended), ``request`` (replicas,
 processes, kill, query, purge, source, level, untold, mend, fetch).
 """
 
@@ -118,7 +118,7 @@ class ControlSocket:
             self._socket.close()
 
 
-class Questions:
+class PendingRequests:
     """Requests to the other process that are waiting for a response. Thread-safe."""
 
     def __init__(self, send: Callable[[Message], None]) -> None:
@@ -126,22 +126,22 @@ class Questions:
         self._numbers = itertools.count(1)
         self._waiting: dict[int, tuple[threading.Event, list[Message]]] = {}
 
-    def ask(self, what: str, seconds: float, **more: Json) -> Message | None:
+    def request(self, what: str, seconds: float, **more: Json) -> Message | None:
         """Send a request and return the response, or None after `seconds`."""
-        number, event, answers = next(self._numbers), threading.Event(), list[Message]()
-        self._waiting[number] = event, answers
+        number, event, responses = next(self._numbers), threading.Event(), list[Message]()
+        self._waiting[number] = event, responses
         try:
             self._send({"op": "ask", "n": number, "what": what, **more})
             event.wait(seconds)
         finally:
             del self._waiting[number]
-        return answers[0] if answers else None
+        return responses[0] if responses else None
 
-    def take(self, answer: Message) -> None:
+    def take(self, response: Message) -> None:
         """Deliver a response to the thread that is waiting for it."""
-        waiting = self._waiting.get(number_of(answer, "n"))
+        waiting = self._waiting.get(number_of(response, "n"))
         if waiting is not None:
-            waiting[1].append(answer)
+            waiting[1].append(response)
             waiting[0].set()
 
 

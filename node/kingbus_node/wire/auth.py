@@ -284,18 +284,18 @@ class Login:
             if Plugin.NATIVE not in allowed:
                 return Step(Outcome.UNSUPPORTED)
             self._plugin = Plugin.NATIVE
-            return self._answer(data)
+            return self._check_response(data)
         self._plugin = next((known for known in allowed if known == plugin), allowed[0])
         if switch or plugin != self._plugin or plugin != self._greeting_plugin:
             return Step(Outcome.CONTINUE, (auth_switch(self._plugin, self._scramble),))
-        return self._answer(data)
+        return self._check_response(data)
 
     def proceed(self, data: bytes) -> Step:
         if self._full:
-            return self._full_answer(data)
-        return self._answer(data)
+            return self._check_full_auth(data)
+        return self._check_response(data)
 
-    def _answer(self, data: bytes) -> Step:
+    def _check_response(self, data: bytes) -> Step:
         if not data.strip(b"\0"):
             return self._verdict(self._account.empty)
         self.using_password = True
@@ -307,7 +307,7 @@ class Login:
         self._full = True
         return Step(Outcome.CONTINUE, (more_data(bytes((FULL_AUTH,))),))
 
-    def _full_answer(self, data: bytes) -> Step:
+    def _check_full_auth(self, data: bytes) -> Step:
         if self._secure:
             return self._verdict(self._check_password(data))
         if data == REQUEST_PUBLIC_KEY and not self._key_sent:

@@ -12,7 +12,6 @@ from typing import Final
 from kingbus_operator.api.types import Json, TlsMode
 from kingbus_operator.build.common import (
     ADMIN_PORT,
-    ASKED_ANNOTATION,
     CLUSTER_LABEL,
     CLUSTER_VARIABLE,
     CONFIG_ANNOTATION,
@@ -22,6 +21,7 @@ from kingbus_operator.build.common import (
     OWN,
     RAFT_PORT,
     RELEASE_ANNOTATION,
+    SPEC_ANNOTATION,
     TEMPLATE_ANNOTATION,
     USER_ID,
     Inputs,
@@ -95,7 +95,7 @@ def pod_template(inputs: Inputs) -> Json:
         **_ANNOTATIONS,
         **(spec.pod_annotations or {}),
         CONFIG_ANNOTATION: config_digest(inputs),
-        ASKED_ANNOTATION: _asked(inputs),
+        SPEC_ANNOTATION: _spec_digest(inputs),
     }
     given = {**(spec.pod_labels or {}), **labels(inputs.cluster.name)}
     added = spec.pod_template
@@ -110,7 +110,7 @@ def pod_template(inputs: Inputs) -> Json:
     return made
 
 
-def _asked(inputs: Inputs) -> str:
+def _spec_digest(inputs: Inputs) -> str:
     """Return a digest of the spec fields that restart pods. Defaults are excluded: a release may change them."""
     spec = inputs.cluster.spec
     fields = spec.model_dump(mode="json", exclude_defaults=True, exclude=_RESTARTS_NOBODY)

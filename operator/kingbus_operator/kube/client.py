@@ -201,10 +201,10 @@ class Api:
                 self._ahead = parsedate_to_datetime(str(response.headers.get("Date"))) - datetime.now(UTC)
             if response.status >= 300:
                 raise _refused(response.status, text, response.headers.get("Retry-After"))
-            answer: object = json.loads(text)
-            if not isinstance(answer, dict):
+            parsed: object = json.loads(text)
+            if not isinstance(parsed, dict):
                 raise ValueError("expected an object")
-            return answer
+            return parsed
         except (TimeoutError, aiohttp.ClientError, ConfigException, OSError, ValueError, RecursionError) as error:
             raise ApiError(0, "Unreachable", f"{method} {where}: {str(error) or type(error).__name__}") from error
 
@@ -227,8 +227,8 @@ async def read(response: aiohttp.ClientResponse, most: int) -> str:
 def _refused(status: int, text: str, retry_after: str | None) -> ApiError:
     reason, message = "", text[:500]
     try:
-        answer = json.loads(text)
-        reason, message = str(answer.get("reason", "")), str(answer.get("message", message))
+        response = json.loads(text)
+        reason, message = str(response.get("reason", "")), str(response.get("message", message))
     except (ValueError, AttributeError, RecursionError):
         reason = "NotJson"
     wait = float(retry_after) if retry_after is not None and retry_after.isdecimal() else None

@@ -95,11 +95,11 @@ class HttpNodes:
             await self._session.close()
 
     async def poll(self, target: Target) -> NodeView:
-        status = await self._ask(target, "/v1/status")
+        status = await self._get(target, "/v1/status")
         settings: Mapping[str, object] = {}
         if status.get("role") == "leader" and status.get("quorum"):
             try:
-                settings = await self._ask(target, "/v1/source")
+                settings = await self._get(target, "/v1/source")
             except NodeError:
                 settings = {}  # it has just lost leadership, or has no source yet
         try:
@@ -113,10 +113,10 @@ class HttpNodes:
         body: Json = {"cluster_id": cluster, "disk": incarnation, "voters": voters}
         if archive is not None:
             body |= {"from_archive": True, "archive": archive.name}
-        answer = await self._call(target, "POST", "/v1/init", body)
-        if dig(answer, "fetching"):
+        response = await self._call(target, "POST", "/v1/init", body)
+        if dig(response, "fetching"):
             raise NodeError(f"{target.host} is still reading the archive")
-        warnings = dig(answer, "warnings")
+        warnings = dig(response, "warnings")
         return [*filter(None, map(_text, warnings[:_WARNINGS]))] if isinstance(warnings, list) else []
 
     async def add_member(self, target: Target, name: str, address: str) -> None:
@@ -134,11 +134,11 @@ class HttpNodes:
     async def switch_source(self, target: Target, endpoints: tuple[str, ...]) -> None:
         await self._call(target, "POST", "/v1/source/switch", {"endpoints": list(endpoints)})
 
-    async def _ask(self, target: Target, path: str) -> Mapping[str, object]:
-        answer = await self._call(target, "GET", path, timeout=_POLL_TIMEOUT)
-        if not isinstance(answer, dict):
+    async def _get(self, target: Target, path: str) -> Mapping[str, object]:
+        response = await self._call(target, "GET", path, timeout=_POLL_TIMEOUT)
+        if not isinstance(response, dict):
             raise NodeError(f"{target.host} returned an invalid status: expected an object")
-        return answer
+        return response
 
     async def _call(
         self,

@@ -91,7 +91,7 @@ class PodView:
     overdue: bool = False  # whether it should have terminated more than a minute ago
     template: str | None = None  # digest of the pod template that it was created from
     release: str | None = None  # image of the operator release that created it
-    asked: str | None = None  # digest of the spec fields that it was created with
+    spec_digest: str | None = None  # digest of the spec fields that it was created with
     image: str | None = None
     role_label: str | None = None
     cluster_label: str | None = OWN
@@ -100,7 +100,7 @@ class PodView:
     stuck: str | None = None
     """Why its container cannot start or keeps crashing; None if it is running or starting."""
     has_run: bool = True  # whether its container has ever run
-    answers_kubelet: bool = False  # whether it has passed its startup probe
+    started: bool = False  # whether it has passed its startup probe
     unready_seconds: float = 0.0
     node: NodeView | None = None
     """Its node's status; None if it does not respond, or belongs to a deleted StatefulSet."""

@@ -25,10 +25,10 @@ from kingbus_operator.api.quantity import quantity
 from kingbus_operator.api.types import Json, Reclaim
 from kingbus_operator.build import certmanager, monitoring
 from kingbus_operator.build.common import (
-    ASKED_ANNOTATION,
     OTHER,
     OWN,
     POD_NAME_LABEL,
+    SPEC_ANNOTATION,
     TEMPLATE_ANNOTATION,
     TERM_ANNOTATION,
     Inputs,
@@ -77,11 +77,11 @@ from kingbus_operator.planning.observed import (
 from kingbus_operator.planning.quorum import Quorum, quorum
 from kingbus_operator.planning.updates import as_before, present_release, why_not_now
 from kingbus_operator.planning.volume_ownership import (
-    asked_in_vain,
     goes_on,
     is_new,
     last_users,
     last_voters,
+    no_pod_has_log,
     own_cluster,
     pods_with_volumes,
     strangers,
@@ -190,7 +190,7 @@ def _pods_wanted(desired: Desired, observed: Observed, view: Quorum | None) -> i
         if is_new(observed):
             return max(wanted, volumes)
         voters = [_ordinal(desired, name) + 1 for name in last_voters(observed)]
-        return max(present, *voters, volumes if asked_in_vain(observed) else 1)
+        return max(present, *voters, volumes if no_pod_has_log(observed) else 1)
     if present <= wanted:
         return wanted
     is_member = f"{desired.cluster.name}-{present - 1}" in view.names or view.node.members_change
@@ -458,12 +458,12 @@ def _steps(
     unsettled = view is not None and view.node.members_change
     if not unsettled:
         yield from (step for step in lost if step.action is not None)
-    template, asked = _on_pods(statefulset, TEMPLATE_ANNOTATION), _on_pods(statefulset, ASKED_ANNOTATION)
+    template, spec_digest = _on_pods(statefulset, TEMPLATE_ANNOTATION), _on_pods(statefulset, SPEC_ANNOTATION)
     last, release = {pod.name for _, pod in last_users(observed)}, present_release(observed)
     outdated = [
         pod
         for pod in observed.pods
-        if pod.template != template and not (held and (pod.asked, pod.release) == (asked, release))
+        if pod.template != template and not (held and (pod.spec_digest, pod.release) == (spec_digest, release))
         if not pod.terminating and pod.name not in last
     ]
     yield from _helpless(outdated, view)
@@ -564,8 +564,8 @@ def _growing(desired: Desired, observed: Observed, view: Quorum) -> Iterator[Ste
         return
     names, members = Names(desired.cluster.name, desired.cluster.namespace), view.names | strangers(observed).keys()
     for pod in observed.pods:
-        answers = pod.node is not None and not pod.terminating
-        if answers and pod.ordinal < _size(desired, view) and pod.name not in members:
+        responds = pod.node is not None and not pod.terminating
+        if responds and pod.ordinal < _size(desired, view) and pod.name not in members:
             yield Step(f"adding pod {pod.name} to the cluster", AddMember(pod.name, names.address(pod.name)))
 
 

@@ -386,7 +386,7 @@ def _volumes_away(observed: Observed) -> list[Problem]:
 
 def _deaf_to_us(observed: Observed) -> list[Problem]:
     """Report pods that respond to their kubelets but not to the operator, which blocks bootstrap and recovery."""
-    running = [pod.name for pod in observed.pods if pod.answers_kubelet]
+    running = [pod.name for pod in observed.pods if pod.started]
     if not running or any(pod.node for pod in observed.pods):
         return []
     text = (

@@ -15,7 +15,7 @@ from datetime import datetime, time, timedelta
 
 from kingbus_operator.api import PLURAL
 from kingbus_operator.api.types import Approval, Json
-from kingbus_operator.build.common import ASKED_ANNOTATION, CLUSTER_VARIABLE, RELEASE_ANNOTATION
+from kingbus_operator.build.common import CLUSTER_VARIABLE, RELEASE_ANNOTATION, SPEC_ANNOTATION
 from kingbus_operator.build.statefulset import CONTAINER
 from kingbus_operator.planning.observed import Desired, Observed, dig, of_node
 
@@ -59,7 +59,7 @@ def as_before(manifest: Json, observed: Observed, cluster: str) -> Json:
     mounts = of_node(dig(present, "spec", "containers"), "volumeMounts")
     # false if the template was overwritten
     whole = isinstance(mounts, list) and any(dig(one, "name") == "data" for one in mounts)
-    if _asked(present) != _asked(wanted) or not isinstance(present, dict) or not whole:
+    if _spec_digest(present) != _spec_digest(wanted) or not isinstance(present, dict) or not whole:
         return manifest
     containers, image = dig(present, "spec", "containers"), of_node(dig(wanted, "spec", "containers"), "image")
     assert isinstance(containers, list)
@@ -76,8 +76,8 @@ def _with_cluster_id(container: Json, cluster: str, image: object) -> Json:
     return {**container, "image": image, "env": [*variables, {"name": CLUSTER_VARIABLE, "value": cluster}]}
 
 
-def _asked(template: object) -> object:
-    return dig(template, "metadata", "annotations", ASKED_ANNOTATION)
+def _spec_digest(template: object) -> object:
+    return dig(template, "metadata", "annotations", SPEC_ANNOTATION)
 
 
 def is_open(windows: Sequence[str], now: datetime) -> bool:

@@ -87,18 +87,18 @@ def may_begin(observed: Observed) -> tuple[ClaimView, NodeView] | None:
     """Return the first claim and its node if a new cluster may be bootstrapped there now, otherwise None."""
     if not is_new(observed):
         return None
-    asked = [(claim, _node_of(claim, observed)) for claim in _volumes(observed)]
-    if any(claim.lost or claim.terminating or node is None for claim, node in asked):
+    pairs = [(claim, _node_of(claim, observed)) for claim in _volumes(observed)]
+    if any(claim.lost or claim.terminating or node is None for claim, node in pairs):
         return None
-    return next(((claim, node) for claim, node in asked if claim.ordinal == 0 and node is not None), None)
+    return next(((claim, node) for claim, node in pairs if claim.ordinal == 0 and node is not None), None)
 
 
 def holding_up(observed: Observed) -> list[tuple[ClaimView, str]]:
     """Return the volumes that block bootstrap because their pods are stuck, each with the reason."""
     if not is_new(observed) and chosen(observed) is None:
         return []
-    asked = [(claim, observed.pod_of(claim)) for claim in _volumes(observed) if not claim.lost]
-    return [(claim, pod.stuck) for claim, pod in asked if pod is not None and pod.node is None and pod.stuck]
+    pairs = [(claim, observed.pod_of(claim)) for claim in _volumes(observed) if not claim.lost]
+    return [(claim, pod.stuck) for claim, pod in pairs if pod is not None and pod.node is None and pod.stuck]
 
 
 def chosen(observed: Observed) -> ClaimView | None:
@@ -123,7 +123,7 @@ def pods_with_volumes(observed: Observed) -> int:
     return max((claim.ordinal + 1 for claim in _volumes(observed)), default=0)
 
 
-def asked_in_vain(observed: Observed) -> bool:
+def no_pod_has_log(observed: Observed) -> bool:
     """Return whether a cluster exists but no responding pod has its log. Retained volumes without pods may have it."""
     return bool(_up(observed)) and not _holders(own_cluster(observed), observed) and chosen(observed) is None
 

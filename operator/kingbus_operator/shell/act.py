@@ -72,7 +72,7 @@ class Actor:
         namespace = self._cluster.namespace
         match action:
             case Apply(manifest, dry):
-                return await (self._ask(manifest) if dry else self._apply(manifest))
+                return await (self._dry_run(manifest) if dry else self._apply(manifest))
             case DeleteObject(_, kind, name, uid, version):
                 await self._api.delete(kind, namespace, name, uid, version)
             case LabelPod(pod, uid, role, own):
@@ -129,7 +129,7 @@ class Actor:
                 assert_never(action)
         return None
 
-    async def _ask(self, manifest: Json) -> None:
+    async def _dry_run(self, manifest: Json) -> None:
         """Check with a dry run that the manifest would be accepted. Raises ApiError."""
         try:
             await self._api.apply(manifest, dry=True)

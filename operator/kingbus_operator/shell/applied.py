@@ -43,19 +43,19 @@ class Applied:
 
     def noting(self, now: datetime) -> Callable[[Json, Json], Note | None]:
         """Return a callback that records an apply and its response, and returns an Event for each new mutation."""
-        return lambda manifest, answer: self._note(manifest, answer, now)
+        return lambda manifest, response: self._note(manifest, response, now)
 
-    def _note(self, manifest: Json, answer: Json, now: datetime) -> Note | None:
+    def _note(self, manifest: Json, response: Json, now: datetime) -> Note | None:
         key, mark = key_of(manifest), _mark(manifest)
         before, times = self._times.get(key, (mark, []))
         self._times[key] = mark, [*(time for time in times if before == mark and now - time < _WITHIN), now]
         self._wanted[key] = manifest
-        was, found = self.rewritten.pop(key, None), _lasting(manifest, answer)
+        was, found = self.rewritten.pop(key, None), _lasting(manifest, response)
         self._added.discard(key)
         if not found:
             return None
         self.rewritten[key] = found
-        if any(_is_others(path, answer) for path in found):
+        if any(_is_others(path, response) for path in found):
             self._added.add(key)  # an apply cannot remove it: report it and continue
             return None
         if was is not None and was.keys() == found.keys():
@@ -110,9 +110,9 @@ def _mark(manifest: Json) -> object:
     return dig(manifest, "metadata", "annotations", APPLIED_ANNOTATION)
 
 
-def _lasting(manifest: Json, answer: Json) -> Differences:
+def _lasting(manifest: Json, response: Json) -> Differences:
     """Return the differences, except for resourceVersion, which is only the apply's precondition."""
-    found = differences(manifest, answer)
+    found = differences(manifest, response)
     return {path: value for path, value in found.items() if path != "metadata.resourceVersion"}
 
 

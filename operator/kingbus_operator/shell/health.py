@@ -48,7 +48,7 @@ class Health:
         self._visitors[writer] = str((writer.get_extra_info("peername") or [None])[0])
         try:
             async with asyncio.timeout(LONGEST):
-                status, text = self._answer(await reader.readuntil(b"\r\n\r\n"))
+                status, text = self._respond(await reader.readuntil(b"\r\n\r\n"))
                 head = (
                     f"HTTP/1.1 {status.value} {status.phrase}\r\n"
                     "Content-Type: text/plain; version=0.0.4; charset=utf-8\r\n"
@@ -71,7 +71,7 @@ class Health:
         del self._visitors[oldest]
         oldest.transport.abort()
 
-    def _answer(self, head: bytes) -> tuple[HTTPStatus, bytes]:
+    def _respond(self, head: bytes) -> tuple[HTTPStatus, bytes]:
         match head.partition(b"?")[0].split()[:2]:
             case b"GET", b"/healthz":
                 wrong = self._alive()

@@ -12,7 +12,6 @@ from kingbus_operator.api import KIND
 from kingbus_operator.api.quantity import quantity
 from kingbus_operator.api.types import Cluster, Json, SecretRef, TlsMode
 from kingbus_operator.build.common import (
-    ASKED_ANNOTATION,
     CLUSTER_ANNOTATION,
     CLUSTER_LABEL,
     CLUSTER_VARIABLE,
@@ -21,6 +20,7 @@ from kingbus_operator.build.common import (
     REMOVED_ANNOTATION,
     REPLACE_ANNOTATION,
     ROLE_LABEL,
+    SPEC_ANNOTATION,
     TEMPLATE_ANNOTATION,
     Certificates,
     Names,
@@ -180,14 +180,14 @@ def pod_view(body: Json, ordinal: int, now: datetime) -> PodView:
         overdue=end is not None and (now - _time(str(end))).total_seconds() >= _OVERDUE_SECONDS,
         template=_text(dig(body, "metadata", "annotations", TEMPLATE_ANNOTATION)),
         release=_text(dig(body, "metadata", "annotations", RELEASE_ANNOTATION)),
-        asked=_text(dig(body, "metadata", "annotations", ASKED_ANNOTATION)),
+        spec_digest=_text(dig(body, "metadata", "annotations", SPEC_ANNOTATION)),
         image=_text(of_node(dig(body, "spec", "containers"), "image")),
         role_label=_text(dig(body, "metadata", "labels", ROLE_LABEL)),
         cluster_label=_text(dig(body, "metadata", "labels", CLUSTER_LABEL)),
         env_cluster=_env_cluster(of_node(dig(body, "spec", "containers"), "env")),
         stuck=_stuck(body, by_type),
         has_run=_has_run(body),
-        answers_kubelet=of_node(dig(body, "status", "containerStatuses"), "started") is True,
+        started=of_node(dig(body, "status", "containerStatuses"), "started") is True,
         unready_seconds=0.0 if is_ready or since is None else (now - _time(str(since))).total_seconds(),
     )
 

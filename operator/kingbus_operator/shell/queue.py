@@ -146,7 +146,7 @@ class Queue:
                 (self._slow.add if took > _LONG else self._slow.discard)(key)
 
 
-def _wait(failures: int, asked: float = 0.0) -> float:
-    """Return the seconds until the next attempt. `asked` is the server's Retry-After, which is capped too."""
+def _wait(failures: int, retry_after: float = 0.0) -> float:
+    """Return the seconds until the next attempt. `retry_after` is the server's Retry-After, which is capped too."""
     growing = FIRST_WAIT * float(2 ** min(failures, 10))  # cap the exponent, to avoid an overflow
-    return min(max(growing, asked), LONGEST_WAIT)
+    return min(max(growing, retry_after), LONGEST_WAIT)

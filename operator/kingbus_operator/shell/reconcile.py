@@ -245,7 +245,7 @@ class Reconciler:
         problems = list(made.problems)
         refused: ApiError | None = None
         outdated = False
-        for action in _asking_first(made.actions):
+        for action in _with_dry_run(made.actions):
             alone = isinstance(action, ALONE) or (isinstance(action, Apply) and action.stands_alone)
             if outdated and not alone:
                 continue
@@ -349,7 +349,7 @@ def _with_standstill(made: Plan, observed: Observed, cluster: str, memory: _Memo
     return replace(made, problems=(*made.problems, standstill(cluster, made)))
 
 
-def _asking_first(actions: Sequence[Action]) -> Sequence[Action]:
+def _with_dry_run(actions: Sequence[Action]) -> Sequence[Action]:
     """Dry-run the StatefulSet before changing the ConfigMap. If only the ConfigMap were accepted, recreated pods could
     not start, because it would name files that they do not mount.
     """

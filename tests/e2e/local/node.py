@@ -232,9 +232,9 @@ class Node:
         _write_yaml(self.folder / "cni" / "10-bridge.conflist", self._bridge())
         (self.folder / "containerd.toml").write_text(self._containerd())
         self.start("containerd", self.bin / "containerd", "--config", self.folder / "containerd.toml")
-        wait_until(self._containerd_answers, 60, f"containerd of {self.name}", found=lambda: self.log("containerd"))
+        wait_until(self._containerd_responds, 60, f"containerd of {self.name}", found=lambda: self.log("containerd"))
 
-    def _containerd_answers(self) -> bool:
+    def _containerd_responds(self) -> bool:
         self.pid("containerd")
         try:
             self.ctr("version")

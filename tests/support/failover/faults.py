@@ -18,7 +18,7 @@ from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.managed import APPLICATION
 from kingbus_node.demo.waiting import wait_until
-from support.failover.testbed import Refusal, Stage, asked, send_command
+from support.failover.testbed import Refusal, Stage, http_status, send_command
 from support.servers.raw import dumping, file_command, read_packet
 
 Fault = Callable[[Stage, Server, random.Random], None]
@@ -32,10 +32,10 @@ def promoted(stage: Stage, to: Server | None = None, timeout: float = 90.0) -> N
     def is_done() -> bool:
         nonlocal to
         try:
-            answer = stage.promote(to)
+            response = stage.promote(to)
         except (Refusal, OSError):
             return before is None and stage.source() is not None
-        if answer["already_done"] and before is not None and answer["to"] == stage.name(before):
+        if response["already_done"] and before is not None and response["to"] == stage.name(before):
             to = stage.other(before)  # taken for a retry of the previous promotion
             return False
         return True
@@ -162,17 +162,19 @@ def _meanwhile(
     try:
         stage.cluster.wait_leader(among=[node for node in stage.cluster.running if node is not leader])
         if not source.running:
-            wait_until(lambda: asked_of(stage, leader) or _try_promote(stage, other), 60, "a source", interval=0.2)
+            wait_until(
+                lambda: others_see_source(stage, leader) or _try_promote(stage, other), 60, "a source", interval=0.2
+            )
     finally:
         mend(leader)
     ordering.join(60)
     stage.wait_source()
 
 
-def asked_of(stage: Stage, but: NodeProcess) -> bool:
+def others_see_source(stage: Stage, but: NodeProcess) -> bool:
     """Return whether the other nodes report a source."""
     return any(
-        asked(node, f"/v1/source/primary/{stage.name(server)}") == 200
+        http_status(node, f"/v1/source/primary/{stage.name(server)}") == 200
         for server in stage.servers
         if server.running
         for node in stage.cluster.running

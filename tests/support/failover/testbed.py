@@ -97,7 +97,7 @@ class Stage:
     def reader(self) -> tuple[str, int] | None:
         """Return a node that serves replicas."""
         return next(
-            ((node.place.host, node.port) for node in self.cluster.running if asked(node, "/readyz") == 200), None
+            ((node.place.host, node.port) for node in self.cluster.running if http_status(node, "/readyz") == 200), None
         )
 
     def primary(self) -> tuple[str, int] | None:
@@ -109,7 +109,7 @@ class Stage:
         """Return the server that clients should write to; None while there is none."""
         for server in self.servers:
             path = f"/v1/source/primary/{self.name(server)}"
-            if any(asked(node, path) == 200 for node in self.cluster.running):
+            if any(http_status(node, path) == 200 for node in self.cluster.running):
                 return server
         return None
 
@@ -206,16 +206,16 @@ class Refusal(Exception):
     """A node's refusal, with its message."""
 
 
-def asked(node: NodeProcess, path: str) -> int | None:
+def http_status(node: NodeProcess, path: str) -> int | None:
     """Return the HTTP status of a node's response; None if it does not respond."""
-    return node.answers(path)
+    return node.http_status(path)
 
 
 def send_command(
     node: NodeProcess, method: str, path: str, body: Mapping[str, object] | None = None
 ) -> dict[str, object]:
     """Return a node's response. Raises ``Refusal``, or ``OSError`` if it does not respond."""
-    status, response = node.ask(method, path, body)
+    status, response = node.request(method, path, body)
     if not status:
         raise OSError(f"{node!r} does not answer")
     found = response if isinstance(response, dict) else {}

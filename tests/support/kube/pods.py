@@ -250,9 +250,9 @@ class Pods:
         if not account.is_dir():
             request: Json = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}}
             where = f"/api/v1/namespaces/{self.namespace.name}/serviceaccounts/{NAME}/token"
-            answer = await api._call("POST", where, body=request)
+            response = await api._call("POST", where, body=request)
             account.mkdir(parents=True)
-            (account / "token").write_text(str(dig(answer, "status", "token")))
+            (account / "token").write_text(str(dig(response, "status", "token")))
             (account / "ca.crt").write_bytes(Path(self.namespace.plane.admin.ssl_ca_cert or "").read_bytes())
 
     def _start(self, name: str, body: Json, volume: Path) -> subprocess.Popen[bytes]:

@@ -18,7 +18,7 @@ LITTLE = {"segment_bytes": "64KiB", "retention": {"max_bytes": "200KB"}, "min_fr
 
 
 def archived(node: NodeProcess) -> dict[str, object]:
-    _, response = node.ask("GET", "/v1/archive")
+    _, response = node.request("GET", "/v1/archive")
     return response if isinstance(response, dict) else {}
 
 

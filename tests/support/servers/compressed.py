@@ -34,11 +34,11 @@ class CompressedClient:
         proof = native_response(password, rest[4:12] + rest[31:43])
         head = struct.pack("<IIB23x", flags, 1 << 24, 45)
         self._send_plain(head + user + b"\0" + bytes((len(proof),)) + proof + _NATIVE + b"\0" + level, 1)
-        answer = self._plain_packet()
-        if answer[:1] == b"\xfe":  # an authentication switch request
-            self._send_plain(native_response(password, answer[1 + len(_NATIVE) + 1 :][:20]), 3)
-            answer = self._plain_packet()
-        assert answer[:1] == b"\0", answer
+        response = self._plain_packet()
+        if response[:1] == b"\xfe":  # an authentication switch request
+            self._send_plain(native_response(password, response[1 + len(_NATIVE) + 1 :][:20]), 3)
+            response = self._plain_packet()
+        assert response[:1] == b"\0", response
 
     def _send_plain(self, payload: bytes, sequence: int) -> None:
         self.sock.sendall(len(payload).to_bytes(3, "little") + bytes((sequence,)) + payload)

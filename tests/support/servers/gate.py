@@ -51,13 +51,13 @@ class Request(NamedTuple):
 class Gate:
     """A proxy on `port`.
 
-    `fate` chooses the fault for each request from its HTTP method. `answered` is called for each response of the store,
+    `fate` chooses the fault for each request from its HTTP method. `on_response` is called for each response of the store,
     before the client gets it.
     """
 
     def __init__(self, target: int) -> None:
         self.fate: Callable[[str], Fate] = lambda _: Fate.PASSES
-        self.answered: Callable[[Request], object] = lambda _: None
+        self.on_response: Callable[[Request], object] = lambda _: None
         self.requests: list[Request] = []
         self.cold: set[str] = set()
         """Paths of objects that are listed but cannot be read, as in S3 Glacier."""
@@ -92,10 +92,10 @@ class Gate:
         self._server.shutdown()
         self._server.server_close()
 
-    def _handle(self, asked: BaseHTTPRequestHandler) -> None:
-        length, healed = int(asked.headers.get("Content-Length", 0)), self._healed
-        body, fate = asked.rfile.read(length), self.fate(asked.command)
-        if asked.command == "GET" and asked.path in self.cold:
+    def _handle(self, handler: BaseHTTPRequestHandler) -> None:
+        length, healed = int(handler.headers.get("Content-Length", 0)), self._healed
+        body, fate = handler.rfile.read(length), self.fate(handler.command)
+        if handler.command == "GET" and handler.path in self.cold:
             fate = Fate.COLD
         if fate is Fate.LOST or len(body) < length:
             return
@@ -105,19 +105,19 @@ class Gate:
         if fate in _REFUSALS:
             status, data = int(fate), f"<Error><Code>{_REFUSALS[fate]}</Code></Error>".encode()
         else:
-            turn = self._uploading if asked.command == "PUT" else contextlib.nullcontext()
+            turn = self._uploading if handler.command == "PUT" else contextlib.nullcontext()
             with turn, contextlib.closing(http.client.HTTPConnection("127.0.0.1", self._target, timeout=120)) as store:
-                store.request(asked.command, asked.path, body, dict(asked.headers))
-                answer = store.getresponse()
-                status, headers, data = answer.status, answer.getheaders(), answer.read()
-            self.requests.append(request := Request(asked.command, asked.path, status, len(data)))
-            self.answered(request)
+                store.request(handler.command, handler.path, body, dict(handler.headers))
+                response = store.getresponse()
+                status, headers, data = response.status, response.getheaders(), response.read()
+            self.requests.append(request := Request(handler.command, handler.path, status, len(data)))
+            self.on_response(request)
         if fate is Fate.UNANSWERED:
             return
         if fate is Fate.OVERWRITES and status == HTTPStatus.PRECONDITION_FAILED:
             status, headers, data = HTTPStatus.OK, [("ETag", '"0"')], b""
-        asked.send_response_only(status)
+        handler.send_response_only(status)
         for name, value in [*(one for one in headers if one[0].lower() not in _HOP), ("Content-Length", len(data))]:
-            asked.send_header(name, str(value))
-        asked.end_headers()
-        asked.wfile.write(data[: len(data) // 2] if fate is Fate.CUT else data)
+            handler.send_header(name, str(value))
+        handler.end_headers()
+        handler.wfile.write(data[: len(data) // 2] if fate is Fate.CUT else data)

@@ -64,11 +64,11 @@ class ObjectStore:
                 cwd=self._folder, stdin=subprocess.DEVNULL, stdout=log, stderr=log,
             )  # fmt: skip
         wait_until(
-            self._answers, 60, "the object store to answer", found=lambda: (self._folder / "log").read_text()[-999:]
+            self._responds, 60, "the object store to answer", found=lambda: (self._folder / "log").read_text()[-999:]
         )
         return self
 
-    def _answers(self) -> bool:
+    def _responds(self) -> bool:
         try:
             urllib.request.urlopen(f"http://127.0.0.1:{self.port}/", timeout=2).close()
         except urllib.error.HTTPError:

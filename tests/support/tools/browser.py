@@ -26,8 +26,8 @@ mount --rbind /proc "$0/proc" && mount --rbind /dev "$0/dev" && mount -t tmpfs t
 class Page:
     """One tab."""
 
-    def __init__(self, to: int, answers: BufferedReader) -> None:
-        self._to, self._from = to, answers
+    def __init__(self, to: int, responses: BufferedReader) -> None:
+        self._to, self._from = to, responses
         self._session: str | None = None
         self._number = 0
         self._rest = b""
@@ -61,7 +61,7 @@ class Page:
     def open(self, url: str) -> None:
         self.call("Page.navigate", url=url)
 
-    def ask(self, expression: str) -> object:
+    def evaluate(self, expression: str) -> object:
         """Return the value of a JavaScript expression."""
         result = self.call("Runtime.evaluate", expression=expression, returnByValue=True)["result"]
         assert isinstance(result, dict)
@@ -69,7 +69,7 @@ class Page:
 
     def text(self) -> str:
         """Return the visible text of the page."""
-        return str(self.ask("document.body ? document.body.innerText : ''"))
+        return str(self.evaluate("document.body ? document.body.innerText : ''"))
 
     def wait_for(self, text: str, timeout: float = 60) -> None:
         wait_until(lambda: text in self.text(), timeout, f"the page to say {text!r}", found=self.text)
@@ -99,7 +99,7 @@ def browser(log: Path) -> Iterator[Page]:
     root = ensure()
     for folder in ("proc", "dev", "tmp"):
         (root / folder).mkdir(exist_ok=True)
-    (commands, to), (answers, back) = os.pipe(), os.pipe()
+    (commands, to), (responses, back) = os.pipe(), os.pipe()
     script = f"exec 3<&{commands} 4>&{back}; {_START}"
     options = ("--no-sandbox", "--disable-gpu", "--remote-debugging-pipe", "--user-data-dir=/tmp/user")
     with log.open("wb") as output:
@@ -110,7 +110,7 @@ def browser(log: Path) -> Iterator[Page]:
     os.close(commands)
     os.close(back)
     try:
-        with os.fdopen(answers, "rb") as reader:
+        with os.fdopen(responses, "rb") as reader:
             yield Page(to, reader)
     finally:
         process.kill()

@@ -95,7 +95,7 @@ def page(routes: list[Route]) -> str:
         lines = [f"## `{route.method} {route.path}`", f"{route.summary}. Handled by {WHO[route.who]}."]
         if route.query:
             lines.append("Query: " + "; ".join(f"`{name}`: {meaning}" for name, meaning in route.query.items()) + ".")
-        for schema in (route.body_schema, route.answer_schema):
+        for schema in (route.body_schema, route.response_schema):
             definitions = (schema or {}).get("$defs", {})
             assert isinstance(definitions, dict)
             parts |= definitions
@@ -108,7 +108,7 @@ def page(routes: list[Route]) -> str:
 
 
 def answer(route: Route, parts: dict[str, Mapping[str, object]]) -> str:
-    schema = route.answer_schema
+    schema = route.response_schema
     if schema is None:
         return f"Returns {route.success}" + (
             f", `{route.media}`." if route.media != "application/json" else ", no body."

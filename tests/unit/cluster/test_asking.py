@@ -49,11 +49,11 @@ class Pair:
 
     def ask(self, question: object) -> object:
         cluster: Any = self
-        return rpc.ask(cluster, LEADER, "weather", question, SECONDS)
+        return rpc.call(cluster, LEADER, "weather", question, SECONDS)
 
     def answer(self, answerer: Callable[[object], object]) -> None:
         cluster: Any = self
-        rpc.answer(cluster, "weather", answerer)
+        rpc.register(cluster, "weather", answerer)
 
 
 @pytest.fixture

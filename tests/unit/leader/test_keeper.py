@@ -330,7 +330,7 @@ def test_who_has_left_any_node_is_waited_for_and_not_for_ever(node: Node, monkey
     known: list[Away] = []
     theirs = Away("x", "cdc", node.start_of(7) + 2, 10.0)
     policy = RetentionPolicy(max_bytes=1, keep_for_replicas_for=60.0)
-    node.keeper(policy, readers_away=lambda: known, ask_for_readers=lambda: known.append(theirs)).run_once()
+    node.keeper(policy, readers_away=lambda: known, fetch_disconnected=lambda: known.append(theirs)).run_once()
     assert node.files()[0] in names(2, 5)  # includes the margin for data in flight
     node.keeper(policy, readers_away=lambda: [replace(theirs, seconds=61.0)]).run_once()
     assert node.files()[0] in names(9)

@@ -48,17 +48,17 @@ def secret(texts: Mapping[str, str]) -> Json:
     return {"metadata": {"ownerReferences": [{"kind": "BinlogCluster", "uid": desired().cluster.uid}]}, "data": data}
 
 
-Asked = list[tuple[str, str | None]]
+RequestLog = list[tuple[str, str | None]]
 """The path and the Authorization header of each request."""
 
 
-class Answer(BaseHTTPRequestHandler):
+class FixedHandler(BaseHTTPRequestHandler):
     """An HTTP handler that sends the same response to every request."""
 
     status: int
     headers_sent: dict[str, str]
     body: bytes
-    asked: Asked
+    asked: RequestLog
 
     def do_GET(self) -> None:
         self.asked.append((self.path, self.headers["Authorization"]))

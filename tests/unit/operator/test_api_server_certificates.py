@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from kubernetes.aio.client import Configuration
 from support.kube.control_plane import kubeconfig
-from unit.operator.fake_api import Answer
+from unit.operator.fake_api import FixedHandler
 
 from kingbus_node.kube.api import ApiError as NodeApiError
 from kingbus_node.kube.api import ServiceApi
@@ -56,7 +56,9 @@ def port(tmp_path, monkeypatch):
     write_certificates(tmp_path / "other")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(tmp_path / "own/server.pem")
-    handler = type("_", (Answer,), {"status": 200, "headers_sent": {}, "body": b'{"kind": "Service"}', "asked": []})
+    handler = type(
+        "_", (FixedHandler,), {"status": 200, "headers_sent": {}, "body": b'{"kind": "Service"}', "asked": []}
+    )
     with HTTPServer(("127.0.0.1", 0), handler) as server:
         server.socket = context.wrap_socket(server.socket, server_side=True)
         thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01})

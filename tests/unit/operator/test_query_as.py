@@ -13,7 +13,7 @@ from unit.operator.world import desired
 
 from kingbus_node.serve.users import load_users
 from kingbus_operator.api.types import MAX_QUERY_USERS
-from kingbus_operator.build.common import ASKED_ANNOTATION
+from kingbus_operator.build.common import SPEC_ANNOTATION
 from kingbus_operator.build.configmap import QUERY_AS_DIR, USERS, users_list
 from kingbus_operator.build.statefulset import pod_template
 from kingbus_operator.planning.actions import Apply
@@ -62,7 +62,7 @@ def test_a_source_password_does_not_become_a_user(tmp_path):
 def test_pods_restart_only_to_mount_a_secret(before, after, restarts):
     old, new = (pod_template(with_users(*users)) for users in (before, after))
     assert (old != new) is restarts
-    asked = {dig(template, "metadata", "annotations", ASKED_ANNOTATION) for template in (old, new)}
+    asked = {dig(template, "metadata", "annotations", SPEC_ANNOTATION) for template in (old, new)}
     assert len(asked) == 1 + restarts, "a deferred operator update must not hold the change back"
 
 

@@ -16,7 +16,7 @@ from types import SimpleNamespace
 import pytest
 from kubernetes.aio.client import Configuration
 from kubernetes.aio.config import incluster_config
-from unit.operator.fake_api import Answer, Asked
+from unit.operator.fake_api import FixedHandler, RequestLog
 
 from kingbus_operator.api.types import Json
 from kingbus_operator.kube import client
@@ -26,11 +26,11 @@ SECRET = "a-secret-token"
 
 
 @contextmanager
-def answering(body: bytes, status: int = 200, **headers: str) -> Iterator[tuple[str, Asked]]:
+def answering(body: bytes, status: int = 200, **headers: str) -> Iterator[tuple[str, RequestLog]]:
     """An API server with one answer: its address, and what it was asked, by whom."""
-    asked: Asked = []
+    asked: RequestLog = []
     sent = {name.replace("_", "-"): value for name, value in headers.items()}
-    handler = type("_", (Answer,), {"status": status, "headers_sent": sent, "body": body, "asked": asked})
+    handler = type("_", (FixedHandler,), {"status": status, "headers_sent": sent, "body": body, "asked": asked})
     with HTTPServer(("127.0.0.1", 0), handler) as server:
         thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01})
         thread.start()
@@ -131,7 +131,7 @@ def test_nobody_there_is_an_error_of_the_same_kind() -> None:
 
 def test_the_api_server_says_what_time_it_is(monkeypatch: pytest.MonkeyPatch) -> None:
     """An operator whose clock is late would find certificates that are not valid yet, and make all anew."""
-    monkeypatch.setattr(Answer, "date_time_string", lambda *_: "Fri, 01 Jan 2100 00:00:00 GMT")
+    monkeypatch.setattr(FixedHandler, "date_time_string", lambda *_: "Fri, 01 Jan 2100 00:00:00 GMT")
 
     async def later(api: Api) -> datetime.datetime:
         await api.get("Pod", "shop", "a")

@@ -204,13 +204,13 @@ def test_a_stuck_pod_is_named() -> None:
 def test_nodes_that_the_operator_cannot_reach_are_a_problem_after_a_minute() -> None:
     """Their kubelets hear them; a NetworkPolicy may forbid the rest. Nothing begins or heals then."""
     seen = World(desired()).observed()
-    pods = [PodView(name(ordinal), ordinal, "uid", answers_kubelet=True) for ordinal in range(3)]
+    pods = [PodView(name(ordinal), ordinal, "uid", started=True) for ordinal in range(3)]
     silent = replace(seen, pods=pods)
     first = status_of(running(), silent)
     assert condition(first, "Degraded")["status"] == "False"
     later = status_of(running(), silent, present=first, now=LATER)
     assert condition(later, "Degraded")["reason"] == "NodesUnreachable"
-    starting = replace(seen, pods=[replace(pod, answers_kubelet=False) for pod in pods])
+    starting = replace(seen, pods=[replace(pod, started=False) for pod in pods])
     assert condition(status_of(running(), starting, present=first, now=LATER), "Degraded")["status"] == "False"
 
 

@@ -11,7 +11,7 @@ from unit.operator.builders import inputs
 from unit.operator.world import World, desired, running
 
 from kingbus_operator.api.types import Json, Spec
-from kingbus_operator.build.common import ASKED_ANNOTATION
+from kingbus_operator.build.common import SPEC_ANNOTATION
 from kingbus_operator.build.statefulset import pod_template, template_version
 from kingbus_operator.kube.client import Api
 from kingbus_operator.kube.nodes import HttpNodes
@@ -199,7 +199,7 @@ def test_what_restarts_pods_is_known_as_asked_for() -> None:
             changed = {**plainly[field], **value} if part else value
             after = pod_template(inputs(**{field: changed}))
             restarts = template_version(after) != template_version(before)
-            marks = [dig(one, "metadata", "annotations", ASKED_ANNOTATION) for one in (before, after)]
+            marks = [dig(one, "metadata", "annotations", SPEC_ANNOTATION) for one in (before, after)]
             assert not restarts or marks[0] != marks[1], (field, value)
 
 

@@ -17,10 +17,10 @@ from unit.operator.rafts import Disk, Raft, Rafts, RefusedError
 
 from kingbus_operator.api.types import Cluster, Json, Spec
 from kingbus_operator.build.common import (
-    ASKED_ANNOTATION,
     CLUSTER_LABEL,
     POD_NAME_LABEL,
     RELEASE_ANNOTATION,
+    SPEC_ANNOTATION,
     TEMPLATE_ANNOTATION,
     TERM_ANNOTATION,
     Certificates,
@@ -85,8 +85,8 @@ class Pod:
     release: str = ""
     cluster: str = ""
     """The cluster id in its environment."""
-    asked: str = ""
-    """The value of `ASKED_ANNOTATION` when it was created."""
+    spec_digest: str = ""
+    """The value of `SPEC_ANNOTATION` when it was created."""
     alive: bool = False
     ready: bool = False
     label: str | None = None
@@ -189,7 +189,7 @@ class World:
             ready=pod.ready,
             template=pod.template,
             release=pod.release,
-            asked=pod.asked,
+            spec_digest=pod.spec_digest,
             image="kingbus:1",
             role_label=pod.label,
             cluster_label=pod.cluster_label,
@@ -396,7 +396,7 @@ class World:
                 self.claims[ordinal] = Claim(f"claim-{made}", size, Disk(made), made)
             if ordinal not in self.pods:
                 release = str(dig(live, "spec", "template", "metadata", "annotations", RELEASE_ANNOTATION))
-                asked = str(dig(live, "spec", "template", "metadata", "annotations", ASKED_ANNOTATION))
+                asked = str(dig(live, "spec", "template", "metadata", "annotations", SPEC_ANNOTATION))
                 own = None if label is None else str(label)
                 pod = Pod(f"pod-{next(self._numbers)}", template, release, cluster, asked, cluster_label=own)
                 self.pods[ordinal] = pod

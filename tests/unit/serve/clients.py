@@ -208,7 +208,7 @@ class Client(_Connection):
         """Read until the server sends an error, and return its code and message."""
         try:
             while True:
-                self.answer()
+                self.receive()
         except pymysql.MySQLError as problem:
             code, text = problem.args
             return code, text
@@ -229,7 +229,7 @@ class Client(_Connection):
         self.sock.sendall(size.to_bytes(3, "little") + bytes((0, code)) + arguments)
         self._untyped._next_seq_id = 1
 
-    def answer(self) -> bytes:
+    def receive(self) -> bytes:
         """Return the next packet's payload. Raises for an ERR packet."""
         data = self._untyped._read_packet().get_all_data()
         assert isinstance(data, bytes)

@@ -75,7 +75,7 @@ def names(count: int) -> list[str]:
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class DumpResult:
     """The result of a dump.
 
     `events`: without the status byte.
@@ -251,9 +251,9 @@ class Served:
         client.thread.start()
         return client
 
-    def ask(
+    def run(
         self, request: DumpRequest, variables: dict[str, UserValue] | None = None, *, replica: bool = False
-    ) -> Answer:
+    ) -> DumpResult:
         """Run a non-blocking dump to its end."""
         client = self.start(request, variables, replica=replica)
         events: list[bytes] = []
@@ -266,4 +266,4 @@ class Served:
                     end = payload
             error = client.ended()
         assert error is None or isinstance(error, MySQLError), error
-        return Answer(events, client.sequences, end, error)
+        return DumpResult(events, client.sequences, end, error)

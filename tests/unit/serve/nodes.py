@@ -71,10 +71,10 @@ class Node:
         client = self.connect()
         client.query("SET @source_binlog_checksum = 'CRC32'" + (f", @replica_uuid = '{uuid}'" if uuid else ""))
         client.command(0x15, server_id.to_bytes(4, "little") + b"\x06my-own\0\0\x39\x30" + bytes(8))
-        client.answer()
+        client.receive()
         client.command(0x12, b"\x04\0\0\0\0\0" + server_id.to_bytes(4, "little") + b"binlog.000001")
         for _ in range(1 + len(self._events[:-1])):  # an artificial ROTATE comes first
-            assert client.answer()[0] == 0
+            assert client.receive()[0] == 0
         return client
 
     def replicas(self) -> list[ReplicaReport]:

@@ -24,9 +24,9 @@ class Connection:
         assert isinstance(self.sql.execute(statement.encode()), Ok), statement
 
     def result(self, statement: str) -> ResultSet:
-        answer = self.sql.execute(statement.encode())
-        assert isinstance(answer, ResultSet), statement
-        return ResultSet(answer.columns, [tuple(row) for row in answer.rows])
+        response = self.sql.execute(statement.encode())
+        assert isinstance(response, ResultSet), statement
+        return ResultSet(response.columns, [tuple(row) for row in response.rows])
 
     def rows(self, statement: str) -> list[tuple[str | None, ...]]:
         return [

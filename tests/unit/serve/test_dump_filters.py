@@ -103,7 +103,7 @@ def test_mysql_groups_that_the_replica_has_are_left_out(
 ) -> None:
     name = data.draw(st.sampled_from(["", *(file.name for file in files)]))
     with served(Flavor.MYSQL, files, *cut) as log:
-        answer = log.ask(beyond(held, flags=flags, file=name))
+        answer = log.run(beyond(held, flags=flags, file=name))
     assert answer.error is None
     version = 2 if flags & DumpFlag.MYSQL_HEARTBEAT_V2 else 1
     assert answer.events == mysql_stream(files, held, name=name, heartbeat_version=version)
@@ -116,14 +116,14 @@ def test_an_anonymous_transaction_ends_a_gtid_dump(tmp_path: Path) -> None:
     file = placed([*head, MAKER.anonymous_gtid(), *group])
     with Served(tmp_path, Flavor.MYSQL) as log:
         log.importer.events("binlog.000001", file)
-        answer = log.ask(beyond(""))
+        answer = log.run(beyond(""))
         assert answer.events[1:] == file[:4]
         position = 4 + sum(map(len, head))
         assert answer.message == (
             "Cannot replicate anonymous transaction when AUTO_POSITION = 1, at file binlog.000001, position "
             f"{position}."
         )
-        assert log.ask(from_file()).events[1:] == file
+        assert log.run(from_file()).events[1:] == file
 
 
 # -- MariaDB
@@ -208,7 +208,7 @@ def test_mariadb_groups_that_the_replica_has_are_left_out(
         variables["slave_until_gtid"] = ",".join(map(str, until.values())).encode()
     with served(Flavor.MARIADB, files, *cut) as log:
         # File and position are for nobody when there is a GTID position.
-        answer = log.ask(from_file(99, "no such file", flags), variables)
+        answer = log.run(from_file(99, "no such file", flags), variables)
     expected, refused = MariadbDump(
         files, dict(start), None if until is None else dict(until), strict, ignore, annotate
     ).outcome()
@@ -228,8 +228,8 @@ def test_what_is_wrong_behind_the_end_that_was_asked_for_is_nobodys_business(tmp
     with Served(tmp_path, Flavor.MARIADB) as log:
         log.importer.events("binlog.000001", placed([*head, *wanted, *unwanted]))
         hole = {**CAPABLE, "slave_connect_state": b"2-1-4", "slave_gtid_strict_mode": 1}
-        assert "GTID strict mode" in log.ask(from_file(), hole).message
-        assert log.ask(from_file(), {**hole, "slave_until_gtid": b"1-1-1"}).error is None
+        assert "GTID strict mode" in log.run(from_file(), hole).message
+        assert log.run(from_file(), {**hole, "slave_until_gtid": b"1-1-1"}).error is None
 
 
 def test_a_domain_that_is_on_its_way_stops_nobody_for_good(tmp_path: Path) -> None:

@@ -59,24 +59,24 @@ def gap(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Gap]:
 
 
 def test_a_replica_is_carried_over_a_gap_and_events_stay_as_they_are(gap: Gap) -> None:
-    answer = gap.served.ask(at(), replica=True)
+    answer = gap.served.run(at(), replica=True)
     assert answer.events == [rotate(4), *gap.before, rotate(gap.behind), gap.format, *gap.after]
 
 
 def test_whoever_copies_a_file_gets_its_head_only_once(gap: Gap) -> None:
-    assert gap.served.ask(at()).events == [rotate(4), *gap.before, rotate(gap.behind), *gap.after]
+    assert gap.served.run(at()).events == [rotate(4), *gap.before, rotate(gap.behind), *gap.after]
 
 
 def test_a_replica_that_stands_at_the_edge_goes_on_behind_the_gap(gap: Gap) -> None:
-    answer = gap.served.ask(at(gap.edge, FILE), replica=True)
+    answer = gap.served.run(at(gap.edge, FILE), replica=True)
     assert answer.events == [rotate(gap.edge), gap.format, rotate(gap.behind), gap.format, *gap.after]
-    answer = gap.served.ask(at(gap.behind, FILE), replica=True)
+    answer = gap.served.run(at(gap.behind, FILE), replica=True)
     assert answer.events == [rotate(gap.behind), gap.format, *gap.after]
 
 
 @pytest.mark.parametrize("into", [1, GAP - 1])
 def test_a_position_inside_a_gap_is_refused_with_what_to_do(gap: Gap, into: int) -> None:
-    message = gap.served.ask(at(gap.edge + into, FILE), replica=True).message
+    message = gap.served.run(at(gap.edge + into, FILE), replica=True).message
     assert message.startswith(f"Position {gap.edge + into} of {FILE} is not available")
     assert "SOURCE_AUTO_POSITION = 1" in message
 
@@ -92,7 +92,7 @@ def test_a_replica_that_waits_at_the_edge_is_carried_over_when_something_comes(t
 
 @pytest.mark.parametrize("held", [2, 4])
 def test_a_replica_by_gtid_is_never_told_of_a_place_that_it_has_passed(gap: Gap, held: int) -> None:
-    answer = gap.served.ask(beyond(f"{format_uuid(UUID)}:1-{held}"), replica=True)
+    answer = gap.served.run(beyond(f"{format_uuid(UUID)}:1-{held}"), replica=True)
     leap = answer.events.index(rotate(gap.behind))
     later = answer.events[leap + 1 :]
     assert later[0] == gap.format
@@ -111,12 +111,12 @@ def test_a_replica_that_was_sent_to_a_file_that_never_came_goes_on_with_the_next
         served.importer.events("binlog.000007", first)
         if follows:
             served.importer.events("binlog.000009", after)
-        answer = served.ask(at(4, "binlog.000008"))
+        answer = served.run(at(4, "binlog.000008"))
         assert answer.events[0] == rotate(4 + sum(map(len, first)), "binlog.000007")
         assert answer.events[2:] == ([rotate(4, "binlog.000009"), *after] if follows else [])
         for other in ("binlog.000009", "binlog.000011", "binlog", "other.000008"):
             if not follows or other != "binlog.000009":
-                assert "Could not find first log file name" in served.ask(at(4, other)).message
+                assert "Could not find first log file name" in served.run(at(4, other)).message
 
 
 @pytest.mark.parametrize("held", ["", f"{format_uuid(UUID)}:1"])
@@ -132,6 +132,6 @@ def test_a_rotate_that_calls_the_next_file_by_its_sources_name_is_not_sent(tmp_p
         served.importer.events("binlog.000007", own)
         served.importer.events("binlog.100002", other, "binlog.000002")
         served.importer.events("binlog.100003", last, "binlog.000003")
-        answer = served.ask(beyond(held) if held else at())
+        answer = served.run(beyond(held) if held else at())
     events = [rotate(4, "binlog.000007"), *own, rotate(4, "binlog.100002"), *other[:-1]]
     assert answer.events == [*events, rotate(4, "binlog.100003"), *last[:-1]]

@@ -168,7 +168,7 @@ def test_a_long_skip_is_interrupted_by_heartbeats(tmp_path: Path) -> None:
             log.append([MAKER.gtid(number), MAKER.query(b"BEGIN"), big, MAKER.xid()])
         served.with_block(65536)
         variables = {**CRC32, "source_heartbeat_period": 1_000_000}
-        answer = served.ask(beyond(uuid(1, 200)), variables)
+        answer = served.run(beyond(uuid(1, 200)), variables)
     kinds = answer.types
     assert kinds[:3] == [_T.ROTATE, _T.FORMAT_DESCRIPTION, _T.PREVIOUS_GTIDS]
     assert set(kinds[3:]) == {_T.HEARTBEAT}
@@ -292,7 +292,7 @@ def test_a_client_that_does_not_read_holds_up_nobody_else(log: Growing) -> None:
     log.append([MAKER.gtid(1), MAKER.query(b"BEGIN"), MAKER.event(_T.WRITE_ROWS, bytes(9_000_000)), MAKER.xid()])
     with log.served.start(at(flags=0)) as slow:
         slow.event()
-        assert len(log.served.ask(at(server_id=6)).events) == 7
+        assert len(log.served.run(at(server_id=6)).events) == 7
         assert slow.thread.is_alive()
 
 
@@ -348,4 +348,4 @@ def test_a_log_that_is_being_replaced_for_long_is_no_reason_to_give_up_for_good(
         log.served.log._watermark.publish_change()
         log.transaction()
         assert client.packet() == b"\xff\x1d\x04"
-    assert log.served.ask(at()).end == b"\xff\x1d\x04"
+    assert log.served.run(at()).end == b"\xff\x1d\x04"

@@ -51,7 +51,7 @@ def test_invented_events_are_those_that_were_captured() -> None:
 
 
 def test_every_file_begins_with_an_artificial_rotate_and_is_otherwise_as_the_source_wrote_it(mysql: Served) -> None:
-    answer = mysql.ask(at())
+    answer = mysql.run(at())
     one, two = "mysql-9.7.4-000001", "mysql-9.7.4-000013"
     assert answer.events == [rotate(one), *events(one), rotate(two), *events(two)]
     assert answer.end == EOF
@@ -66,7 +66,7 @@ def test_what_a_file_holds_does_not_depend_on_entries_and_blocks(
     flavor = Flavor.MYSQL if name in MYSQL else Flavor.MARIADB
     with Served(tmp_path, flavor, target=target) as served:
         served.importer.events(name, events(name))
-        answer = served.with_block(block).ask(at(flags=DumpFlag.NON_BLOCK | DumpFlag.MARIADB_ANNOTATE_ROWS))
+        answer = served.with_block(block).run(at(flags=DumpFlag.NON_BLOCK | DumpFlag.MARIADB_ANNOTATE_ROWS))
     assert answer.events[1:] == events(name)
 
 
@@ -75,7 +75,7 @@ def test_sequence_numbers_start_at_one_and_wrap(tmp_path: Path) -> None:
     file = placed([maker.format_description(), *(maker.query(b"DROP TABLE t") for _ in range(700))])
     with Served(tmp_path, Flavor.MYSQL, target=5000) as served:
         served.importer.events("binlog.000001", file)
-        sequences = served.ask(at()).sequences
+        sequences = served.run(at()).sequences
     assert sequences == [(1 + number) % 256 for number in range(1 + 701 + 1)]
 
 
@@ -83,7 +83,7 @@ def test_a_dump_from_the_middle_sends_the_format_description_without_position_an
     name = "mysql-9.7.4-000001"
     file = events(name)
     position = sum(map(len, file[:3])) + 4
-    answer = mysql.ask(at(position, name))
+    answer = mysql.run(at(position, name))
     sent = answer.events[1]
     assert answer.events[0] == rotate(name, position)
     assert struct.unpack_from("<I", sent, 13) == (0,)
@@ -99,14 +99,14 @@ def test_a_gtid_dump_from_the_middle_leaves_the_format_description_as_it_is(mysq
     name = "mysql-9.7.4-000001"
     file = events(name)
     position = sum(map(len, file[:3])) + 4
-    answer = mysql.ask(beyond("", file=name, position=position))
+    answer = mysql.run(beyond("", file=name, position=position))
     assert answer.events[:2] == [rotate(name, position), file[0]]
     assert answer.events[2] == file[3]
 
 
 def test_at_the_end_of_a_file_the_next_one_follows_at_once(mysql: Served) -> None:
     name = "mysql-9.7.4-000001"
-    answer = mysql.ask(at(sum(map(len, events(name))) + 4, name))
+    answer = mysql.run(at(sum(map(len, events(name))) + 4, name))
     assert answer.types[:4] == [_T.ROTATE, _T.FORMAT_DESCRIPTION, _T.ROTATE, _T.FORMAT_DESCRIPTION]
     assert answer.events[2] == rotate("mysql-9.7.4-000013")
 
@@ -117,11 +117,11 @@ def test_the_format_description_is_never_sent_as_in_use(tmp_path: Path) -> None:
     first[17] |= 1
     with Served(tmp_path, Flavor.MYSQL) as served:
         served.importer.events("binlog.000001", [with_checksum(first[:-4])])
-        assert served.ask(at()).events[1][17] == 0
+        assert served.run(at()).events[1][17] == 0
 
 
 def test_only_the_first_event_goes_without_checksum_to_a_client_that_wants_none(mysql: Served) -> None:
-    answer = mysql.ask(at(), NONE)
+    answer = mysql.run(at(), NONE)
     one, two = "mysql-9.7.4-000001", "mysql-9.7.4-000013"
     assert answer.events == [rotate(one, checksum=False), *events(one), rotate(two), *events(two)]
 
@@ -131,9 +131,9 @@ def test_files_without_checksums_get_invented_events_without_checksums(tmp_path:
         for name in ("mysql-9.7.4-000003", "mysql-9.7.4-000001"):
             served.importer.events(name, events(name))
         served.importer.events("mysql-9.7.4-000004", events("mysql-9.7.4-000003"))
-        answer = served.ask(at())
+        answer = served.run(at())
         for variables in ({}, NONE):
-            assert served.ask(at(file="mysql-9.7.4-000004"), dict(variables)).error is None
+            assert served.run(at(file="mysql-9.7.4-000004"), dict(variables)).error is None
     rotates = [event for event in answer.events if event[4] == _T.ROTATE and event[17] == 0x20]
     assert rotates == [
         rotate("mysql-9.7.4-000003"),  # as the client asked, before anything is known of the file
@@ -146,7 +146,7 @@ def test_files_without_checksums_get_invented_events_without_checksums(tmp_path:
 def test_a_client_that_knows_no_checksums_is_refused_a_file_that_has_them(
     mysql: Served, variables: dict[str, None]
 ) -> None:
-    answer = mysql.ask(at(file="mysql-9.7.4-000001"), dict(variables))
+    answer = mysql.run(at(file="mysql-9.7.4-000001"), dict(variables))
     assert answer.events == [rotate("mysql-9.7.4-000001", checksum=False)]
     assert answer.message == (
         "Replica can not handle replication events with the checksum that source is configured to log; the first event "
@@ -158,7 +158,7 @@ def test_a_client_that_knows_no_checksums_is_refused_a_file_that_has_them(
 def test_mariadb_refuses_it_in_its_own_words(tmp_path: Path) -> None:
     with Served(tmp_path, Flavor.MARIADB) as served:
         served.importer.events("binlog.000001", events(MARIADB[0]))
-        answer = served.ask(at(), {"mariadb_slave_capability": 4})
+        answer = served.run(at(), {"mariadb_slave_capability": 4})
     assert answer.message == (
         "Slave can not handle replication events with the checksum that master is configured to log; the first event "
         "'.' at 4, the last event read from 'binlog.000001' at 4, the last byte read from 'binlog.000001' at 256."
@@ -171,7 +171,7 @@ def test_annotations_go_to_who_asks_for_them(tmp_path: Path) -> None:
         served.importer.events("binlog.000001", file)
         for request in (at(), at(flags=DumpFlag.NON_BLOCK | DumpFlag.MARIADB_ANNOTATE_ROWS)):
             wanted = bool(request.flags & DumpFlag.MARIADB_ANNOTATE_ROWS)
-            answer = served.ask(request)
+            answer = served.run(request)
             assert answer.events[1:] == [event for event in file if wanted or event[4] != _T.ANNOTATE_ROWS]
             assert answer.sequences == list(range(1, len(answer.events) + 2))
     assert any(event[4] == _T.ANNOTATE_ROWS for event in file)
@@ -186,11 +186,11 @@ def test_events_of_many_packets_are_split_as_they_were_in_bounded_memory(size: i
     with Served(tmp_path, Flavor.MYSQL) as served:
         served.importer.events("binlog.000001", file)
         served.with_block(65536)
-        answer = served.ask(at())
+        answer = served.run(at())
         assert answer.events[1:] == file
         packets = (size + 1) // 0xFFFFFF + 1
         assert answer.sequences == list(range(1, len(file) + packets + 2))
-        held = served.ask(beyond(f"{uuid()}:1"))
+        held = served.run(beyond(f"{uuid()}:1"))
         assert held.types == [_T.ROTATE, _T.FORMAT_DESCRIPTION, _T.HEARTBEAT, _T.GTID, _T.QUERY]
         del answer, file, row, group
         tracemalloc.start()
@@ -212,7 +212,7 @@ def test_a_file_that_is_all_held_says_only_its_head(tmp_path: Path) -> None:
     with Served(tmp_path, Flavor.MYSQL) as served:
         for name, file in zip(names(2), files, strict=True):
             served.importer.events(name, file)
-        answer = served.ask(beyond(f"{uuid()}:1", file="binlog.000001"))
+        answer = served.run(beyond(f"{uuid()}:1", file="binlog.000001"))
     # The STOP is left out with the group before it, and no heartbeat comes where the file ends.
     assert answer.events == [rotate(names(2)[0]), files[0][0], rotate(names(2)[1]), *files[1]]
 
@@ -222,7 +222,7 @@ def uuid() -> str:
 
 
 def test_a_dump_of_server_id_zero_ends_at_the_end_of_the_log(mysql: Served) -> None:
-    assert mysql.ask(at(flags=0, server_id=0), CRC32).end == EOF
+    assert mysql.run(at(flags=0, server_id=0), CRC32).end == EOF
 
 
 def test_a_replica_older_than_gtids_gets_events_of_the_same_sizes(tmp_path: Path) -> None:
@@ -230,7 +230,7 @@ def test_a_replica_older_than_gtids_gets_events_of_the_same_sizes(tmp_path: Path
     xa = next(row for row, event in enumerate(file) if event[4] == _T.MARIADB_GTID and len(event) > 44)
     with Served(tmp_path, Flavor.MARIADB) as served:
         served.importer.events("binlog.000001", file)
-        answer = served.ask(at(), {**CAPABLE, "mariadb_slave_capability": 0})
+        answer = served.run(at(), {**CAPABLE, "mariadb_slave_capability": 0})
     assert [len(event) for event in answer.events[1:]] == [len(event) for event in file[:xa]]
     assert [event[13:17] for event in answer.events[1:]] == [event[13:17] for event in file[:xa]]
     assert not {_T.MARIADB_GTID, _T.GTID_LIST, _T.ANNOTATE_ROWS, _T.BINLOG_CHECKPOINT} & set(answer.types)

@@ -61,7 +61,7 @@ def size(name: str) -> int:
 )
 def test_mysql_positions_outside_the_file(mysql: Served, position: int, text: str) -> None:
     for request in (at(position, MYSQL_FILE), beyond(f"{UUID}:1-10", position=position)):
-        answer = mysql.ask(request)
+        answer = mysql.run(request)
         assert (answer.events, answer.message) == ([], text)
         assert answer.error is not None
         assert (answer.error.code, answer.error.sqlstate) == (1236, "HY000")
@@ -69,7 +69,7 @@ def test_mysql_positions_outside_the_file(mysql: Served, position: int, text: st
 
 @pytest.mark.parametrize("position", [0, 3, size(MARIADB_FILE) + 1, 1 << 31])
 def test_mariadb_positions_outside_the_file(mariadb: Served, position: int) -> None:
-    answer = mariadb.ask(at(position, MARIADB_FILE))
+    answer = mariadb.run(at(position, MARIADB_FILE))
     assert answer.message == (
         f"Client requested master to start replication from impossible position; the first event '{MARIADB_FILE}' at "
         f"{position}, the last event read from '{MARIADB_FILE}' at 4, the last byte read from '{MARIADB_FILE}' at 4."
@@ -79,8 +79,8 @@ def test_mariadb_positions_outside_the_file(mariadb: Served, position: int) -> N
 @pytest.mark.parametrize("name", ["binlog.000099", "other.000001", "x" * 300])
 def test_files_that_are_not_there(mysql: Served, name: str) -> None:
     text = "Could not find first log file name in binary log index file"
-    assert mysql.ask(at(file=name)).message == text
-    assert mysql.ask(beyond("", file=name)).message == text
+    assert mysql.run(at(file=name)).message == text
+    assert mysql.run(beyond("", file=name)).message == text
 
 
 def test_only_what_may_come_is_waited_for(tmp_path: Path) -> None:
@@ -118,7 +118,7 @@ def test_a_position_inside_an_event_is_refused_by_the_length_that_is_found_there
     for position in range(5, len(data), 7):
         if position in starts:
             continue
-        answer = mysql.ask(at(position, MYSQL_FILE))
+        answer = mysql.run(at(position, MYSQL_FILE))
         assert answer.types == [_T.ROTATE, _T.FORMAT_DESCRIPTION]
         length = int.from_bytes(data[position + 9 : position + 13], "little")
         if len(data) - position < 19 or (19 < length <= 1 << 30 and position + length > len(data)):
@@ -134,7 +134,7 @@ def test_a_position_inside_an_event_is_refused_by_the_length_that_is_found_there
 
 
 def test_mariadb_says_so_in_other_words(mariadb: Served) -> None:
-    answer = mariadb.ask(at(size(MARIADB_FILE) - 5, MARIADB_FILE))
+    answer = mariadb.run(at(size(MARIADB_FILE) - 5, MARIADB_FILE))
     place = size(MARIADB_FILE) - 5
     assert answer.message == (
         "binlog truncated in the middle of event; consider out of disk space on master"
@@ -152,9 +152,9 @@ def test_purged_transactions_are_named(mysql: Served) -> None:
     for held, missing in (("", "1-10"), (f"{UUID}:1-3", "4-10"), (f"{UUID}:1-2:7,{other}:1-9", "3-6:8-10")):
         printed = held.replace(",", ",\n")
         text = f"The GTID set sent by the replica is '{printed}', and the missing transactions are '{UUID}:{missing}'"
-        assert mysql.ask(beyond(held)).message == start + text
+        assert mysql.run(beyond(held)).message == start + text
     many = ",".join(f"{number:08x}-e696-11f1-9062-02fc00000001:1-9" for number in range(20))
-    assert mysql.ask(beyond(many)).message == start + (
+    assert mysql.run(beyond(many)).message == start + (
         "The GTID sets and the missing purged transactions are too long to print in this message. For more "
         "information, please see the source's error log or the manual for GTID_SUBTRACT"
     )
@@ -174,11 +174,11 @@ def test_gtids_are_named_where_mysql_has_room_for_them(length: int, shown: int) 
 
 
 def test_purged_transactions_that_the_replica_names_a_file_for_are_its_own_business(mysql: Served) -> None:
-    assert mysql.ask(beyond("", file=MYSQL_FILE)).error is None
+    assert mysql.run(beyond("", file=MYSQL_FILE)).error is None
 
 
 def test_a_replica_that_is_ahead_under_the_servers_own_uuid_is_refused_first(mysql: Served) -> None:
-    answer = mysql.ask(beyond(f"{UUID}:2-900"))
+    answer = mysql.run(beyond(f"{UUID}:2-900"))
     assert len(answer.message) == 511
     assert answer.message.startswith("Replica has more GTIDs than the source has, using the source's SERVER_UUID. This")
     assert answer.message.endswith("committed on source but are not included in GTID_EXECU")
@@ -186,12 +186,12 @@ def test_a_replica_that_is_ahead_under_the_servers_own_uuid_is_refused_first(mys
 
 def test_gtids_of_servers_that_nobody_knows_are_accepted(mysql: Served) -> None:
     held = f"{UUID}:1-10,aaaaaaaa-e696-11f1-9062-02fc00000001:1-9:tag:7"
-    assert mysql.ask(beyond(held)).events[1:] == events(MYSQL_FILE)
+    assert mysql.run(beyond(held)).events[1:] == events(MYSQL_FILE)
 
 
 @pytest.mark.parametrize("data", [b"", b"\1" + bytes(7) + b"abc", bytes.fromhex("0101000000000001") + b"x" * 20])
 def test_a_malformed_set_is_refused(mysql: Served, data: bytes) -> None:
-    answer = mysql.ask(beyond(data))
+    answer = mysql.run(beyond(data))
     assert answer.message == "Malformed GTID set encoding."
     assert answer.error is not None
     assert answer.error.code == 1773
@@ -205,14 +205,14 @@ def test_a_malformed_set_is_refused(mysql: Served, data: bytes) -> None:
     ],
 )
 def test_a_malformed_position_is_refused(mariadb: Served, state: str, code: int, text: str) -> None:
-    answer = mariadb.ask(at(), {**CAPABLE, "slave_connect_state": state.encode()})
+    answer = mariadb.run(at(), {**CAPABLE, "slave_connect_state": state.encode()})
     assert answer.message == text
     assert answer.error is not None
     assert answer.error.code == code
 
 
 def test_mariadb_does_not_know_mysqls_gtid_dump(mariadb: Served) -> None:
-    answer = mariadb.ask(DumpRequest(DumpKind.GTID, DumpFlag.NON_BLOCK, 5, "", 4, bytes(8)))
+    answer = mariadb.run(DumpRequest(DumpKind.GTID, DumpFlag.NON_BLOCK, 5, "", 4, bytes(8)))
     assert answer.error is not None
     assert answer.error.code == 1047
 
@@ -220,7 +220,7 @@ def test_mariadb_does_not_know_mysqls_gtid_dump(mariadb: Served) -> None:
 def test_a_log_without_files_is_not_ready(tmp_path: Path) -> None:
     with Served(tmp_path, Flavor.MYSQL) as served:
         served.log.commit(served.log.last_index)
-        answer = served.ask(at())
+        answer = served.run(at())
     assert answer.error is not None
     assert answer.error.code == 1053
 
@@ -235,7 +235,7 @@ def test_a_file_that_is_purged_while_it_is_read_is_the_end(tmp_path: Path) -> No
         taken = client.events(5)
         assert taken[1:] == events(name)[:4]
         purge(served.log, 39)
-        answer = served.ask(at(file="binlog.000002"))
+        answer = served.run(at(file="binlog.000002"))
         assert answer.message == "Could not find first log file name in binary log index file"
         client.leave()
 

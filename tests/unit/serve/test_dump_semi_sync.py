@@ -72,7 +72,7 @@ def test_the_events_are_the_same(name: str, target: int, block: int, tmp_path: P
         served.importer.events(name, events(name))
         served.with_block(block)
         found, asked = ask(served)
-        assert found == served.ask(at()).events
+        assert found == served.run(at()).events
     assert {event[4] for event in asked} <= ENDS_TRANSACTION
     assert (asked[-1:] == found[-1:]) == (found[-1][4] in ENDS_TRANSACTION)
 
@@ -91,7 +91,7 @@ def test_events_near_the_limit_of_a_packet_are_split_with_their_prefix(over: int
         served.with_block(block)
         found, asked = ask(served)
         assert [event[4] for event in asked][-1:] == [_T.QUERY]
-        assert found == served.ask(at()).events
+        assert found == served.run(at()).events
 
 
 def test_what_a_replica_has_is_left_out_and_the_rest_has_its_prefix(tmp_path: Path) -> None:
@@ -107,7 +107,7 @@ def test_what_a_replica_has_is_left_out_and_the_rest_has_its_prefix(tmp_path: Pa
             while (payload := client.packet()) is not None:
                 payloads.append(payload)
         found, asked = stripped(payloads, client.sequences)
-        assert found == served.ask(beyond(held)).events
+        assert found == served.run(beyond(held)).events
         assert len(asked) == 1
 
 

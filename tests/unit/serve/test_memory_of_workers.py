@@ -47,7 +47,7 @@ def leaves_an_answer_unread(client: Client) -> None:
     """The statement has 60 bytes. What comes first shows that the answer has been made, or refused."""
     client.query(f"SET @a = '{'x' * 1_000_000}'")
     client.command(0x03, b"SELECT " + b",".join([b"@a"] * 15))
-    client.answer()
+    client.receive()
 
 
 def does_not_end_a_command(client: Client) -> None:
@@ -66,7 +66,7 @@ def test_a_serve_process_holds_no_more_than_it_may(node: Node, greed: Callable[[
     assert set(refused) <= {1040, 2006, 2013}, "expected 'Too many connections', or a connection that was cut after it"
     assert rows(modest, "SELECT 1") == [(1,)]
     node.grow()
-    assert replica.answer()[0] == 0
+    assert replica.receive()[0] == 0
     assert most(pid) - before < limits.HELD_TOGETHER + MARGIN
     assert workers() == [pid]
     for client in greedy:

@@ -342,11 +342,11 @@ def test_simple_commands_are_answered(server: TestServer) -> None:
         assert server.neighbours.killed == [7]
         assert refusal(lambda: connection.end(8)) == (1094, "Unknown thread id: 8")
         connection.command(0x09, b"")  # COM_STATISTICS
-        assert connection.answer().startswith(b"Uptime: 3723  Threads: ")
+        assert connection.receive().startswith(b"Uptime: 3723  Threads: ")
         connection.command(0x0C, struct.pack("<I", 7))  # COM_PROCESS_KILL
-        assert connection.answer()[0] == 0
+        assert connection.receive()[0] == 0
         connection.command(0x1B, b"\x01\0")  # COM_SET_OPTION
-        assert connection.answer()[0] == 0xFE
+        assert connection.receive()[0] == 0xFE
 
 
 def test_a_database_that_can_be_none_ends_the_login(server: TestServer) -> None:
@@ -363,7 +363,7 @@ def test_kill_query_leaves_an_idle_connection_alone(server: TestServer) -> None:
 def test_an_unknown_command_gets_an_error_and_the_connection_stays(server: TestServer, command: int) -> None:
     with server.connect() as connection:
         connection.command(command, b"whatever")
-        assert refusal(connection.answer) == (1047, "Unknown command")
+        assert refusal(connection.receive) == (1047, "Unknown command")
         connection.ping(reconnect=False)
 
 
@@ -371,7 +371,7 @@ def test_a_reset_connection_has_forgotten_what_was_set(server: TestServer) -> No
     with server.connect() as connection:
         connection.query("SET @x = 1, wait_timeout = 99")
         connection.command(0x1F, b"")
-        connection.answer()
+        connection.receive()
         assert one(connection, "SELECT @x") is None
         assert one(connection, "SELECT @@wait_timeout") == 28800
 
@@ -395,7 +395,7 @@ def test_a_refused_change_of_the_user_ends_the_connection(server: TestServer) ->
 def change_user(connection: Client, user: str, plugin: str) -> bytes:
     """COM_CHANGE_USER, which PyMySQL has no call for. Returns the last answer."""
     connection.command(0x11, user.encode() + b"\0\0db\0\x2d\0" + plugin.encode() + b"\0")
-    while (answer := connection.answer())[0] in (0xFE, 0x01):
+    while (answer := connection.receive())[0] in (0xFE, 0x01):
         if answer[0] == 0xFE:
             name, rest = answer[1:].split(b"\0", 1)
             respond = native_response if name == b"mysql_native_password" else sha2_response
@@ -455,7 +455,7 @@ def test_the_process_list_is_told_whatever_a_client_calls_its_database(
     """Nobody hides the list by a name that cannot be sent, or is longer than a client takes."""
     with server.connect() as odd, server.connect() as administrator:
         odd.command(command[0], command[1:])
-        assert odd.answer()[0] == 0
+        assert odd.receive()[0] == 0
         server.neighbours.connections = [session.process() for session in server.sessions]
         with administrator.cursor() as cursor:
             cursor.execute("SHOW PROCESSLIST")
@@ -470,10 +470,10 @@ def test_a_dump_gets_the_request_and_the_facts(server: TestServer) -> None:
     with server.connect() as connection:
         connection.query("SET @replica_uuid = 'AAAA', @source_binlog_checksum = 'NONE'")
         connection.command(0x15, bytes.fromhex("02000000093132372e302e302e310000b3840000000000000000"))
-        connection.answer()
+        connection.receive()
         connection.command(0x12, bytes.fromhex("c600000002000200000062696e6c6f672e303030303032"))
-        assert connection.answer() == b"\0an event"
-        assert connection.answer()[0] == 0xFE
+        assert connection.receive() == b"\0an event"
+        assert connection.receive()[0] == 0xFE
         assert connection.sock.recv(1) == b""
     ((request, facts),) = server.dumps
     assert request == DumpRequest(DumpKind.FILE, 2, 2, "binlog.000002", 198)
@@ -489,8 +489,8 @@ def test_a_refused_dump_is_told_and_ends_the_connection(keys: Keys) -> None:
 
     with TestServer(keys, dump=refuse) as server, server.connect() as connection:
         connection.command(0x1E, bytes.fromhex("020002000000000000000400000000000000080000000000000000000000"))
-        assert connection.answer() == b"\0one event"
-        assert refusal(connection.answer) == (1236, "Could not find  for repl")
+        assert connection.receive() == b"\0one event"
+        assert refusal(connection.receive) == (1236, "Could not find  for repl")
 
 
 @pytest.mark.parametrize(
@@ -507,7 +507,7 @@ def test_who_may_not_replicate_is_told_and_stays(
     with server.connect("watcher") as connection:
         connection.command(command, bytes.fromhex(arguments))
         with pytest.raises(pymysql.err.OperationalError) as refused:
-            connection.answer()
+            connection.receive()
         assert refused.value.args[0] == code
         assert text in refused.value.args[1]
         connection.ping(reconnect=False)
@@ -521,7 +521,7 @@ def test_who_may_only_replicate_ends_its_own_connections_only(server: TestServer
     with server.connect("replica") as connection:
         connection.command(0x0C, struct.pack("<I", 7))
         with pytest.raises(pymysql.err.OperationalError, match="You are not owner of thread 7") as refused:
-            connection.answer()
+            connection.receive()
         assert refused.value.args[0] == 1095
         with pytest.raises(pymysql.err.OperationalError, match="Unknown thread id: 8"):
             connection.end(8)
@@ -547,7 +547,7 @@ def test_a_failure_of_ours_is_logged_told_and_ends_this_connection_only(
 
     with TestServer(keys, dump=fail) as server, server.connect() as other, server.connect() as connection:
         connection.command(0x12, bytes.fromhex("0400000000000c000000"))
-        assert refusal(connection.answer)[0] == 1105
+        assert refusal(connection.receive)[0] == 1105
         other.ping(reconnect=False)
     assert "RuntimeError: a mistake" in caplog.text
 
@@ -641,7 +641,7 @@ def test_a_command_beyond_its_bounds_is_refused_before_it_is_read(
 ) -> None:
     with server.connect(user) as client:
         client.start_command(command, longest + 1)
-        assert refusal(client.answer) == (1153, "Got a packet bigger than 'max_allowed_packet' bytes")
+        assert refusal(client.receive) == (1153, "Got a packet bigger than 'max_allowed_packet' bytes")
         assert client.sock.recv(1) == b""
 
 
@@ -649,7 +649,7 @@ def test_who_has_begun_a_command_has_to_go_on(keys: Keys) -> None:
     """What has come of it takes memory."""
     with TestServer(keys, timeouts=Timeouts(60, 3600, 1)) as server, server.connect() as client:
         client.start_command(0x03, 100, b"SELECT")
-        assert refusal(client.answer)[0] == 4031
+        assert refusal(client.receive)[0] == 4031
 
 
 def test_an_empty_command_gets_an_error(server: TestServer) -> None:

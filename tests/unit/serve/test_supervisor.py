@@ -58,7 +58,7 @@ def test_a_dump_streams_what_comes_and_is_reported(node: Node) -> None:
     assert (report.registered, report.report_host, report.report_port) == (True, "my-own", 12345)
     before = report.position
     node.grow()
-    assert replica.answer()[0] == 0
+    assert replica.receive()[0] == 0
     until(lambda: node.replicas()[0].position > before, "the report of its progress")
     with node.connect() as other:
         assert rows(other, "SHOW REPLICAS") == [(2, "my-own", 12345, 101, REPLICA)]
@@ -130,7 +130,7 @@ def test_kill_query_ends_what_a_connection_does_and_nothing_more(node: Node) -> 
     for one in (idle, *replicas):
         killer.query(f"KILL QUERY {one.id}")
     for replica in replicas:
-        assert replica.answer() == b"\xfe\0\0\x02\0"
+        assert replica.receive() == b"\xfe\0\0\x02\0"
         assert ended(replica)
     assert rows(idle, "SELECT 1") == [(1,)]
 
@@ -239,7 +239,7 @@ def test_a_worker_without_descriptors_keeps_the_connections_that_it_has(node: No
     for pid, limit in limits.items():
         resource.prlimit(pid, resource.RLIMIT_NOFILE, limit)
     node.grow()
-    assert [replica.answer()[0] for replica in replicas] == [0, 0]
+    assert [replica.receive()[0] for replica in replicas] == [0, 0]
     assert workers() == before
     node.connect().close()
 
@@ -294,7 +294,7 @@ def test_a_worker_that_stands_still_is_replaced(node: Node, monkeypatch) -> None
     assert ended(replicas[gone])
     replicas[gone] = node.dump(uuid=gone)
     node.grow()
-    assert [replica.answer()[0] for replica in replicas.values()] == [0, 0]
+    assert [replica.receive()[0] for replica in replicas.values()] == [0, 0]
     until(lambda: node.supervisor.workers_ready() == 2, "another worker")
 
 
@@ -362,7 +362,7 @@ def test_stopping_ends_dumps_as_a_source_does_and_leaves_no_process(tmp_path: Pa
     node = Node(tmp_path).start()
     replica, idle = node.dump(), node.connect()
     node.stop()
-    assert replica.answer()[0] == 0xFE
+    assert replica.receive()[0] == 0xFE
     assert ended(replica)
     assert ended(idle)
     assert workers() == []
@@ -463,6 +463,6 @@ def test_current_index_of_a_dump_is_shared_with_the_core(node: Node) -> None:
     replica = node.dump()
     until(lambda: [one.current_index for one in node.replicas()] == [node.log.visible_index], "the dump's index")
     node.grow()
-    replica.answer()
+    replica.receive()
     until(lambda: node.replicas()[0].current_index == node.log.visible_index, "the dump's new index")
     replica.close()

@@ -50,9 +50,9 @@ def list_binlogs(client: AdminClient, form: Format) -> None:
     SOURCE gives the current source's name for each file that it wrote. With an archive, WHERE shows which files have
     left this node's disk.
     """
-    answer = client.get("/v1/binlogs")
-    show(answer, form, _binlogs)
-    if unread := sum(bool(field(file, "archived")) and field(file, "last_time") is None for file in items(answer)):
+    response = client.get("/v1/binlogs")
+    show(response, form, _binlogs)
+    if unread := sum(bool(field(file, "archived")) and field(file, "last_time") is None for file in items(response)):
         click.echo(
             f"Archived files whose times and GTIDs are not known yet: {unread}. The node reads them in the background; "
             "run this again. If they stay unknown, run `kingbus archive verify`.",
@@ -60,8 +60,8 @@ def list_binlogs(client: AdminClient, form: Format) -> None:
         )
 
 
-def _binlogs(answer: object) -> Report:
-    files = items(answer)
+def _binlogs(response: object) -> Report:
+    files = items(response)
     theirs = [field(file, "source_name") for file in files]
     moved = any(theirs) and theirs != [field(file, "name") for file in files]
     archived = any(field(file, "archived") for file in files)
@@ -136,7 +136,7 @@ def purge(
     if (to is None) == (before is None):
         raise click.UsageError("give one of --to and --before")
     body: dict[str, object] = {"to": to, "before": None if before is None else _time(before)}
-    asks = not yes and _is_asked()
+    asks = not yes and _can_prompt()
     if before is not None:
         click.echo(f"Files that ended before {utc(body['before'])}:", err=True)  # reveals a wrong time zone
     if keep_archived:
@@ -167,20 +167,20 @@ def _free_disk(client: AdminClient, body: dict[str, object]) -> object:
         ) from error
 
 
-def _freed(answer: object, *, dry_run: bool) -> Report:
-    freed = field(answer, "freed_bytes")
+def _freed(response: object, *, dry_run: bool) -> Report:
+    freed = field(response, "freed_bytes")
     amount = (
         f"{size(freed)} on the leader; the other nodes follow within about 10 s"
         if freed
         else "nothing: these files fill no whole segment (storage.segment_bytes) on the disk"
     )
-    served = f"all files; those that have left the disks are read from {field(answer, 'archive') or 'the archive'}"
+    served = f"all files; those that have left the disks are read from {field(response, 'archive') or 'the archive'}"
     return Report().pairs({"Would free" if dry_run else "Freed": amount, "Still served": served})
 
 
-def _archive_note(answer: object, *, done: bool) -> dict[str, str]:
+def _archive_note(response: object, *, done: bool) -> dict[str, str]:
     """Return the lines that say what a purge means for files that are in an archive."""
-    url, names = field(answer, "archive"), [text(name) for name in items(field(answer, "names"))]
+    url, names = field(response, "archive"), [text(name) for name in items(field(response, "names"))]
     if url is None or not names:
         return {}
     files = names[0] if len(names) == 1 else f"{names[0]} to {names[-1]}"
@@ -191,25 +191,25 @@ def _archive_note(answer: object, *, done: bool) -> dict[str, str]:
     }
 
 
-def _is_asked() -> bool:
+def _can_prompt() -> bool:
     return sys.stdin.isatty()
 
 
-def _plan(answer: object) -> Report:
-    names, bytes_ = [text(name) for name in items(field(answer, "names"))], size(field(answer, "bytes"))
+def _plan(response: object) -> Report:
+    names, bytes_ = [text(name) for name in items(field(response, "names"))], size(field(response, "bytes"))
     made = Report().pairs(
         {
             "Files to purge": f"{len(names)}, {names[0]} to {names[-1]}, {bytes_}" if names else "none",
-            "Kept for replicas": text(field(answer, "held")),
+            "Kept for replicas": text(field(response, "held")),
             "Note": "a lagging replica that restarts may request binlogs again that it was already sent",
-            **_archive_note(answer, done=False),
+            **_archive_note(response, done=False),
         }
     )
-    return _cut_off(made, answer)
+    return _cut_off(made, response)
 
 
-def _cut_off(made: Report, answer: object) -> Report:
-    lost, silent = items(field(answer, "cut_off")), [text(name) for name in items(field(answer, "silent"))]
+def _cut_off(made: Report, response: object) -> Report:
+    lost, silent = items(field(response, "cut_off")), [text(name) for name in items(field(response, "silent"))]
     if lost:
         made.pairs({"Cut off": "these disconnected replicas will get error 1236 if they reconnect:"})
         add_replicas(made, lost)
@@ -220,14 +220,14 @@ def _cut_off(made: Report, answer: object) -> Report:
     return made
 
 
-def _purged(answer: object) -> Report:
+def _purged(response: object) -> Report:
     return Report().pairs(
         {
-            "Files purged": text(field(answer, "files")),
-            "Oldest left": text(field(answer, "oldest")),
-            "Kept for replicas": text(field(answer, "held")),
-            "Purged": text(field(answer, "purged")),
-            **_archive_note(answer, done=True),
+            "Files purged": text(field(response, "files")),
+            "Oldest left": text(field(response, "oldest")),
+            "Kept for replicas": text(field(response, "held")),
+            "Purged": text(field(response, "purged")),
+            **_archive_note(response, done=True),
         }
     )
 
@@ -266,8 +266,8 @@ def export(
         binlogs_export.to_stream(client, wanted, sys.stdout.buffer, _path)
     else:
         copied = binlogs_export.to_folder(client, wanted, target, _path, overwrite=overwrite)
-        answer = {"folder": target, "files": list(wanted), "bytes": copied}
-        print_result(answer, form, f"{len(wanted)} files, {size(copied)}, in {target}")
+        response = {"folder": target, "files": list(wanted), "bytes": copied}
+        print_result(response, form, f"{len(wanted)} files, {size(copied)}, in {target}")
     if client.stale:
         raise click.ClickException(client.stale)
 

@@ -43,11 +43,11 @@ def find(client: AdminClient, form: Format, when: str | None, until: str | None,
         end = int(moment(until, "--until", since))
         if end <= since:
             raise click.BadParameter(f"{utc(end)} is not after {utc(since)}", param_hint="--until")
-    asked = f"gtid={quote(gtid or '', safe='')}" if since is None else f"time={since}"
-    answer = client.get(f"/v1/binlogs/find?{asked}", COMMAND_TIMEOUT)
-    first = field(answer, "time")
+    query = f"gtid={quote(gtid or '', safe='')}" if since is None else f"time={since}"
+    response = client.get(f"/v1/binlogs/find?{query}", COMMAND_TIMEOUT)
+    first = field(response, "time")
     if end is not None and isinstance(first, int) and first >= end:
-        next_one = f"the next one is {text(field(answer, 'gtid'))}, at {utc(first)}"
+        next_one = f"the next one is {text(field(response, 'gtid'))}, at {utc(first)}"
         raise click.ClickException(f"there is no transaction from {utc(since)} until {utc(end)}: {next_one}")
 
     def report(found: object) -> Report:
@@ -62,9 +62,9 @@ def find(client: AdminClient, form: Format, when: str | None, until: str | None,
             }
         )
 
-    show({name: field(answer, name) for name in _FIELDS}, form, report)
+    show({name: field(response, name) for name in _FIELDS}, form, report)
     if form == "table":
-        click.echo(f"\n{visible(_reading(answer, urlsplit(client.url).hostname or '', end))}")
+        click.echo(f"\n{visible(_reading(response, urlsplit(client.url).hostname or '', end))}")
 
 
 def _reading(found: object, host: str, end: int | None) -> str:

@@ -37,7 +37,7 @@ ssh -n root@$host '
 {install}'
 done
 """
-_ASK = """\
+_CLIENT_ENV = """\
 export KINGBUS_ADMIN={nodes}
 export KINGBUS_ADMIN_CA_FILE={directory}/{first}/peer/ca.crt
 export KINGBUS_ADMIN_TOKEN_FILE={directory}/{first}/token
@@ -111,7 +111,7 @@ def setup(
         else:
             here = parts.resolve_hosts(hosts, port)
             parts.check_all_reach(hosts)
-            common = _ask_source(source, user, password_file, port, elsewhere=bool(set(hosts) - set(here)))
+            common = _prompt_for_source(source, user, password_file, port, elsewhere=bool(set(hosts) - set(here)))
         if not again:
             parts.write(directory, hosts, common)
     except (parts.SetupError, SourceError, CertificatesError, ConfigError, ValueError, OSError) as error:
@@ -132,7 +132,7 @@ def setup(
             click.echo(f"  KINGBUS_NODE__DATA_DIR={own}/data kingbus node --config {own}/kingbus.yaml &")
     click.echo("Install Kingbus in /opt/kingbus on each host, then start the nodes:\n")
     alone = not known and here == list(hosts) and len(hosts) == 1
-    commands = (_HERE if alone else _ELSEWHERE) + _ASK
+    commands = (_HERE if alone else _ELSEWHERE) + _CLIENT_ENV
     commands += "" if known else "kingbus init --voters {count}\n"
     joining = [str(Address(host, common.raft_port)) for host in (hosts if known else hosts[1:]) if not again]
     ports = {host: parts.common_of(directory / host).admin_port for host in (*known, *hosts)}
@@ -148,7 +148,7 @@ def setup(
     click.echo(script + "kingbus status")
 
 
-def _ask_source(
+def _prompt_for_source(
     source: str | None, user: str | None, password_file: Path | None, port: int, *, elsewhere: bool
 ) -> Common:
     """Prompt for the missing source settings until they work. `elsewhere`: some nodes are on other machines."""
@@ -170,7 +170,7 @@ def _ask_source(
                 file = password_file or Path(private) / "password"
                 if password_file is None:
                     file.write_text(click.prompt("Password", hide_input=True), encoding="utf-8")
-                version, common = parts.ask_source(endpoint, account, file, port)
+                version, common = parts.probe_source(endpoint, account, file, port)
             click.echo(visible(f"Kingbus can replicate from {endpoint}. It is {version}."))
             return common
         except (parts.SetupError, SourceError, ValueError) as error:

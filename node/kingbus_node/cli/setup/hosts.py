@@ -65,7 +65,7 @@ class Common:
         return any(endpoint.is_loopback for endpoint in parse(self.settings, Path(), {}).source.endpoints)
 
 
-def ask_source(endpoint: Address, user: str, password: Path, port: int) -> tuple[str, Common]:
+def probe_source(endpoint: Address, user: str, password: Path, port: int) -> tuple[str, Common]:
     """Check that a cluster can replicate from `endpoint`. Return the server's description and the shared settings.
 
     The server's public key is trusted on first use, as `mysql` does, and is pinned from then on. Raises SourceError.

@@ -69,20 +69,20 @@ def _resolve(place: Address, deadline: float) -> list[tuple[Any, ...]]:
     The lookup runs in its own thread, because getaddrinfo has no timeout. It blocks for half a minute if a DNS server
     is down, and this node would not notice meanwhile that its peer is back.
     """
-    answer: Future[list[tuple[Any, ...]]] = Future()
+    future: Future[list[tuple[Any, ...]]] = Future()
 
     def resolve() -> None:
         try:
-            answer.set_result(list(socket.getaddrinfo(place.host, place.port, type=socket.SOCK_STREAM)))
+            future.set_result(list(socket.getaddrinfo(place.host, place.port, type=socket.SOCK_STREAM)))
         except (OSError, UnicodeError) as error:
-            answer.set_exception(error)
+            future.set_exception(error)
 
     try:
         threading.Thread(target=resolve, name="raft-name", daemon=True).start()
     except RuntimeError as error:  # the thread limit is temporary
         raise OSError(f"cannot start a DNS lookup for {place.host}: {error}") from error
     try:
-        return answer.result(_left(deadline))
+        return future.result(_left(deadline))
     except TimeoutError as error:
         raise TimeoutError(f"DNS lookup for {place.host} timed out") from error
 

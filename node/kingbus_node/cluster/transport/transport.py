@@ -270,7 +270,7 @@ class Transport:
             yield connection
             attempt.close()
 
-    def ask_who(self, address: str, deadline: float) -> Hello:
+    def fetch_greeting(self, address: str, deadline: float) -> Hello:
         """Return the greeting of the node at `address`. Raises the errors of ``open_stream``."""
         with self._attempt() as attempt:
             request = {_STREAM_KIND: _GREETING}
@@ -282,15 +282,15 @@ class Transport:
         """Raise OSError or RaftError unless the node at `address` can connect to this node's advertised address."""
         with self.open_stream(address, _REACHING, deadline) as connection:
             connection.settimeout(max(0.1, deadline - time.monotonic()))
-            with connection.makefile("rb") as answer:
-                problem = answer.read(_LONGEST_PROBLEM).decode(errors="replace")
+            with connection.makefile("rb") as response:
+                problem = response.read(_LONGEST_PROBLEM).decode(errors="replace")
         if problem:
             raise RaftError(f"it cannot connect back to this node at {self._address}: {problem}")
 
     def _reach_back(self, connection: socket.socket, peer: Hello) -> None:
         """Handle ``check_way_back``: connect to the caller, and send the error if that fails."""
         try:
-            self.ask_who(peer.sender, time.monotonic() + handshake.CONNECT_SECONDS)
+            self.fetch_greeting(peer.sender, time.monotonic() + handshake.CONNECT_SECONDS)
         except (OSError, RaftError) as error:
             connection.sendall(_text(error).encode()[:_LONGEST_PROBLEM])
 

@@ -106,10 +106,10 @@ class ClusterProcess:
         other_than: NodeProcess | None = None,
     ) -> NodeProcess:
         """Wait for a leader. ``among`` limits which nodes are polled, because a hung node is slow to time out."""
-        asked = [node for node in (self.nodes if among is None else among) if node is not other_than]
-        what = f"one of {', '.join(node.name for node in asked)} to become leader"
+        polled = [node for node in (self.nodes if among is None else among) if node is not other_than]
+        what = f"one of {', '.join(node.name for node in polled)} to become leader"
         return wait_until(
-            lambda: self.leader(asked), timeout, what, found=lambda: "\n".join(node.log_tail() for node in asked)
+            lambda: self.leader(polled), timeout, what, found=lambda: "\n".join(node.log_tail() for node in polled)
         )
 
     def followers(self, leader: NodeProcess) -> list[NodeProcess]:

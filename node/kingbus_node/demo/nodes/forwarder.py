@@ -28,8 +28,8 @@ class Forwarder:
         self._target = target
         self._closing = threading.Event()
         self._lock = threading.Lock()
-        self._asking = threading.Lock()
-        self._ask_again = 0.0
+        self._poll_lock = threading.Lock()
+        self._next_poll = 0.0
         self._open: set[socket.socket] = set()
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.port: int = self._listener.getsockname()[1]
@@ -74,12 +74,12 @@ class Forwarder:
     def _reach(self) -> socket.socket | None:
         if self._closing.is_set():
             raise Timeout("the forwarder was closed")
-        with self._asking:  # while there is no target, one client at a time polls on behalf of all
-            if time.monotonic() < self._ask_again:
+        with self._poll_lock:  # while there is no target, one client at a time polls on behalf of all
+            if time.monotonic() < self._next_poll:
                 return None
             address = self._target()
             if address is None:
-                self._ask_again = time.monotonic() + _RETRY
+                self._next_poll = time.monotonic() + _RETRY
                 return None
         try:
             return socket.create_connection(address, timeout=5)

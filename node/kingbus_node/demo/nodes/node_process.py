@@ -229,7 +229,7 @@ class NodeProcess:
             with error:
                 return "; ".join(json.load(error)["reasons"])
 
-    def answers(self, path: str) -> int | None:
+    def http_status(self, path: str) -> int | None:
         """Return the HTTP status of ``GET path``, or None if the node does not respond within 5 s."""
         try:
             return self._probe(path)
@@ -251,12 +251,12 @@ class NodeProcess:
         with urllib.request.urlopen(self._request(path, method, data), timeout=60):
             return
 
-    def ask(self, method: str, path: str, body: Mapping[str, object] | None = None) -> tuple[int, object]:
+    def request(self, method: str, path: str, body: Mapping[str, object] | None = None) -> tuple[int, object]:
         """Send a request and return the response's status and body, or ``(0, None)`` if there is no response."""
         data = None if body is None else json.dumps(body).encode()
         try:
-            with urllib.request.urlopen(self._request(path, method, data), timeout=200) as answer:
-                text, status = answer.read(), int(answer.status)
+            with urllib.request.urlopen(self._request(path, method, data), timeout=200) as response:
+                text, status = response.read(), int(response.status)
         except urllib.error.HTTPError as error:
             with error:
                 text, status = error.read(), error.code

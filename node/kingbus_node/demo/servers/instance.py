@@ -191,7 +191,7 @@ class Server:
                 stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=self.folder, start_new_session=True,
             )  # fmt: skip
         try:
-            wait_until(self._answers, timeout, f"{self!r} to answer queries")
+            wait_until(self._responds, timeout, f"{self!r} to answer queries")
         except Exception:
             self.kill()
             raise
@@ -215,7 +215,7 @@ class Server:
         defaults = _MYSQL_5 if self.binaries.release.is_mysql_5 else _BY_FLAVOR[self.flavor]
         return [f"--defaults-file={file}", *_option_list({**_COMMON, **defaults, **own, **self.options})]
 
-    def _answers(self) -> bool:
+    def _responds(self) -> bool:
         if not self.running:
             code = self._process.returncode if self._process else None
             raise ServerFailed(

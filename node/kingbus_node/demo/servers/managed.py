@@ -108,7 +108,7 @@ class Managed:
         """Return the server that applications should write to, or None while there is none."""
         for server in self.servers:
             path = f"/v1/source/primary/{self.name(server)}"
-            if any(node.answers(path) == 200 for node in self.cluster.running):
+            if any(node.http_status(path) == 200 for node in self.cluster.running):
                 return server
         return None
 
@@ -118,7 +118,7 @@ class Managed:
 
     def post(self, path: str, body: Mapping[str, object]) -> tuple[int, Mapping[str, object]]:
         """POST a command to a running node, and return the response's status and body."""
-        status, response = self.cluster.running[0].ask("POST", path, body)
+        status, response = self.cluster.running[0].request("POST", path, body)
         return status, response if isinstance(response, dict) else {}
 
     def _state(self) -> object:
@@ -131,5 +131,5 @@ class Managed:
         return None if source is None else ("127.0.0.1", source.port)
 
     def _reader(self) -> tuple[str, int] | None:
-        ready = (node for node in self.cluster.running if node.answers("/readyz") == 200)
+        ready = (node for node in self.cluster.running if node.http_status("/readyz") == 200)
         return next(((node.place.host, node.port) for node in ready), None)

@@ -23,7 +23,7 @@ from kingbus_node.source.errors import Disconnected, LateError, Refused
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 
-ANSWER: Final = 3.0
+RESPONSE_TIMEOUT: Final = 3.0
 """Timeout in seconds for a server's response. All queries in this module are cheap."""
 COMMITS: Final = 2
 """Seconds that setting read_only waits for commits in progress."""
@@ -149,7 +149,7 @@ class ManagedServer(ABC):
         """Run the statements as one batch, or none of them if `until` has passed when the server receives it."""
         text = list(statements)
         if until is not None:
-            clock = float(self._ask("SELECT UNIX_TIMESTAMP(NOW(6))"))
+            clock = float(self._query_value("SELECT UNIX_TIMESTAMP(NOW(6))"))
             # read after the server's clock, so that the deadline errs on the early side
             left = until - time.monotonic()
             if left <= 0:
@@ -173,7 +173,7 @@ class ManagedServer(ABC):
     def _has_old_plugin(self) -> bool:
         return False
 
-    def _ask(self, sql: str) -> str:
+    def _query_value(self, sql: str) -> str:
         rows = self._statements.table(sql)
         if not rows:
             raise Disconnected(f"expected a row in the answer to {sql!r}, found none")
@@ -309,7 +309,9 @@ class ManagedServer(ABC):
         """Return a message if the replication account could not log in while this server is fenced."""
         if admin_settings(settings) is settings:
             return None
-        with contextlib.closing(SourceConnection.open(endpoint, settings, Wakeup(), None, ANSWER)) as connection:
+        with contextlib.closing(
+            SourceConnection.open(endpoint, settings, Wakeup(), None, RESPONSE_TIMEOUT)
+        ) as connection:
             given = _privileges(connection)
         super_admits = self.flavor is Flavor.MYSQL or version_number(self.version) < (11, 0, 1)
         if given & {self.admits, "ALL PRIVILEGES"} or (super_admits and "SUPER" in given):
@@ -443,7 +445,7 @@ class ManagedServer(ABC):
 
     @abstractmethod
     def await_applied(self, gtids: ExecutedSet, seconds: int) -> bool:
-        """Wait up to `seconds` (less than `ANSWER`) for the server to apply `gtids`, and return whether it did."""
+        """Wait up to `seconds` (less than `RESPONSE_TIMEOUT`) for the server to apply `gtids`, and return whether it did."""
 
     def enable_events(self, resting: Collection[str]) -> tuple[list[str], list[str]]:
         """Enable the events that were replicated from the old source. Returns the enabled names, and the errors.
@@ -462,7 +464,9 @@ class ManagedServer(ABC):
     def _enable(self, event: _Event) -> None:
         """ALTER EVENT stores the session's user, character set and collation in the event: use the event's own."""
         statement = f"ALTER DEFINER = {event.definer} EVENT {event.name} ENABLE".encode().hex()
-        converted = self._ask(f"SELECT HEX(CONVERT(_utf8mb4 X'{statement}' USING {_quoted(event.character_set)}))")
+        converted = self._query_value(
+            f"SELECT HEX(CONVERT(_utf8mb4 X'{statement}' USING {_quoted(event.character_set)}))"
+        )
         session = (
             f"character_set_client = {quote(event.character_set)}, collation_connection = {quote(event.collation)}"
         )

@@ -7,7 +7,7 @@ from typing import Final
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import SourceSettings
-from kingbus_node.failover.server.base import ANSWER, COMMITS, ManagedServer, Who, admin_settings
+from kingbus_node.failover.server.base import COMMITS, RESPONSE_TIMEOUT, ManagedServer, Who, admin_settings
 from kingbus_node.failover.server.mariadb import MariadbServer
 from kingbus_node.failover.server.mysql import MysqlServer
 from kingbus_node.source.checks import flavor_of, version_number
@@ -25,9 +25,9 @@ def connect_admin(
 ) -> ManagedServer:
     """Log in with the admin account from `settings`. `uuid` is the cluster's UUID as a replica."""
     administrator = admin_settings(settings)
-    connection = SourceConnection.open(endpoint, administrator, wakeup or Wakeup(), opened, ANSWER)
+    connection = SourceConnection.open(endpoint, administrator, wakeup or Wakeup(), opened, RESPONSE_TIMEOUT)
     try:
-        connection.answer_within(ANSWER)
+        connection.set_timeout(RESPONSE_TIMEOUT)
         connection.allow_several()
         flavor, version = flavor_of(connection.greeting)
         if flavor is Flavor.MYSQL and version_number(version) < _OLDEST_MYSQL:

@@ -61,8 +61,8 @@ class MariadbServer(ManagedServer):
         return AccessMode.READABLE if is_read_only(variables) else AccessMode.OPEN
 
     def _executed(self) -> tuple[GtidSet, ExecutedSet, MariadbState]:
-        applied = MariadbState.parse(self._ask("SELECT @@GLOBAL.gtid_slave_pos"))
-        return GtidSet(), MariadbState.parse(self._ask("SELECT @@GLOBAL.gtid_binlog_state")), applied
+        applied = MariadbState.parse(self._query_value("SELECT @@GLOBAL.gtid_slave_pos"))
+        return GtidSet(), MariadbState.parse(self._query_value("SELECT @@GLOBAL.gtid_binlog_state")), applied
 
     def _registered(self) -> list[tuple[str, bool]]:
         numbers = [int(row["Server_id"] or 0) for row in self._statements.table("SHOW SLAVE HOSTS")]
@@ -76,7 +76,7 @@ class MariadbServer(ManagedServer):
                 yield f"has {name.replace('replica', 'slave')} off"
 
     def _beginning(self, variables: Mapping[str, str]) -> tuple[bool, bool | None]:
-        touched = self._ask(
+        touched = self._query_value(
             "SELECT COUNT(*) FROM information_schema.SYSTEM_VARIABLES "
             "WHERE VARIABLE_NAME IN ('READ_ONLY', 'INIT_CONNECT') AND GLOBAL_VALUE_ORIGIN = 'SQL'"
         )
@@ -131,4 +131,4 @@ class MariadbServer(ManagedServer):
     def await_applied(self, gtids: ExecutedSet, seconds: int) -> bool:
         assert isinstance(gtids, MariadbState)
         position = ",".join(map(str, gtids.position().values()))
-        return self._ask(f"SELECT MASTER_GTID_WAIT('{position}', {seconds})") == "0"
+        return self._query_value(f"SELECT MASTER_GTID_WAIT('{position}', {seconds})") == "0"

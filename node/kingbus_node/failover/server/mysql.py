@@ -12,7 +12,14 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.failover import blockers
-from kingbus_node.failover.server.base import ANSWER, PROBE_CHANNEL, SEMI_SYNC, ManagedServer, old_variable, quote
+from kingbus_node.failover.server.base import (
+    PROBE_CHANNEL,
+    RESPONSE_TIMEOUT,
+    SEMI_SYNC,
+    ManagedServer,
+    old_variable,
+    quote,
+)
 from kingbus_node.failover.server.status import AccessMode, Upstream
 from kingbus_node.source.gtid_owned import parse_gtid_owned
 from kingbus_node.util.addresses import Address
@@ -62,11 +69,11 @@ class MysqlServer(ManagedServer):
         return holder and f"cannot stop replication while {holder} holds LOCK INSTANCE FOR BACKUP: end the backup first"
 
     def _unproven_boot(self, status: Mapping[str, str]) -> int | None:
-        from_files = self._ask(
+        from_files = self._query_value(
             "SELECT COUNT(*) FROM performance_schema.variables_info "
             "WHERE VARIABLE_SOURCE NOT IN ('COMPILED', 'COMMAND_LINE', 'DYNAMIC')"
         )
-        return None if from_files != "0" else int(self._ask("SELECT UNIX_TIMESTAMP()")) - int(status["uptime"])
+        return None if from_files != "0" else int(self._query_value("SELECT UNIX_TIMESTAMP()")) - int(status["uptime"])
 
     def _identity(self, variables: Mapping[str, str]) -> str:
         return f"uuid:{variables.get('server_uuid', '').lower()}"
@@ -77,8 +84,10 @@ class MysqlServer(ManagedServer):
         return AccessMode.READABLE if variables.get("read_only") == "ON" else AccessMode.OPEN
 
     def _executed(self) -> tuple[GtidSet, ExecutedSet, MariadbState]:
-        committing = parse_gtid_owned(self._ask("SELECT @@GLOBAL.gtid_owned"))  # must be read first: see `checks`
-        return committing, GtidSet.parse(self._ask("SELECT @@GLOBAL.gtid_executed")), MariadbState()
+        committing = parse_gtid_owned(
+            self._query_value("SELECT @@GLOBAL.gtid_owned")
+        )  # must be read first: see `checks`
+        return committing, GtidSet.parse(self._query_value("SELECT @@GLOBAL.gtid_executed")), MariadbState()
 
     def _registered(self) -> list[tuple[str, bool]]:
         rows = self._statements.table("SHOW REPLICAS")
@@ -89,7 +98,7 @@ class MysqlServer(ManagedServer):
         rows = self._statements.table("SELECT * FROM performance_schema.persisted_variables")
         kept = {row["VARIABLE_NAME"]: row["VARIABLE_VALUE"] for row in rows}
         closed = all(kept.get(name) == "ON" for name in ("super_read_only", "offline_mode"))
-        touched = self._ask(
+        touched = self._query_value(
             "SELECT COUNT(*) FROM performance_schema.variables_info WHERE VARIABLE_SOURCE = 'DYNAMIC' "
             "AND VARIABLE_NAME IN ('read_only', 'super_read_only', 'offline_mode')"
         )
@@ -115,7 +124,7 @@ class MysqlServer(ManagedServer):
             f"START REPLICA IO_THREAD {channel}",
         )
         try:
-            ends = time.monotonic() + ANSWER
+            ends = time.monotonic() + RESPONSE_TIMEOUT
             while time.monotonic() < ends:
                 (row,) = self._statements.table(f"SHOW REPLICA STATUS {channel}")
                 if error := int(row["Last_IO_Errno"] or 0):
@@ -152,4 +161,4 @@ class MysqlServer(ManagedServer):
         self.do(until, "STOP REPLICA", f"CHANGE REPLICATION SOURCE TO {change}", "START REPLICA")
 
     def await_applied(self, gtids: ExecutedSet, seconds: int) -> bool:
-        return self._ask(f"SELECT WAIT_FOR_EXECUTED_GTID_SET('{gtids}', {seconds})") == "0"
+        return self._query_value(f"SELECT WAIT_FOR_EXECUTED_GTID_SET('{gtids}', {seconds})") == "0"

@@ -41,8 +41,8 @@ def start_by_gtid_position(
 ) -> Start:
     """Return the dump's start and filter. Raises `MySQLError` or `MaybeLateError`."""
     start = parse_position(connect_state)
-    asked_until = info.text("slave_until_gtid")
-    until = None if asked_until is None else parse_position(asked_until)
+    until_text = info.text("slave_until_gtid")
+    until = None if until_text is None else parse_position(until_text)
     forgotten = take_for_granted(reader, start)
     check_start(
         start,

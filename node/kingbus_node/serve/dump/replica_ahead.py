@@ -21,7 +21,7 @@ from typing import Final, Protocol
 from kingbus_node.serve.dump.start import MaybeLateError
 
 
-class AskedSource(Protocol):
+class SourceQueries(Protocol):
     """Queries to the source through the leader. Each returns None if there is no response within `seconds`."""
 
     def source_catch_up_index(self, seconds: float) -> int | None:
@@ -31,19 +31,19 @@ class AskedSource(Protocol):
         """Return the log index at which the source's unlogged GTIDs (metadata key ``unlogged_gtids_index``) are recorded."""
 
 
-_FIRST_QUESTION: Final = 0.25
-_NEXT_QUESTION: Final = 1.0
+_FIRST_QUERY_DELAY: Final = 0.25
+_QUERY_INTERVAL: Final = 1.0
 
 
 class Lateness:
     """The waiting policy for one dump that has not started yet."""
 
-    def __init__(self, patience: float, source: AskedSource | None) -> None:
+    def __init__(self, patience: float, source: SourceQueries | None) -> None:
         """`patience` is in seconds. `source` is None if there is no source to ask."""
         now = time.monotonic()
         self._deadline = now + patience
         self._source = source
-        self._ask_at = now + _FIRST_QUESTION
+        self._next_query = now + _FIRST_QUERY_DELAY
         self._all_by: int | None = None  # the index at which the log has caught up with the source
 
     def wait(self, late: MaybeLateError, seen: int) -> float | None:
@@ -61,8 +61,8 @@ class Lateness:
             return None
         if self._source is None or self._all_by is not None:
             return left
-        if now >= self._ask_at:
+        if now >= self._next_query:
             self._all_by = self._source.source_catch_up_index(left)
-            self._ask_at = time.monotonic() + _NEXT_QUESTION
+            self._next_query = time.monotonic() + _QUERY_INTERVAL
             return 0
-        return min(left, self._ask_at - now)
+        return min(left, self._next_query - now)

@@ -48,7 +48,7 @@ class SemiSyncOutgoing(Outgoing):
         self._left = 0  # remaining payload bytes of the event that is being split again
         self._room = 0  # how many of them fit in the current packet
         self._full = False  # the current packet has the maximum length
-        self._asked = False  # an acknowledgement was requested since the last flush
+        self._ack_requested = False  # an acknowledgement was requested since the last flush
         self._last: tuple[Bytes, int] | None = None  # the buffer and packet offset of the last event
 
     def event(self, event: bytes) -> None:
@@ -72,12 +72,12 @@ class SemiSyncOutgoing(Outgoing):
             buffer, packet = self._last
             buffer[packet + _PREFIX_AT + 1] = _WANTED
             self._channel.sequence = 1
-            self._asked = True
+            self._ack_requested = True
 
     def flush(self) -> bool:
         sent = super().flush()
-        if self._asked:
-            self._asked = False
+        if self._ack_requested:
+            self._ack_requested = False
             self._channel.restart_pieces()
         return sent
 

@@ -66,7 +66,7 @@ from kingbus_node.serve.dump.refusals import (
     unknown_file,
 )
 from kingbus_node.serve.dump.registry import Dump, Registry, StopReason
-from kingbus_node.serve.dump.replica_ahead import AskedSource, Lateness
+from kingbus_node.serve.dump.replica_ahead import Lateness, SourceQueries
 from kingbus_node.serve.dump.semisync import ENDS_TRANSACTION, SemiSyncOutgoing
 from kingbus_node.serve.dump.sent_gtids import SentGtids
 from kingbus_node.serve.dump.start import MaybeLateError, Start, start_at_position
@@ -121,7 +121,7 @@ def run_dump(
     reader: LogReader,
     settings: DumpSettings,
     registry: Registry,
-    source: AskedSource | None = None,
+    source: SourceQueries | None = None,
 ) -> None:
     """Stream events until the client disconnects or the dump is stopped. The connection cannot be reused.
 
@@ -146,7 +146,7 @@ class _Stream:
     """One dump. Used by one thread."""
 
     def __init__(
-        self, dump: Dump, reader: LogReader, settings: DumpSettings, source: AskedSource | None, registry: Registry
+        self, dump: Dump, reader: LogReader, settings: DumpSettings, source: SourceQueries | None, registry: Registry
     ) -> None:
         request, info = dump.request, dump.info
         flavor = reader.state().flavor

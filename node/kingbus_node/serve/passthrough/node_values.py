@@ -51,7 +51,7 @@ class NodeValues:
             source_name = self._positions.source_names.get(name.value)
             if source_name is not None:  # the log may not have reached that position yet
                 return expression[: name.start] + _literal(source_name.encode()) + expression[name.end :]
-        result = self._ask_node(b"SELECT " + expression.encode("utf-8", "surrogateescape") + b" LIMIT 1")
+        result = self._query_node(b"SELECT " + expression.encode("utf-8", "surrogateescape") + b" LIMIT 1")
         value = next(iter(result.rows))[0]
         if value is not None and result.columns[0].type in (ColumnType.LONG, ColumnType.LONGLONG):
             return f"CAST({int(value)} AS UNSIGNED)"
@@ -75,10 +75,10 @@ class NodeValues:
                 result.rows = [[_without_replication(row[0] or b"")] for row in result.rows]
                 result.rows += [[line.encode("utf-8", "surrogateescape")] for line in own]
 
-    def _ask_node(self, statement: bytes) -> ResultSet:
-        answer = self._sql.execute(statement)
-        assert isinstance(answer, ResultSet)
-        return answer
+    def _query_node(self, statement: bytes) -> ResultSet:
+        result = self._sql.execute(statement)
+        assert isinstance(result, ResultSet)
+        return result
 
     def _translate(self, name: Value, position: Value) -> tuple[bytes, bytes]:
         served, offset = self._positions.translate((name or b"").decode("utf-8", "replace"), int(position or 0))
@@ -107,10 +107,10 @@ class NodeValues:
         own = None
         if statement is not None:  # this also finds names that only a node has
             with contextlib.suppress(MySQLError):  # a WHERE clause that only the source understands
-                own = [list(row) for row in self._ask_node(statement).rows]
+                own = [list(row) for row in self._query_node(statement).rows]
         if own is None:
             wanted = set(map(name_of, result.rows))
-            own = [row for row in map(list, self._ask_node(unfiltered).rows) if name_of(row) in wanted]
+            own = [row for row in map(list, self._query_node(unfiltered).rows) if name_of(row) in wanted]
         kept = [row for row in result.rows if name_of(row) not in names]
         result.rows = sorted([*kept, *(row for row in own if name_of(row) in names)], key=name_of)
 

@@ -54,14 +54,14 @@ from kingbus_node.wire import limits
 from kingbus_node.wire.errors import ErrorCode, MalformedError, MySQLError, error, sqlstate_of
 from kingbus_node.wire.resultset import Ok, ResultSet
 
-Answer = Ok | ResultSet
+SqlResult = Ok | ResultSet
 _TRUNCATED_WRONG_VALUE: Final = 1292
 
 
 class SqlSession(SessionState):
     """The SQL layer of one connection. Used only by the connection's thread."""
 
-    def execute(self, statement: bytes) -> Answer:
+    def execute(self, statement: bytes) -> SqlResult:
         """Execute one statement. Raises `MySQLError`, after which the connection is still usable."""
         view = self.view
         self.begin_statement()
@@ -72,12 +72,12 @@ class SqlSession(SessionState):
                 return show_warnings(self, parsed)
             if not (isinstance(parsed, Select) and (view.mariadb or all(map(_counts_problems, parsed.items)))):
                 self.diagnostic = None  # MariaDB keeps it while no table is read
-            return self._answer(parsed)
+            return self._dispatch(parsed)
         except MySQLError as problem:
             self.diagnostic = Diagnostic("Error", problem.code, problem.message)
             raise
 
-    def _answer(self, parsed: object) -> Answer:
+    def _dispatch(self, parsed: object) -> SqlResult:
         match parsed:
             case Select():
                 return select(self, parsed)
@@ -87,7 +87,7 @@ class SqlSession(SessionState):
                 return self._set(SetVariables((parsed,)))
             case SetStatement():
                 with self.variables.temporarily(self._prepare(parsed.variables)[0]):
-                    return self._answer(parsed.statement)
+                    return self._dispatch(parsed.statement)
             case ShowWarnings():
                 return show_warnings(self, parsed)
             case ShowVariables():

@@ -145,8 +145,8 @@ def _binlog_gtid_pos(session: SessionState, call: Call) -> UserValue:
     where = _as_integer(position)
     if where is None or where < 0:
         return None
-    answer = session.view.gtid_position_at(name, where)
-    return None if answer is None else answer.encode()
+    result = session.view.gtid_position_at(name, where)
+    return None if result is None else result.encode()
 
 
 def _of_two_sets(session: SessionState, call: Call, name: str) -> UserValue:
