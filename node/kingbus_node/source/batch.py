@@ -43,7 +43,7 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.scan import COMPLETE, OFFSET_MASK, Bools, Events, Ints, format_checksum, packet_lengths
 from kingbus_node.binlog.transactions import TransactionTracker
 from kingbus_node.source.checks import SourceInfo
-from kingbus_node.source.entry_builder import Batch, FrameEvents, Pile, Piles, Tally
+from kingbus_node.source.entry_builder import Batch, EntryBuilder, FrameEvents, PendingEntry, Tally
 from kingbus_node.source.errors import Diverged, StreamError
 from kingbus_node.source.framing import Frame, Framer
 from kingbus_node.source.gtid_reuse import came_again, sent_again
@@ -130,8 +130,8 @@ class Batcher:
         self._repeated = repeated
         self._chunk = memoryview(b"")
         self._tally = tally or Tally()
-        self._piles = Piles(target, self._tally)
-        self._piles.file_id = file_id
+        self._builder = EntryBuilder(target, self._tally)
+        self._builder.file_id = file_id
         self._settled: tuple[str, int] | None = None
         self._awaits_base = plan.base_in_file
         self._base: ExecutedSet | None = None
@@ -157,11 +157,11 @@ class Batcher:
 
     @property
     def ready(self) -> bool:
-        return bool(self._piles.ready) and not self._awaits_base
+        return bool(self._builder.ready) and not self._awaits_base
 
     @property
     def waiting(self) -> bool:
-        return self._piles.waiting and not self._awaits_base
+        return self._builder.waiting and not self._awaits_base
 
     def take_base(self) -> ExecutedSet | None:
         """Return the GTIDs that precede the first file, once, as soon as they are known. Log them before its events."""
@@ -177,7 +177,7 @@ class Batcher:
         """Return the finished entries, if any. `everything`: also close the entry that is still being filled."""
         if self._awaits_base:
             return Batch(())
-        return self._piles.collect(self._framer, self._flavor, everything=everything)
+        return self._builder.collect(self._framer, self._flavor, everything=everything)
 
     # Small batches
 
@@ -188,10 +188,10 @@ class Batcher:
             self._positioned
             and self._pos >= self._held_end
             and bool(self._file)
-            and not (self._closed or self._awaits_base or self._tracker.open or self._piles.waiting)
+            and not (self._closed or self._awaits_base or self._tracker.open or self._builder.waiting)
             and self._announced is None
             and self._unfinished is None
-            and self._piles.open is None
+            and self._builder.open is None
             and self._framer.unframed
         )
 
@@ -211,7 +211,7 @@ class Batcher:
         entry = Entry(
             _DATA,
             WHOLE,
-            self._piles.file_id,
+            self._builder.file_id,
             found.timestamp,
             self._pos,
             found.end_pos,
@@ -346,7 +346,7 @@ class Batcher:
         """Move to event `i`, which does not follow the previous one. Raises Diverged if no skip explains the gap."""
         begin = (int(events.log_pos[i]) - int(events.size[i])) % _WRAP
         where = f"{type_name(int(events.type[i]))} begins at {begin} of {self._file}, expected {self._pos}"
-        if not self._plan.skips or self._tracker.open or self._piles.fragmented:
+        if not self._plan.skips or self._tracker.open or self._builder.fragmented:
             raise self._diverged(f"the source skipped bytes: {where}")
         if self._flavor is Flavor.MYSQL:
             # MySQL reports a skip with a heartbeat before it sends the next event.
@@ -365,7 +365,7 @@ class Batcher:
                 raise self._diverged(f"the source went back: {where}")
             target = known + ahead
         self._skip_to = None
-        self._piles.close_whole()
+        self._builder.close_whole()
         self._pos = target
 
     # Events that the log already holds
@@ -429,23 +429,23 @@ class Batcher:
             safe[-1] = False
         at = done = 0
         stops = np.flatnonzero(safe)
-        if len(stops) and self._piles.fragmented:
+        if len(stops) and self._builder.fragmented:
             at = int(stops[0]) + 1
             done = int(np.searchsorted(found.ends, at))
-            self._piles.add_open(block.pile(low, low + at, ends[:at], found.delta(0, done), done))
-            self._piles.close_open(last=True)
+            self._builder.add_open(block.pending(low, low + at, ends[:at], found.delta(0, done), done))
+            self._builder.close_open(last=True)
         elif len(stops):
-            self._piles.complete()
+            self._builder.complete()
         limits = block.ends(low, high)[stops] if len(stops) else stops
         while len(stops) and at <= stops[-1]:
-            start = self._piles.whole.start if self._piles.whole is not None else block.start_of(low + at)
+            start = self._builder.whole.start if self._builder.whole is not None else block.start_of(low + at)
             full = int(np.searchsorted(limits, start + self._target))
             stop = int(stops[min(full, len(stops) - 1)]) + 1
             known = int(np.searchsorted(found.ends, stop))
             delta = found.delta(done, known) if known > done else b""
-            self._piles.add_whole(block.pile(low + at, low + stop, ends[at:stop], delta, known - done))
+            self._builder.add_whole(block.pending(low + at, low + stop, ends[at:stop], delta, known - done))
             if full < len(stops):
-                self._piles.close_whole()
+                self._builder.close_whole()
             at, done = stop, known
         if at < high - low:
             self._open(block, low + at, high, ends[at:])
@@ -471,11 +471,11 @@ class Batcher:
         limits = block.ends(low, high)
         at = 0
         while at < len(ends):
-            start = self._piles.open.start if self._piles.open is not None else block.start_of(low + at)
+            start = self._builder.open.start if self._builder.open is not None else block.start_of(low + at)
             stop = min(int(np.searchsorted(limits, start + _FRAGMENTS * self._target)) + 1, len(ends))
             stop = max(stop, at + 1)
-            self._piles.add_open(block.pile(low + at, low + stop, ends[at:stop]))
-            self._piles.fragment_if_big()
+            self._builder.add_open(block.pending(low + at, low + stop, ends[at:stop]))
+            self._builder.fragment_if_big()
             at = stop
 
     def _go_on(self, block: FrameEvents, packets: int) -> None:
@@ -494,35 +494,35 @@ class Batcher:
             if acked is not None:
                 self._settled = (self._file, acked)
         else:
-            more = Pile(start, stop, event.at - lengths, event.at, packets=[block.packets[:packets]], ack=acked)
+            more = PendingEntry(start, stop, event.at - lengths, event.at, packets=[block.packets[:packets]], ack=acked)
             if whole:
                 more.transactions = event.transactions
                 more.deltas = [event.delta] if event.delta else []
-            self._piles.add_open(more)
+            self._builder.add_open(more)
             if whole and event.ends_transaction:
-                if self._piles.fragmented:
-                    self._piles.close_open(last=True)
+                if self._builder.fragmented:
+                    self._builder.close_open(last=True)
                 else:
-                    self._piles.complete()
+                    self._builder.complete()
             else:
-                self._piles.fragment_if_big()
+                self._builder.fragment_if_big()
         if whole:
             self._unfinished = None
 
     def _drop(self, block: FrameEvents, i: int) -> None:
         """Discard event `i`. Inside a transaction, close the gap that this leaves in the buffer."""
-        if self._piles.open is None:
-            self._piles.close_whole()
+        if self._builder.open is None:
+            self._builder.close_whole()
         else:
             self._framer.drop(block.start_of(i), block.start_of(i + 1))
             block.close_gap(i)
 
     def _cut_off(self, why: str) -> None:
         """Discard an incomplete transaction at the end of a file: the source crashed and never committed it."""
-        if self._piles.open is None and not self._piles.fragmented:
+        if self._builder.open is None and not self._builder.fragmented:
             return
         logger.warning("%s: discarding the incomplete transaction at position %d", why, self._pos)
-        self._piles.give_up_open()
+        self._builder.give_up_open()
 
     # Special events
 
@@ -547,7 +547,7 @@ class Batcher:
         elif kind in _FILE_ENDS:
             self._cut_off(f"{self._file} ends within a transaction")
             self._run(block, i, i + 1)
-            self._piles.close_whole(Flag.FILE_END)
+            self._builder.close_whole(Flag.FILE_END)
             self._closed = True
         else:
             if kind in _BEFORE_FILE and self._awaits_base:
@@ -570,13 +570,13 @@ class Batcher:
         (name, position), self._announced = self._announced, None
         head = FIRST_POSITION + len(event)
         held, wanted = self._plan.held, self._plan.position
-        if name == self._file and position >= self._pos and not (self._tracker.open or self._piles.fragmented):
+        if name == self._file and position >= self._pos and not (self._tracker.open or self._builder.fragmented):
             # The source is another Kingbus cluster, and reports a range that its own source skipped.
             self._drop(block, i)
             self._pos, self._skip_to = position, None
             return
         if self._file == "" and held is not None and name == self._known_name:
-            self._file = self._piles.source_name = name
+            self._file = self._builder.source_name = name
             if _without_changes(event) != _without_changes(held.format):
                 raise self._diverged("its FORMAT_DESCRIPTION event, which holds the file's creation time, differs")
             if wanted is not None and position != wanted:
@@ -598,15 +598,15 @@ class Batcher:
         if wanted is not None and self._pos < self._held_end:
             raise self._diverged(f"it ends before position {self._held_end}, where the log ends")
         self._cut_off(f"{self._file} ends within a transaction")
-        self._piles.close_whole()
-        self._file = self._piles.source_name = self._known_name = name
-        self._piles.file_id += 1
+        self._builder.close_whole()
+        self._file = self._builder.source_name = self._known_name = name
+        self._builder.file_id += 1
         self._served = served_name(name, self._served)
         self._held_end, self._closed, self._repeated, self._skip_to = 0, False, None, None
         self._tracker.feed(block.buffer, block.slice(i, i + 1))
-        pile = block.pile(i, i + 1, np.array([head]))
-        pile.flags, pile.file = Flag.FILE_START, SourceFile(self._served, name)
-        self._piles.add_whole(pile)
+        pending = block.pending(i, i + 1, np.array([head]))
+        pending.flags, pending.file = Flag.FILE_START, SourceFile(self._served, name)
+        self._builder.add_whole(pending)
         self._pos = head
 
     def _begin_in_the_middle(self, block: FrameEvents, i: int, event: bytes, name: str, position: int) -> None:

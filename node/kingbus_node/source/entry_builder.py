@@ -16,7 +16,7 @@ from kingbus_node.store.entry import NO_META, WHOLE, Entry, Flag, Kind, Meta, So
 
 
 @dataclass(slots=True)
-class Pile:
+class PendingEntry:
     """Adjacent packets in the framer's buffer, `buffer[start:end]`, that will be all or part of one entry.
 
     `start_pos`, `end_pos`: their range in the source's file `source_name`. `timestamp`: that of the last event.
@@ -45,7 +45,7 @@ class Pile:
     def size(self) -> int:
         return self.end - self.start
 
-    def absorb(self, other: Pile) -> None:
+    def absorb(self, other: PendingEntry) -> None:
         """Append `other`, which must follow directly."""
         if other.start != self.end or other.start_pos != self.end_pos:
             raise AssertionError("piles must be adjacent")
@@ -130,7 +130,7 @@ class FrameEvents:
         at = bisect_left(self._acks, high_packet)
         return self._acks[at - 1] if at and self._acks[at - 1] >= low_packet else None
 
-    def pile(self, low: int, high: int, ends: Ints, delta: bytes = b"", transactions: int = 0) -> Pile:
+    def pending(self, low: int, high: int, ends: Ints, delta: bytes = b"", transactions: int = 0) -> PendingEntry:
         """Return events `low` to `high - 1` as a pending entry. `ends`: their end positions in the source's file."""
         events = self.events
         begin, behind = self.packet_of(low), self.packet_of(high)
@@ -140,7 +140,7 @@ class FrameEvents:
             whole = self.packet_of(high - 1)  # an incomplete event cannot be acknowledged yet
         acked = self.acked(begin, whole)
         ack = None if acked is None else int(ends[int(np.searchsorted(events.packet[low:high], acked))])
-        return Pile(
+        return PendingEntry(
             start=self.start_of(low),
             end=self.start_of(high),
             start_pos=int(ends[0]) - int(events.size[low]),
@@ -201,7 +201,7 @@ class Batch:
     place: tuple[str, int] | None = None
 
 
-class Piles:
+class EntryBuilder:
     """The entries being built. In stream order: `ready` (finished), `whole` (complete transactions), `open` (the
     incomplete transaction, fragmented at `target` bytes). `file_id`, `source_name`: the current binlog file.
     """
@@ -209,11 +209,11 @@ class Piles:
     def __init__(self, target: int, tally: Tally) -> None:
         self.file_id = 0
         self.source_name = ""
-        self.whole: Pile | None = None
-        self.open: Pile | None = None
+        self.whole: PendingEntry | None = None
+        self.open: PendingEntry | None = None
         self.fragmented = False
         """Whether part of the open transaction has already become an entry."""
-        self.ready: list[Pile | Entry] = []
+        self.ready: list[PendingEntry | Entry] = []
         self._target = target
         self._tally = tally
 
@@ -221,24 +221,24 @@ class Piles:
     def waiting(self) -> bool:
         return self.whole is not None or bool(self.ready)
 
-    def add_whole(self, pile: Pile) -> None:
-        self._count(pile)
+    def add_whole(self, pending: PendingEntry) -> None:
+        self._count(pending)
         if self.whole is None:
-            self.whole = pile
+            self.whole = pending
         else:
-            self.whole.absorb(pile)
+            self.whole.absorb(pending)
 
-    def add_open(self, pile: Pile) -> None:
-        self._count(pile)
+    def add_open(self, pending: PendingEntry) -> None:
+        self._count(pending)
         if self.open is None:
-            self.open = pile
+            self.open = pending
         else:
-            self.open.absorb(pile)
+            self.open.absorb(pending)
 
-    def _count(self, pile: Pile) -> None:
-        self._tally.transactions += pile.transactions
-        self._tally.ack_requests += pile.ack is not None
-        self._tally.timestamp = pile.timestamp or self._tally.timestamp
+    def _count(self, pending: PendingEntry) -> None:
+        self._tally.transactions += pending.transactions
+        self._tally.ack_requests += pending.ack is not None
+        self._tally.timestamp = pending.timestamp or self._tally.timestamp
 
     def complete(self) -> None:
         if self.open is None:
@@ -275,9 +275,9 @@ class Piles:
             self.ready.append(Entry(Kind.CANCEL))
             self.fragmented = False
 
-    def _hand_out(self, pile: Pile) -> None:
-        pile.file_id, pile.source_name = self.file_id, self.source_name
-        self.ready.append(pile)
+    def _hand_out(self, pending: PendingEntry) -> None:
+        pending.file_id, pending.source_name = self.file_id, self.source_name
+        self.ready.append(pending)
 
     def collect(self, framer: Framer, flavor: Flavor, *, everything: bool) -> Batch:
         """Return the finished entries, and release their bytes from `framer`. `everything`: close `whole` first."""
@@ -286,12 +286,16 @@ class Piles:
         ready, self.ready = self.ready, []
         rest = self.whole or self.open
         keep = framer.done if rest is None else rest.start
-        payloads = iter(framer.release([(pile.start, pile.end) for pile in ready if isinstance(pile, Pile)], keep))
-        for pile in (self.whole, self.open):
-            if pile is not None:
-                pile.moved(keep)
+        payloads = iter(
+            framer.release(
+                [(pending.start, pending.end) for pending in ready if isinstance(pending, PendingEntry)], keep
+            )
+        )
+        for pending in (self.whole, self.open):
+            if pending is not None:
+                pending.moved(keep)
         entries = [made if isinstance(made, Entry) else made.entry(next(payloads), flavor) for made in ready]
         for ahead, made in enumerate(reversed(ready)):
-            if isinstance(made, Pile) and made.ack is not None:
+            if isinstance(made, PendingEntry) and made.ack is not None:
                 return Batch(entries, ahead, (made.source_name, made.ack))
         return Batch(entries)

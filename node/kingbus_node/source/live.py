@@ -18,7 +18,7 @@ from kingbus_node.source.batch import Batcher
 from kingbus_node.source.entry_builder import Batch
 from kingbus_node.source.framing import Framer
 from kingbus_node.source.link import DumpSocket
-from kingbus_node.source.proposal_queue import Outbox
+from kingbus_node.source.proposal_queue import ProposalQueue
 from kingbus_node.source.scalar import SCALAR_BYTES
 from kingbus_node.store.entry import Entry
 
@@ -38,7 +38,7 @@ class LiveIngest:
         link: DumpSocket,
         framer: Framer,
         batcher: Batcher,
-        outbox: Outbox,
+        queue: ProposalQueue,
         *,
         acknowledge: Callable[[int], None],
         on_batch: Callable[[], None],
@@ -47,7 +47,7 @@ class LiveIngest:
         self._link = link
         self._framer = framer
         self._batcher = batcher
-        self._outbox = outbox
+        self._queue = queue
         self._acknowledge = acknowledge
         self._on_batch = on_batch
         self._returned = returned
@@ -93,7 +93,7 @@ class LiveIngest:
             if index is None:
                 return False
             self.unproposed = None
-            self._outbox.proposed(batch, index)
+            self._queue.proposed(batch, index)
             self._on_batch()
         return True
 

@@ -57,7 +57,7 @@ class Acknowledgement:
     """When the source committed the entry's first transaction, or else when the entry was proposed; Unix seconds."""
 
 
-class Outbox:
+class ProposalQueue:
     """The proposal queue of one dump. As a context manager, it waits on exit until everything is proposed.
 
     Only one thread may call `put`. An error in the queue's thread is raised by that thread's next call.

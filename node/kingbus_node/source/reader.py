@@ -63,7 +63,7 @@ from kingbus_node.source.link import DumpSocket
 from kingbus_node.source.live import Lender, LiveIngest
 from kingbus_node.source.metadata import KEY_SEMI_SYNC, known_identity, source_metadata, unlogged_after_switch
 from kingbus_node.source.names import following
-from kingbus_node.source.proposal_queue import Outbox, Proposer
+from kingbus_node.source.proposal_queue import ProposalQueue, Proposer
 from kingbus_node.source.refusals import meaning_of
 from kingbus_node.source.requests import semi_sync_ack
 from kingbus_node.source.resume import Plan, make_plan
@@ -593,12 +593,12 @@ class SourceReader:
         self._batcher = batcher
         self._before, self._begun = self._tally.transactions, time.monotonic()
         self._earlier_ack_requests = self._tally.ack_requests
-        with Outbox(self._consensus, self._notice.set) as outbox:
+        with ProposalQueue(self._consensus, self._notice.set) as queue:
             try:
-                self._receive(link, framer, batcher, outbox, changes, searching=plan.connect_state is not None)
+                self._receive(link, framer, batcher, queue, changes, searching=plan.connect_state is not None)
             except SourceEnd as end:
-                self._pass_on(batcher, outbox, changes, everything=True)
-                outbox.drain()
+                self._pass_on(batcher, queue, changes, everything=True)
+                queue.drain()
                 by_position = _unconfirmed(plan, batcher)
                 raise meaning_of(end, by_position=by_position, purged=_purged(state, info, plan)) from end
             except StreamError as error:
@@ -611,8 +611,8 @@ class SourceReader:
                 ) from error
             except (Disconnected, Stopped):
                 # Keep the complete transactions received so far: the source may never return.
-                self._pass_on(batcher, outbox, changes, everything=True)
-                outbox.drain()
+                self._pass_on(batcher, queue, changes, everything=True)
+                queue.drain()
                 raise
 
     def _receive(
@@ -620,7 +620,7 @@ class SourceReader:
         link: DumpSocket,
         framer: Framer,
         batcher: Batcher,
-        outbox: Outbox,
+        queue: ProposalQueue,
         changes: dict[str, Json],
         *,
         searching: bool,
@@ -646,16 +646,16 @@ class SourceReader:
                 if batcher.steady or (batcher.place[0] and not searching):
                     patience = self._heartbeat * MISSED_HEARTBEATS
             self._all_here = count == 0
-            outbox.check()
-            self._pass_on(batcher, outbox, changes, everything=outbox.idle)
-            self._acknowledge(link, batcher, outbox)
+            queue.check()
+            self._pass_on(batcher, queue, changes, everything=queue.idle)
+            self._acknowledge(link, batcher, queue)
             framer.check_end()
             caught_up = count < SCALAR_BYTES and not framer.waiting and not changes
-            if lend is not None and caught_up and outbox.empty and batcher.at_rest and self._silence() < patience:
-                if not self._go_live(lend, link, framer, batcher, outbox, patience):
+            if lend is not None and caught_up and queue.empty and batcher.at_rest and self._silence() < patience:
+                if not self._go_live(lend, link, framer, batcher, queue, patience):
                     lend = None
-                self._pass_on(batcher, outbox, changes, everything=outbox.idle)
-                self._acknowledge(link, batcher, outbox)
+                self._pass_on(batcher, queue, changes, everything=queue.idle)
+                self._acknowledge(link, batcher, queue)
                 continue
             if count and not unheard:
                 continue
@@ -689,7 +689,7 @@ class SourceReader:
         )
 
     def _go_live(
-        self, lend: Lender, link: DumpSocket, framer: Framer, batcher: Batcher, outbox: Outbox, patience: float
+        self, lend: Lender, link: DumpSocket, framer: Framer, batcher: Batcher, queue: ProposalQueue, patience: float
     ) -> bool:
         """Lend the connection to the Raft loop, until it hands it back or the source is silent for `patience` seconds.
 
@@ -698,16 +698,16 @@ class SourceReader:
         """
 
         def acknowledge(index: int) -> None:
-            place = outbox.committed(index)
+            place = queue.committed(index)
             if place is not None:
                 link.send_nowait(semi_sync_ack(*place))
                 self._acks += 1
-                self._on_ack(time.time() - outbox.committed_at)
+                self._on_ack(time.time() - queue.committed_at)
 
         returned = self._returned
         returned.clear()
         live = LiveIngest(
-            link, framer, batcher, outbox, acknowledge=acknowledge, on_batch=self._note_progress, returned=returned
+            link, framer, batcher, queue, acknowledge=acknowledge, on_batch=self._note_progress, returned=returned
         )
         self._all_here = True
         with lend(live):
@@ -715,7 +715,7 @@ class SourceReader:
                 pass
             rejected = returned.is_set() and not live.handed_back
         if live.unproposed is not None:
-            outbox.put(live.unproposed)
+            queue.put(live.unproposed)
         frame = framer.frame()
         if len(frame.packets) or framer.waiting >= TRICKLE:
             self._last_contact = time.monotonic()
@@ -776,7 +776,7 @@ class SourceReader:
                 *batcher.place,
             )
 
-    def _pass_on(self, batcher: Batcher, outbox: Outbox, changes: dict[str, Json], *, everything: bool) -> None:
+    def _pass_on(self, batcher: Batcher, queue: ProposalQueue, changes: dict[str, Json], *, everything: bool) -> None:
         """Propose the finished entries, preceded by the metadata `changes`, which are then cleared."""
         base = batcher.take_base()
         if base is not None:
@@ -790,16 +790,16 @@ class SourceReader:
             first = Entry(Kind.STATE, meta=Meta(json=dict(changes)))
             batch = replace(batch, entries=[first, *batch.entries])
             changes.clear()
-        outbox.put(batch)
+        queue.put(batch)
 
-    def _acknowledge(self, link: DumpSocket, batcher: Batcher, outbox: Outbox) -> None:
+    def _acknowledge(self, link: DumpSocket, batcher: Batcher, queue: ProposalQueue) -> None:
         """Acknowledge events that are now committed, or that the log already had."""
-        settled, committed = batcher.take_settled(), outbox.committed(self._commit_index)
+        settled, committed = batcher.take_settled(), queue.committed(self._commit_index)
         if (place := committed or settled) is not None:
             link.send(semi_sync_ack(*place))
             self._acks += 1
         if committed is not None:
-            self._on_ack(time.time() - outbox.committed_at)
+            self._on_ack(time.time() - queue.committed_at)
 
 
 def _unconfirmed(plan: Plan, batcher: Batcher) -> bool:

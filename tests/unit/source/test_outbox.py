@@ -11,7 +11,7 @@ import pytest
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.errors import NoRoomError, NotLeaderError
 from kingbus_node.source.entry_builder import Batch
-from kingbus_node.source.proposal_queue import DEPTH, INLINE, Outbox
+from kingbus_node.source.proposal_queue import DEPTH, INLINE, ProposalQueue
 from kingbus_node.store.entry import Entry, Kind
 
 PATIENCE = 60.0
@@ -55,7 +55,7 @@ def batch(size: int, position: int | None = None, *first: Entry) -> Batch:
 def test_small_proposals_are_made_at_once_and_bulk_by_another_thread() -> None:
     consensus = Consensus()
     me = threading.current_thread().name
-    with Outbox(consensus, lambda: None) as outbox:
+    with ProposalQueue(consensus, lambda: None) as outbox:
         outbox.put(batch(100))
         assert consensus.threads == [me]
         outbox.put(batch(INLINE, None, Entry(Kind.STATE)))
@@ -67,7 +67,7 @@ def test_small_proposals_are_made_at_once_and_bulk_by_another_thread() -> None:
 def test_what_is_small_waits_behind_bulk() -> None:
     consensus = Consensus()
     consensus.open.clear()
-    with Outbox(consensus, lambda: None) as outbox:
+    with ProposalQueue(consensus, lambda: None) as outbox:
         outbox.put(batch(INLINE, 1))
         for position in range(2, 9):
             outbox.put(batch(10, position))
@@ -79,7 +79,7 @@ def test_what_is_small_waits_behind_bulk() -> None:
 def test_its_end_waits_until_everything_is_proposed() -> None:
     consensus = Consensus()
     consensus.open.clear()
-    with Outbox(consensus, lambda: None) as outbox:
+    with ProposalQueue(consensus, lambda: None) as outbox:
         for _ in range(5):
             outbox.put(batch(INLINE))
         threading.Timer(0.01, consensus.open.set).start()
@@ -90,7 +90,7 @@ def test_putting_in_waits_while_it_is_full() -> None:
     consensus = Consensus()
     consensus.open.clear()
     done = threading.Event()
-    with Outbox(consensus, lambda: None) as outbox:
+    with ProposalQueue(consensus, lambda: None) as outbox:
 
         def fill() -> None:
             for _ in range(4):
@@ -108,7 +108,7 @@ def test_putting_in_waits_while_it_is_full() -> None:
 
 def test_places_may_be_acknowledged_once_their_entries_are_committed() -> None:
     consensus = Consensus()
-    with Outbox(consensus, lambda: None) as outbox:
+    with ProposalQueue(consensus, lambda: None) as outbox:
         outbox.put(
             Batch(
                 [Entry(Kind.STATE), *batch(10, 100).entries, *batch(10, 200).entries, *batch(10).entries],
@@ -128,7 +128,7 @@ def test_places_may_be_acknowledged_once_their_entries_are_committed() -> None:
 def test_it_wakes_when_all_is_proposed_although_the_commit_came_before() -> None:
     consensus = Consensus()
     woken = threading.Event()
-    with Outbox(consensus, woken.set) as outbox:
+    with ProposalQueue(consensus, woken.set) as outbox:
         consensus.commit_index = 1  # before the outbox knows that entry 1 is its own
         outbox.put(batch(INLINE, 100))
         assert woken.wait(PATIENCE)
@@ -140,7 +140,7 @@ def test_what_fails_in_its_thread_is_raised_by_the_next_call_and_ends_it() -> No
     consensus = Consensus()
     consensus.refusal = NotLeaderError("another")
     woken = threading.Event()
-    with Outbox(consensus, woken.set) as outbox:
+    with ProposalQueue(consensus, woken.set) as outbox:
         outbox.put(batch(INLINE))
         assert woken.wait(PATIENCE)
         for call in (outbox.check, outbox.drain, lambda: outbox.put(batch(1))):
@@ -164,7 +164,7 @@ def test_an_outbox_that_is_empty_because_it_has_failed_takes_nothing_more() -> N
                 consensus.refusal = None
             return len(self) > 0
 
-    with Outbox(consensus, lambda: None) as outbox:
+    with ProposalQueue(consensus, lambda: None) as outbox:
         outbox._waiting = Emptied()
         outbox.put(batch(INLINE, 1))
         with pytest.raises(NoRoomError):
@@ -177,7 +177,7 @@ def test_bulk_goes_without_a_thread_where_there_is_none_left(monkeypatch: pytest
         raise RuntimeError("can't start new thread")
 
     consensus = Consensus()
-    with Outbox(consensus, lambda: None) as outbox:
+    with ProposalQueue(consensus, lambda: None) as outbox:
         monkeypatch.setattr(threading.Thread, "start", refuse)
         outbox.put(batch(INLINE, 1))
         assert consensus.threads == [threading.current_thread().name]
