@@ -9,7 +9,7 @@ from support.servers.backups import backup, from_backup
 from support.servers.chain import SOURCE, Chain
 from support.servers.fixtures import Pool
 from support.servers.runbook import Runbook
-from support.servers.switching import begin_binlogs_anew, restore, snapshot
+from support.servers.switching import reset_binlogs, restore, snapshot
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
@@ -43,7 +43,7 @@ def test_whatever_has_happened_to_the_source_one_command_goes_on(pool: Pool, fla
     runbook.switch(promoted)
 
     # its binlogs begin anew
-    begin_binlogs_anew(promoted)
+    reset_binlogs(promoted)
     runbook.switch(promoted)
 
     # it is gone, and there is only a backup

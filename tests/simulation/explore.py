@@ -304,8 +304,8 @@ class Scenario:
                 return str(error)
             if isinstance(error, ProtocolError):
                 raft.disconnected(self._name(argument[0]), NOW)
-        anew = raft.data_dir.label != label
-        if anew:
+        reconnect = raft.data_dir.label != label
+        if reconnect:
             for peer in sorted(raft.peers):
                 raft.disconnected(peer, NOW)
         out = raft.messages(NOW)
@@ -314,7 +314,7 @@ class Scenario:
             raft.sync_finished(NOW)
             out += raft.messages(NOW)
         sent = tuple((int(peer[1:]) - 1, self._message(message)) for peer, message in out)
-        return self._number(raft), sent, anew
+        return self._number(raft), sent, reconnect
 
     def _act(self, at: int, raft: Raft, event: str, argument: Argument) -> Raft:
         disk = raft.storage
@@ -430,14 +430,14 @@ class Scenario:
         if isinstance(result, str):
             yield label, result
             return
-        after, sent, anew = result
+        after, sent, reconnect = result
         if after == state.nodes[node] and not sent and taken < 0:
             return  # nothing has happened
         channels = list(state.channels)
         if taken >= 0:
             channels[taken] = channels[taken][1:]
         nodes = (*state.nodes[:node], after, *state.nodes[node + 1 :])
-        if anew or dies:
+        if reconnect or dies:
             for other in range(self.size):
                 channels[other * self.size + node] = ()
         yield label, self._judge(state, nodes, self._send(nodes, channels, node, sent), left or state.left, (node,))
@@ -452,8 +452,8 @@ class Scenario:
         for here, there in ((a, b), (b, a)):
             result = self._step(here, nodes[here], "connected", (there, greetings[there]))
             assert not isinstance(result, str)
-            nodes[here], sent[here], anew = result
-            if anew:
+            nodes[here], sent[here], reconnect = result
+            if reconnect:
                 for other in range(size):
                     channels[other * size + here] = ()
         for here in (a, b):

@@ -405,11 +405,11 @@ class World:
         try:
             act()
         except RestoredError as error:
-            self._begin_anew(node, error)
+            self._restart_empty(node, error)
         else:
             self._after_step(node)
 
-    def _begin_anew(self, node: Node, error: RestoredError) -> None:
+    def _restart_empty(self, node: Node, error: RestoredError) -> None:
         """Treat a rolled-back disk as lost and restart with an empty one, as the real node does."""
         if not node.raft.data_dir.identity.outdated:  # otherwise this was checked when the node detected it
             self._check_forgotten(node.address, error)
@@ -422,7 +422,7 @@ class World:
         if address not in self.nodes:
             self.start(address)
 
-    def _greet_anew(self, node: Node) -> None:
+    def _reconnect_if_changed(self, node: Node) -> None:
         """As `loop` does, reconnect to removed peers, and to all if the local incarnation or cluster changed."""
         for peer in node.raft.dismiss():
             if peer in node.peers:
@@ -452,7 +452,7 @@ class World:
         node.terms.refresh()
         node.terms.notify_listeners()
         self.losses.refresh(node.address)
-        self._greet_anew(node)
+        self._reconnect_if_changed(node)
         for peer, message in raft.messages(self.clock(node)):
             self.network.send(node.address, peer, message, self.now, self._arrived)
         if raft.unsynced and not node.syncing:

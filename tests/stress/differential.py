@@ -46,7 +46,7 @@ from support.servers.requests import (
     sort_gtid_list,
 )
 from support.servers.running import Report, teller
-from support.servers.switching import begin_binlogs_anew, promote
+from support.servers.switching import promote, reset_binlogs
 from support.servers.workload import Workload
 
 from kingbus_node.binlog.constants import HEADER_LENGTH, EventFlag, EventType, Flavor
@@ -200,7 +200,7 @@ class Story:
         self._switch()
         self._compare(requests, transactions, positions=False)
         self._compare_new_files(requests)
-        self._begin_anew()
+        self._reset_binlogs()
         self._compare(requests, transactions, positions=False)
         self._compare_new_files(requests)
         self._happen_silently()
@@ -263,10 +263,10 @@ class Story:
         self._chain = Chain(self._pool, self._chain.workload.at(new), self._chain.node)
         self._begin_two_files()
 
-    def _begin_anew(self) -> None:
+    def _reset_binlogs(self) -> None:
         """Reset the source's binlog but restore its GTIDs, so that everything earlier counts as purged."""
         self._log("the binlogs of the source and the node are reset")
-        begin_binlogs_anew(self._source)
+        reset_binlogs(self._source)
         self._chain.node.command("POST", "/v1/source/switch", {"endpoints": [f"127.0.0.1:{self._source.port}"]})
         self._begin_two_files()
         first = list(Binlog.of(self._source.port).places)[-3]

@@ -114,7 +114,7 @@ class CommandHandlers:
         details = await self._carry_out(
             request,
             lambda: self._commands.switch_source(
-                body.changes(), force=body.force, accept_purged=body.accept_purged, begin_anew=body.begin_anew
+                body.changes(), force=body.force, accept_purged=body.accept_purged, reset_log=body.begin_anew
             ),
         )
         return json_response(SourceDetails, details)

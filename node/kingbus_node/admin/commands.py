@@ -112,10 +112,10 @@ class AdminCommands:
         self._by_leader(self._start_source)
 
     def switch_source(
-        self, changes: Mapping[str, Json], *, force: bool, accept_purged: bool = False, begin_anew: bool = False
+        self, changes: Mapping[str, Json], *, force: bool, accept_purged: bool = False, reset_log: bool = False
     ) -> SourceDetails:
         """Switch to another source if it has every transaction in the log. Otherwise the old source stays in use."""
-        return self._by_leader(self._switch_source, changes, force, accept_purged, begin_anew)
+        return self._by_leader(self._switch_source, changes, force, accept_purged, reset_log)
 
     def primary(self) -> Primary:
         return self._forward_query(self._primary)
@@ -248,15 +248,13 @@ class AdminCommands:
             return leader_term
 
     def _switch_source(
-        self, changes: Mapping[str, Json], force: bool, accept_purged: bool, begin_anew: bool
+        self, changes: Mapping[str, Json], force: bool, accept_purged: bool, reset_log: bool
     ) -> SourceDetails:
         leader_term = self._cluster.leader_term()
-        if begin_anew:
+        if reset_log:
             changes = {"start": "earliest", **changes}
         with explained():
-            self._switching.switch(
-                leader_term, changes, force=force, accept_purged=accept_purged, begin_anew=begin_anew
-            )
+            self._switching.switch(leader_term, changes, force=force, accept_purged=accept_purged, reset_log=reset_log)
         return self._details()
 
     def _primary(self) -> Primary:

@@ -87,8 +87,8 @@ def when(milliseconds: int) -> str:
 
 def history_of(state: LogState) -> int:
     """Return the id of the binlog file at which the log was last reset; 0 if it never was."""
-    anew = state.metadata.get(KEY_RESET)
-    return anew if isinstance(anew, int) else 0
+    reset = state.metadata.get(KEY_RESET)
+    return reset if isinstance(reset, int) else 0
 
 
 def break_in(meta: Meta) -> str | None:

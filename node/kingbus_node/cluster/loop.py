@@ -289,11 +289,11 @@ class Loop:
         ready = self._poll.poll(self._patience())
         now = time.monotonic()
         self._excuse(now)
-        self._greet_anew()
+        self._reconnect_if_changed()
         while self._arrivals:
             self._adopt(self._arrivals.popleft(), now)
         self._take(ready, now)
-        self._greet_anew()
+        self._reconnect_if_changed()
         if self.copier.ended:
             self._end_copy()
         if now >= self.raft.deadline:
@@ -367,7 +367,7 @@ class Loop:
 
     # Receiving
 
-    def _greet_anew(self) -> None:
+    def _reconnect_if_changed(self) -> None:
         """Close all links if this node's incarnation or cluster id differs from the one in their greetings."""
         if self.raft.data_dir.label != self._greeted_as:
             self._greeted_as = self.raft.data_dir.label

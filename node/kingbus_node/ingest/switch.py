@@ -104,13 +104,7 @@ class Switching:
         self._replicas = replicas
 
     def switch(
-        self,
-        leader_term: LeaderTerm,
-        changes: Mapping[str, Json],
-        *,
-        force: bool,
-        accept_purged: bool,
-        begin_anew: bool,
+        self, leader_term: LeaderTerm, changes: Mapping[str, Json], *, force: bool, accept_purged: bool, reset_log: bool
     ) -> None:
         """Switch the source. The reader is paused first, so that the log does not change during the checks. The new
         source gets a short time to catch up, so that a switch right after a promotion succeeds. Everything happens in
@@ -122,7 +116,7 @@ class Switching:
                 raise ConsensusError(f"replication has not started yet: {self._cluster.waiting_for}")
             self._work.ask_source("untold", MOMENT)  # the last chance to query the old source
             with self.left(leader_term):
-                self.take(leader_term, changes, force=force, accept_purged=accept_purged, begin_anew=begin_anew)
+                self.take(leader_term, changes, force=force, accept_purged=accept_purged, reset_log=reset_log)
 
     def _refuse_bypassing_failover(self, changes: Mapping[str, Json]) -> None:
         """With failover on, only a promotion may change the server: it fences the old source first.
@@ -162,22 +156,22 @@ class Switching:
         *,
         force: bool = False,
         accept_purged: bool = False,
-        begin_anew: bool = False,
+        reset_log: bool = False,
     ) -> None:
         """Check the new source and start reading from it. Call this inside `left`."""
-        result = self._checked(changes, force=force, accept_purged=accept_purged, begin_anew=begin_anew)
+        result = self._checked(changes, force=force, accept_purged=accept_purged, reset_log=reset_log)
         state = self._log.state
         wanted = settings.switched(self._config, state.metadata, changes, result.lacking)
-        if begin_anew:
+        if reset_log:
             wanted.pop(settings.GIVEN_UP, None)
         elif result.lacking and isinstance(state.executed, MariadbState):
             wanted[settings.GIVEN_UP] = [*settings.given_up(state.metadata), [result.lacking, state.executed.to_json()]]
-        switch = settings.Switch(wanted, result.endpoint, accept_purged, begin_anew, force)
+        switch = settings.Switch(wanted, result.endpoint, accept_purged, reset_log, force)
         why = self._work.take(switch, leader_term, PATIENCE)
         if why is not None:
             raise Declined(HTTPStatus.CONFLICT, f"cannot replicate from the new source: {why}. Nothing was changed")
 
-    def _checked(self, changes: Mapping[str, Json], *, force: bool, accept_purged: bool, begin_anew: bool) -> Survey:
+    def _checked(self, changes: Mapping[str, Json], *, force: bool, accept_purged: bool, reset_log: bool) -> Survey:
         """Check the new source, or raise `Declined`. The result lists missing GTIDs only with `force`."""
         state = self._log.state
         stored = settings.switched(self._config, state.metadata, changes)
@@ -188,7 +182,7 @@ class Switching:
         begun = moved = time.monotonic()
         before = ""
         while True:
-            held = None if begin_anew else state.executed
+            held = None if reset_log else state.executed
             result = survey(wanted, replica, state.flavor, held, deleted, unlogged, _place(state))
             wanted = wanted.model_copy(update={"endpoints": (result.endpoint,)})  # do not retry unreachable endpoints
             if not force:

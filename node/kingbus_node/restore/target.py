@@ -135,17 +135,17 @@ class Finder:
         if self._first > 1 and self._earliest > moment:
             raise _EarlierError  # commit times alone prove nothing: a new source may begin with old transactions
         last: _Begun | None = None
-        anew: _Begun | None = None  # a reset after the target time; the new source's older commits follow it
+        reset: _Begun | None = None  # a reset after the target time; the new source's older commits follow it
         hole = ""
         begin = self._parcels.first_behind(self._first) or 1 if near is None else max(self._first, _begins(near))
         for one in self._transactions(begin):
             if isinstance(one, str):
                 hole = hole or one
             elif one.moment <= moment:
-                last, anew, hole = one, None, ""
+                last, reset, hole = one, None, ""
             elif not one.gtid:
-                anew = anew or one
-            elif hole or anew is not None:
+                reset = reset or one
+            elif hole or reset is not None:
                 break
             elif one.doubt:
                 raise RestoreError(
@@ -166,7 +166,7 @@ class Finder:
             raise RestoreError(
                 f"the archive has a gap around that time: {hole}. {way}`kingbus archive verify` lists the gaps"
             )
-        return None if anew is None else End(anew.entry.index, None)
+        return None if reset is None else End(reset.entry.index, None)
 
     def _near(self, moment: int) -> About | None:
         """Return the last object before which everything was committed by `moment`. Arrival times give only a lower

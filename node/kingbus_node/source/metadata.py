@@ -17,18 +17,18 @@ KEY_SEMI_SYNC: Final = "semi_sync"
 
 
 def source_metadata(
-    info: SourceInfo, state: LogState, *, switched: bool = False, anew: bool = False
+    info: SourceInfo, state: LogState, *, switched: bool = False, reset_log: bool = False
 ) -> dict[str, str | int]:
     """Return the metadata that lets a node recognize the source and report its properties to clients.
 
     ``since_file``: the id of the first file from this source. A crash can leave the metadata without that file.
     ``inherited``: for MariaDB, the log's GTID state before this source.
-    `switched`: treat the whole log as coming from an earlier source. `anew`: the log is being reset.
+    `switched`: treat the whole log as coming from an earlier source. `reset_log`: the log is being reset.
     """
     stored = None if switched else state.metadata.get(KEY_SOURCE)
     known = stored if isinstance(stored, dict) and stored.get("identity") == info.identity else {}
     since, inherited = known.get("since_file"), known.get("inherited")
-    held = str(state.executed or "") if info.flavor is Flavor.MARIADB and not anew else ""
+    held = str(state.executed or "") if info.flavor is Flavor.MARIADB and not reset_log else ""
     return {
         "flavor": info.flavor.value,
         "version": info.version,

@@ -823,8 +823,8 @@ def _changes(state: LogState, info: SourceInfo, plan: Plan, switch: Switch | Non
         changes[KEY_SETTINGS] = dict(switch.settings)
     if info.semi_sync and not info.semi_sync_dormant and state.metadata.get(KEY_SEMI_SYNC) is not True:
         changes[KEY_SEMI_SYNC] = True
-    anew = switch is not None and switch.begin_anew
-    stored = source_metadata(info, state, switched=switch is not None, anew=anew)
+    reset_log = switch is not None and switch.reset_log
+    stored = source_metadata(info, state, switched=switch is not None, reset_log=reset_log)
     if state.metadata.get(KEY_SOURCE) != stored:
         changes[KEY_SOURCE] = dict(stored)
         unlogged = state.metadata.get(KEY_UNLOGGED)
@@ -832,9 +832,9 @@ def _changes(state: LogState, info: SourceInfo, plan: Plan, switch: Switch | Non
             changes[KEY_UNLOGGED] = None  # they belonged to the previous source
         elif isinstance(unlogged, dict) and (left := unlogged_after_switch(unlogged, info)) != unlogged:
             changes[KEY_UNLOGGED] = dict(left) or None
-    if switch is not None and (switch.begin_anew or KEY_DISCARDED in state.metadata):
+    if switch is not None and (switch.reset_log or KEY_DISCARDED in state.metadata):
         changes[KEY_DISCARDED] = _given_up(state, info, switch)
-    if anew:
+    if reset_log:
         logger.warning("resetting the log, as requested with --reset-log: all its transactions are discarded")
         changes |= {KEY_RESET: state.file_id + 1, KEY_ACCEPTED_PURGED: None, KEY_UNLOGGED: None}
     if plan.base is not None and not plan.base_in_file:
@@ -850,7 +850,7 @@ def _given_up(state: LogState, info: SourceInfo, switch: Switch) -> str | None:
     if not isinstance(state.executed, GtidSet) or not isinstance(info.executed, GtidSet):
         return None
     before = GtidSet.parse(str(state.metadata.get(KEY_DISCARDED) or ""))
-    return str((before | state.executed if switch.begin_anew else before) - info.executed)
+    return str((before | state.executed if switch.reset_log else before) - info.executed)
 
 
 def _with_gap(state: LogState, base: ExecutedSet) -> dict[str, Json]:

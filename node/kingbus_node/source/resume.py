@@ -158,7 +158,7 @@ def make_plan(
     `start`: source.start. `file_is_gone`: the source has already reported that it lacks the log's last file.
     `gtid_position`: calls BINLOG_GTID_POS on MariaDB. `switch`: the uncommitted switch to this source, if any.
     """
-    held = None if switch is not None and switch.begin_anew else held_file(log)
+    held = None if switch is not None and switch.reset_log else held_file(log)
     if held is None:
         return _begin(info, server_id, start)
     settings = log.state.metadata if switch is None else {KEY_SETTINGS: dict(switch.settings)}

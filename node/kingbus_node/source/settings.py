@@ -44,13 +44,13 @@ class Switch:
     So the metadata never names a source that has not responded, and an interrupted switch is atomic.
     `settings`: the new value from `switched`. `endpoint`: the one that responded; it is tried first, to avoid timeouts.
     `accept_purged`: GTIDs that the source has purged and the log lacks count as executed and purged.
-    `begin_anew`: reset the log. `forced`: accept the source even if it has reused GTIDs for other transactions.
+    `reset_log`: reset the log. `forced`: accept the source even if it has reused GTIDs for other transactions.
     """
 
     settings: Mapping[str, Json]
     endpoint: Address
     accept_purged: bool = False
-    begin_anew: bool = False
+    reset_log: bool = False
     forced: bool = False
 
     def is_made(self, metadata: Metadata) -> bool:

@@ -87,7 +87,7 @@ class Commits:
         if files and files[-1].id == self._catalogue.first_id - 1:
             self._catalogue = self._catalogue.preceded_by(files)
 
-    def begin_anew(self, state: LogState) -> None:
+    def reset(self, state: LogState) -> None:
         """Switch to the state and catalogue of the log that has replaced this one."""
         self.state, self._snapshot, self.purged = state, None, False
         self._due.clear()

@@ -568,9 +568,9 @@ class Log:
         finish_reset(self._directory)
         self._watermark.publish_change()
         Catalogue.create(self._directory, state.file_id + 1, ())
-        self._begin_anew(first, state)
+        self._switch_files(first, state)
 
-    def _begin_anew(self, newest: int, state: LogState) -> None:
+    def _switch_files(self, newest: int, state: LogState) -> None:
         """Switch to the new files. `newest` is the active segment, and `state` the state after the last entry."""
         self._segments.forget_all()  # an uncommitted entry may have started a segment of the same name
         self._newest.forget_from(0)
@@ -578,7 +578,7 @@ class Log:
         self._active = ActiveSegment(self._directory, newest)
         self._last_index = self._durable_index = self._commit_index = state.index
         self._tail, self._visible_index = state.copy(), state.visible_index
-        self._commits.begin_anew(state)
+        self._commits.reset(state)
         self._write_mark(durably=True)
         self._watermark.publish(state.visible_index, state.index)
         self.on_drop()
@@ -602,7 +602,7 @@ class Log:
                 self._watermark.publish_first(firsts[0])
                 finish_adoption(self._directory)
                 self._watermark.publish_change()
-                self._begin_anew(firsts[-1], state.copy())
+                self._switch_files(firsts[-1], state.copy())
             except OSError as error:
                 raise self._failed(error, "replacing the log") from error
 

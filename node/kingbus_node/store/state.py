@@ -232,11 +232,11 @@ class LogState:
         executed, purged = self.executed, self.purged
         if flavor is not None and (executed is None or purged is None):
             executed, purged = executed_set(flavor), executed_set(flavor)
-        anew = changes.get(KEY_RESET)
-        if anew is not None:
-            if flavor is None or anew != self.file_id + 1 or self.open_index is not None:
+        reset = changes.get(KEY_RESET)
+        if reset is not None:
+            if flavor is None or reset != self.file_id + 1 or self.open_index is not None:
                 raise InvalidEntryError(
-                    f"entry {header.index} resets the log at file {anew}, but the log cannot be reset there"
+                    f"entry {header.index} resets the log at file {reset}, but the log cannot be reset there"
                 )
             executed, purged = executed_set(flavor), executed_set(flavor)
         if KEY_PURGED in changes:
@@ -245,7 +245,7 @@ class LogState:
             base = _restore(header, flavor, changes[KEY_PURGED])
             executed, purged = _union(executed, base), _union(purged, base)
         self.flavor, self.executed, self.purged = flavor, executed, purged
-        if anew is not None:
+        if reset is not None:
             self.oldest_file, self.first_index = self.file_id + 1, header.index
         for key, value in changes.items():
             if key == KEY_PURGED:

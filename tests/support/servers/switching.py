@@ -38,7 +38,7 @@ def switched(chain: Chain, replica: Server) -> Chain:
     return Chain(chain.pool, chain.workload.at(replica), chain.node)
 
 
-def begin_binlogs_anew(source: Server) -> None:
+def reset_binlogs(source: Server) -> None:
     """Restart the binlog numbering at 1, keeping the GTID state."""
     if source.flavor is Flavor.MYSQL:
         held = executed(source)

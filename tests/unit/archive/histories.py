@@ -163,8 +163,8 @@ def archived(flavor: Flavor, plan: list[str]) -> Iterator[tuple[ArchiveSettings,
                 index, at = noted.pop()
                 noted.append((index, at + 86_400_000))
             case "anew":  # from the first transaction on
-                anew = Meta(json={"anew": source.file_id + 1, "purged": expected(source, 1)})
-                noted.append((write(log, Entry(Kind.STATE, meta=anew), source.file()), source.now // 1000))
+                reset = Meta(json={"anew": source.file_id + 1, "purged": expected(source, 1)})
+                noted.append((write(log, Entry(Kind.STATE, meta=reset), source.file()), source.now // 1000))
                 source.begin += len(source.commits) * MINUTE
                 del source.commits[1:]
             case "gap":  # accepted long after what follows it was committed

@@ -527,8 +527,8 @@ class _Stream:
 
     def _check_log_reset(self) -> None:
         """Disconnect the client if the log was reset during the dump: its transactions may have been discarded."""
-        anew = self._reader.metadata().get(KEY_RESET)
-        if isinstance(anew, int) and self._begun_in < anew:
+        reset_at = self._reader.metadata().get(KEY_RESET)
+        if isinstance(reset_at, int) and self._begun_in < reset_at:
             self._flush()
             raise shutting_down()
 
