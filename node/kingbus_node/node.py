@@ -80,7 +80,7 @@ _HAND_OVER_SECONDS = 5.0
 SET_ASIDE = "log-set-aside"
 """The directory, next to the log, that keeps an outdated log while the node copies the cluster's."""
 _CLOCK_SECONDS = 3.0  # timeout for querying the source's clock
-_MEND_SECONDS = 5.0  # how long a read of a corrupt segment waits for its repair
+_REPAIR_TIMEOUT = 5.0  # how long a read of a corrupt segment waits for its repair
 _SWITCH_SECONDS = 0.0005  # Python's thread switch interval: see docs/decisions/0011-links-and-loop.md
 
 
@@ -152,7 +152,7 @@ class Node:
             lambda: self._serve_backend.source_status(),
             lambda to_file, before: self._serve_backend.purge(to_file, before),
             lambda what, seconds: self._serve_backend.ask_source(what, seconds),
-            self._mended,
+            self._await_repair,
             fetch,
             self._query_route,
         )
@@ -187,7 +187,9 @@ class Node:
             self._undo.callback(self._archive.stop)
             self._log.set_remote(self._archive)
         reader = LogReader(
-            directory, heal=lambda damage: self._mended(damage.segment or 0, _MEND_SECONDS), elsewhere=self._archive
+            directory,
+            on_corruption=lambda damage: self._await_repair(damage.segment or 0, _REPAIR_TIMEOUT),
+            elsewhere=self._archive,
         )
         self._log.on_drop = reader.let_go
         archived_files = None if self._archive is None else FileStarts(self._archive.file_start)
@@ -404,11 +406,11 @@ class Node:
         state = self._log.state
         return 0 if KEY_ARCHIVE in state.metadata and state.first_index < self._log.first_index else NO_ARCHIVE
 
-    def _mended(self, entry: int, seconds: float) -> bool:
+    def _await_repair(self, entry: int, seconds: float) -> bool:
         if self._archive is not None and entry < self._log.first_index:
             self._archive.forget(entry)
             return True
-        return self._cluster.mender.mended(entry, seconds)
+        return self._cluster.repairer.wait_repaired(entry, seconds)
 
     def wait(self, ending: Ending, crashes: Sequence[str] = ()) -> None:
         """Wait for a stop signal. Raises ``FatalError`` if the node cannot continue or a thread has crashed."""

@@ -242,20 +242,20 @@ def test_a_damaged_segment_is_mended_with_what_a_peer_holds(lab: Lab) -> None:
     other = next(one for one in story.nodes if one is not node)
     spoil(other, offer.first_index)  # one that is damaged itself is of no use, and hears of it
     until(lambda: all(m.reachable for m in node.cluster.members()), "it can ask both")
-    assert node.cluster.mend(offer.first_index) in {one.name for one in story.nodes if one is not node}
+    assert node.cluster.repair(offer.first_index) in {one.name for one in story.nodes if one is not node}
     assert verify(node.directory).damages == []
     cursor = reader.cursor(offer.first_index)
     while cursor.next_index <= offer.last_index:
         assert cursor.read(1 << 20) is not None
     node.log.read(offer.last_index)
     with pytest.raises(StoreError, match="no segment begins with"):
-        node.cluster.mend(offer.first_index + 1)
+        node.cluster.repair(offer.first_index + 1)
     for one in story.nodes:
         if one is not node:
             one.stop()
     until(lambda: not any(m.reachable for m in node.cluster.members() if m.address != node.address), "alone")
     with pytest.raises(CopyError, match="no other member is connected"):
-        node.cluster.mend(offer.first_index)
+        node.cluster.repair(offer.first_index)
 
 
 def test_a_node_that_sends_damaged_entries_hears_of_it_and_is_mended(lab: Lab) -> None:

@@ -24,9 +24,9 @@ from kingbus_node.admin.views import (
     BootstrapResult,
     Counters,
     Gtid,
-    Mended,
     QueryConnections,
     Readiness,
+    RepairResult,
     Replica,
     Status,
     Storage,
@@ -131,7 +131,7 @@ class NodeBackend:
                 oldest=stats.oldest_timestamp or None,
                 free_bytes=stats.free_bytes,
                 capacity_bytes=shutil.disk_usage(log.directory).total,
-                damaged=cluster.mender.damaged,
+                damaged=cluster.repairer.damaged,
                 scrubbed=self.scrub.last,
             ),
             ready=readiness.ready,
@@ -243,16 +243,16 @@ class NodeBackend:
         self.metrics.note_corruption(len(damages))
         for damage in damages:
             logger.error("%s is corrupt at byte %s: %s", damage["file"], damage["offset"], damage["problem"])
-            self.cluster.mender.report(int(Path(str(damage["file"])).stem), known=True)
+            self.cluster.repairer.report(int(Path(str(damage["file"])).stem), known=True)
 
     def begin_from_archive(self, request: BootstrapRequest, wait: float | None = None) -> BootstrapResult:
         if self.bootstrapper is None:
             raise Declined(HTTPStatus.CONFLICT, "archive.url is not set in this configuration")
         return self.bootstrapper(request, wait)
 
-    def mend(self, segment: str) -> Mended:
+    def repair(self, segment: str) -> RepairResult:
         try:
-            return Mended(segment, self.cluster.mend(int(Path(segment).stem)))
+            return RepairResult(segment, self.cluster.repair(int(Path(segment).stem)))
         except CopyError as error:
             raise Declined(HTTPStatus.CONFLICT, str(error)) from error
         except StoreError as error:

@@ -18,7 +18,7 @@ from kingbus_node.admin.commands import AdminCommands
 from kingbus_node.admin.peers import cut_off
 from kingbus_node.admin.problems import problem
 from kingbus_node.admin.query_handlers import QueryHandlers, json_response
-from kingbus_node.admin.views import BinlogPosition, BootstrapResult, Mended, Node, Purged
+from kingbus_node.admin.views import BinlogPosition, BootstrapResult, Node, Purged, RepairResult
 from kingbus_node.cluster.forwarding import LeaderlessError
 from kingbus_node.failover.state import Primary, Promoted
 from kingbus_node.ingest.status import SourceDetails
@@ -78,7 +78,7 @@ class CommandHandlers:
 
     async def repair(self, request: web.Request) -> web.Response:
         body = await bodies.read_body(request, bodies.RepairRequest)
-        return json_response(Mended, await self._carry_out(request, lambda: self._node.mend(body.segment)))
+        return json_response(RepairResult, await self._carry_out(request, lambda: self._node.repair(body.segment)))
 
     # Routes that are forwarded to the leader
 

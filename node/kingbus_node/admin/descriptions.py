@@ -20,7 +20,7 @@ _PUBLISHED_NAMES: Final = {
     views.Copying.__name__: "Copying",
     views.BinlogPosition.__name__: "Found",
     views.BootstrapResult.__name__: "Founded",
-    views.Mended.__name__: "Mended",
+    views.RepairResult.__name__: "Mended",
     views.Moment.__name__: "Moment",
     views.Purged.__name__: "Purged",
     views.Verdict.__name__: "Verdict",

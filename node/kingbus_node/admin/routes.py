@@ -15,9 +15,9 @@ from kingbus_node.admin.views import (
     BinlogPosition,
     BootstrapResult,
     Member,
-    Mended,
     Moment,
     Purged,
+    RepairResult,
     Replica,
     Status,
 )
@@ -87,7 +87,7 @@ def table(queries: QueryHandlers, commands: CommandHandlers, verifier: VerifyHan
         Route("POST", "/v1/verify", "Check this node's log for corruption: JSON lines of progress, then the report",
               verifier.verify, media=LINES),
         Route("POST", "/v1/verify/mend", "Repair a corrupt segment with a copy from another node", commands.repair,
-              Mended, bodies.RepairRequest),
+              RepairResult, bodies.RepairRequest),
         Route("GET", "/v1/binlogs/{name}", "Download a binlog file as the source wrote it", queries.binlog, query=start,
               media=BINLOG),
     ]  # fmt: skip

@@ -276,7 +276,7 @@ class Moment:
 
 
 @dataclass(frozen=True, slots=True)
-class Mended:
+class RepairResult:
     """The result of repairing a corrupt segment."""
 
     segment: str
@@ -331,5 +331,5 @@ class Node(Protocol):
     def begin_from_archive(self, request: BootstrapRequest, wait: float | None = None) -> BootstrapResult:
         """Bootstrap an empty node from the archive, or return the progress after `wait` s. Raises ``Declined``."""
 
-    def mend(self, segment: str) -> Mended:
+    def repair(self, segment: str) -> RepairResult:
         """Repair the segment file of this name with a copy from another member. Raises ``Declined``."""

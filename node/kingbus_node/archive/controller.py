@@ -160,7 +160,7 @@ class Archiving:
             self.note_hole(self.hole or "binlogs were purged before they were archived")
             self._skipped = report.skipped
         if (damaged := self._archive.state.damaged) is not None:
-            self._cluster.mender.report(damaged)
+            self._cluster.repairer.report(damaged)
 
     def _update_recoverable(self) -> None:
         """Update `recoverable`. An entry's arrival time is no guide: the cluster may have been hours behind."""

@@ -32,7 +32,7 @@ from kingbus_node.cluster.loop import Loop
 from kingbus_node.cluster.members import MemberKind, MemberStatus, Roster
 from kingbus_node.cluster.membership import Membership
 from kingbus_node.cluster.options import ClusterOptions
-from kingbus_node.cluster.repair import Mender
+from kingbus_node.cluster.repair import Repairer
 from kingbus_node.cluster.transport.hello import Hello, Purpose
 from kingbus_node.cluster.transport.transport import StreamHandler, Transport
 from kingbus_node.raft.core import Raft
@@ -114,13 +114,13 @@ class Cluster:
         listens = listening is not None
         self._membership = Membership(self._loop, self._terms, self._roster, self._transport, listens=listens)
         self._bootstrap = Bootstrapper(self._loop, journal, self._terms, self._membership, self.listens_at)
-        self.mender = Mender(log, journal, self._loop, self._terms, self._roster, self.open_stream, on_damage)
-        journal.on_damage = self.mender.report
-        log.heal = self.mender.on_read_error
-        self._segments = SegmentServer(log, options.copy_rate, self.mender.report)
+        self.repairer = Repairer(log, journal, self._loop, self._terms, self._roster, self.open_stream, on_damage)
+        journal.on_damage = self.repairer.report
+        log.on_corruption = self.repairer.on_read_error
+        self._segments = SegmentServer(log, options.copy_rate, self.repairer.report)
         self._transport.serve_streams(STREAM, self._segments.serve)
         self._loop.start(self._transport)
-        self.mender.start()
+        self.repairer.start()
         if raft.data_dir.is_new:
             logger.info("%s", self._roster.waiting_for())
 
@@ -337,9 +337,9 @@ class Cluster:
         progress = self._loop.copier.progress
         return self._journal.lacks_room(0 if progress is None else progress.total_bytes - progress.done_bytes)
 
-    def mend(self, first_index: int) -> str:
-        """See `Mender.repair_segment`."""
-        return self.mender.repair_segment(first_index)
+    def repair(self, first_index: int) -> str:
+        """See `Repairer.repair_segment`."""
+        return self.repairer.repair_segment(first_index)
 
     # Streams outside Raft: see `Transport`
 
@@ -390,7 +390,7 @@ class Cluster:
                     self._on_commit(now - proposal.time)
 
     def doubted(self, address: str, entry: int) -> None:
-        self.mender.notify_peer(address, entry)
+        self.repairer.notify_peer(address, entry)
 
     def notify_listeners(self) -> None:
         self._terms.notify_listeners()
@@ -407,7 +407,7 @@ class Cluster:
             return
         self._segments.close()
         self._transport.close()
-        self.mender.close()
+        self.repairer.close()
         self._loop.close()
         self._contact = -math.inf
         self._terms.abdicate()

@@ -23,7 +23,7 @@ from kingbus_node.raft.errors import RaftError
 from kingbus_node.store.entry import HEADER_SIZE, MAX_META, MAX_PAYLOAD, Json
 from kingbus_node.store.errors import CorruptLogError, PurgedError, StoreError
 from kingbus_node.store.log import Log
-from kingbus_node.store.repair import damage_in, damaged_tail, mend
+from kingbus_node.store.repair import damage_in, damaged_tail, repair_segment
 from kingbus_node.store.transfer import CopyError
 from kingbus_node.util.backoff import Backoff
 
@@ -73,7 +73,7 @@ class _Holder:
         return state
 
 
-class Mender:
+class Repairer:
     """The repair thread. Start and close it once. Thread-safe. `on_damage` is called once per corrupt segment."""
 
     def __init__(
@@ -122,7 +122,7 @@ class Mender:
             self._cases.setdefault(first, _Case(damaged=known))
             self._changed.notify_all()
 
-    def mended(self, entry: int, seconds: float) -> bool:
+    def wait_repaired(self, entry: int, seconds: float) -> bool:
         """Like `report`, but wait until the segment is intact. Return False if the repair fails or times out."""
         self.report(entry)
         try:
@@ -161,7 +161,7 @@ class Mender:
     def _repair_from(self, peer: str, first_index: int) -> None:
         with segment_stream(peer, self._open_stream) as (connection, responses):
             try:
-                mend(self._log, first_index, _Holder(connection, responses, peer))
+                repair_segment(self._log, first_index, _Holder(connection, responses, peer))
             except CopyError:
                 send_json(connection, {"op": "look", "entry": first_index})
                 raise
@@ -180,7 +180,7 @@ class Mender:
         return given_up
 
     def on_read_error(self, damage: CorruptLogError) -> bool:
-        """Schedule a repair, as `Log.heal`. Returns False: the reader that hit the corruption retries by itself."""
+        """Schedule a repair, as `Log.on_corruption`. Returns False: the reader that hit the corruption retries by itself."""
         self.report(damage.segment or 0)
         return False
 

@@ -12,7 +12,7 @@ from kingbus_node.store.catalogue import CatalogueReader, FileInfo
 from kingbus_node.store.entry import Entry
 from kingbus_node.store.errors import CorruptLogError, StoreError, UnknownLogError
 from kingbus_node.store.log import Log
-from kingbus_node.store.retry import healing
+from kingbus_node.store.retry import retry_after_repair
 from kingbus_node.store.segment import SegmentFile
 from kingbus_node.store.state import LogState
 
@@ -46,14 +46,14 @@ class Purger:
             int, tuple[int | None, int]
         ] = {}  # per committed, finished segment: file start, last event time
 
-    def heal(self, damage: CorruptLogError) -> bool:
-        """Repair corruption, as a `Heal` callback. A corrupt catalogue of binlog files is rebuilt at once."""
+    def on_corruption(self, damage: CorruptLogError) -> bool:
+        """Repair corruption, as a `CorruptionHandler` callback. A corrupt catalogue of binlog files is rebuilt at once."""
         if damage.segment is not None:
-            return self._log.heal(damage)
+            return self._log.on_corruption(damage)
         self._log.renew_files()
         return True
 
-    @healing
+    @retry_after_repair
     def survey(self, now: float | None = None) -> list[SegmentUse]:
         """Describe the segments for the policy. `now` is in Unix seconds, and defaults to the current time."""
         now = time.time() if now is None else now
@@ -85,7 +85,7 @@ class Purger:
         file = catalogue.starting_from(first, state.oldest_file, newest)
         return None if file is None or (last is not None and file.start_index > last) else file.start_index
 
-    @healing
+    @retry_after_repair
     def plan_at(self, index: int) -> PurgePlan:
         """Plan a purge up to the binlog file that begins at entry `index`. Raises StoreError if there is none."""
         state, file = self._log.state, None
@@ -96,7 +96,7 @@ class Purger:
             raise StoreError(f"no binlog file begins at entry {index}")
         return self._plan(state, file)
 
-    @healing
+    @retry_after_repair
     def to_file(self, name: str, replicas: Iterable[int] = ()) -> PurgePlan | NothingGoes | None:
         """Plan a purge up to the named file, or up to an older one that a replica needs; None if it is the oldest.
         `replicas` has the oldest entry that each connected replica needs. Raises UnknownLogError.
@@ -108,7 +108,7 @@ class Purger:
             raise UnknownLogError(f"there is no binlog {name}")
         return self._up_to(state, file.id, replicas)
 
-    @healing
+    @retry_after_repair
     def before(self, timestamp: float, replicas: Iterable[int] = ()) -> PurgePlan | NothingGoes | None:
         """Plan a purge of the oldest files that ended before `timestamp` (Unix seconds); None if there are none.
 

@@ -94,7 +94,7 @@ class Supervisor:
         source_status: Callable[[], Mapping[str, str | int | None]] | None = None,
         purge: Callable[[str | None, float | None], PurgeOutcome | None] | None = None,
         ask_source: Callable[[str, float], int | None] | None = None,
-        mended: Callable[[int, float], bool] = lambda _entry, _seconds: False,
+        wait_repaired: Callable[[int, float], bool] = lambda _entry, _seconds: False,
         fetch: Callable[[int, float], None] = lambda _entry, _seconds: None,
         query_route: Callable[[], Route] | None = None,
     ) -> None:
@@ -103,7 +103,7 @@ class Supervisor:
         source_status: returns the row of SHOW REPLICA STATUS; see `status.replica_status`.
         purge: runs PURGE BINARY LOGS TO a file or BEFORE a Unix time. It may block; its errors go to the client.
         ask_source: sends a query of `replica_ahead.SourceQueries`, which is "level" or "untold".
-        mended: see `cluster.repair.Mender.mended`.
+        wait_repaired: see `cluster.repair.Repairer.wait_repaired`.
         fetch: downloads an entry's binlogs to `ServeOptions.archived` within a timeout, or raises LaterError.
         query_route: see `route.current_route`.
         """
@@ -111,7 +111,7 @@ class Supervisor:
         self._purge = purge
         self._source_status = source_status
         self._ask_source = ask_source
-        self._mended = mended
+        self._wait_repaired = wait_repaired
         self._fetch = fetch
         self._query_route = query_route
         self._listener: socket.socket | None = None
@@ -576,7 +576,7 @@ class Supervisor:
                     return {}
                 return {"index": self._ask_source(what, seconds)}
             case "mend":
-                return {"mended": self._mended(number_of(message, "entry"), _timeout_of(message))}
+                return {"mended": self._wait_repaired(number_of(message, "entry"), _timeout_of(message))}
             case "fetch":
                 return self._fetch_for(message)
             case _:

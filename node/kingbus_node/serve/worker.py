@@ -71,7 +71,7 @@ _REPORT_SECONDS: Final = 1.0
 _ALIVE_SECONDS: Final = 1.0
 _REQUEST_SECONDS: Final = 10.0
 _PURGE_SECONDS: Final = 40.0
-_MEND_SECONDS: Final = 5.0  # how long a reader waits for a corrupt part of the log to be repaired from another node
+_REPAIR_SECONDS: Final = 5.0  # how long a reader waits for a corrupt part of the log to be repaired from another node
 _FETCH_SECONDS: Final = 25.0
 """How long a dump waits for archived binlogs. Its replica gets no heartbeat meanwhile, and times out after 60 s."""
 _DRAIN_SECONDS: Final = 8.0
@@ -101,7 +101,7 @@ class Worker:
         self._progress_slots: dict[int, int] = {}  # by connection
         self._send_lock = threading.Lock()
         elsewhere = None if options.archived is None else _Archived(options.archived, self)
-        self._reader = LogReader(options.log_dir, heal=self._mended, elsewhere=elsewhere)
+        self._reader = LogReader(options.log_dir, on_corruption=self._repair, elsewhere=elsewhere)
         self._view = LogView(
             self._reader,
             server_id=options.server_id,
@@ -334,10 +334,10 @@ class Worker:
             return None
         return index if isinstance(index, int) else None
 
-    def _mended(self, damage: CorruptLogError) -> bool:
-        """Ask the core to repair a corrupt segment, and return whether it did. Implements `retry.Heal`."""
+    def _repair(self, damage: CorruptLogError) -> bool:
+        """Ask the core to repair a corrupt segment, and return whether it did. Implements `retry.CorruptionHandler`."""
         try:
-            response = self.request("mend", _MEND_SECONDS, entry=damage.segment or 0, within=_MEND_SECONDS)
+            response = self.request("mend", _REPAIR_SECONDS, entry=damage.segment or 0, within=_REPAIR_SECONDS)
         except MySQLError:  # no answer in time
             return False
         return response.get("mended") is True

@@ -22,7 +22,7 @@ from kingbus_node.store.durable import unreadable
 from kingbus_node.store.entry import CONTINUATION, HEADER_SIZE, MAGIC, OFFSET_MASK, Flag, Kind
 from kingbus_node.store.errors import CorruptLogError, LogClosedError
 from kingbus_node.store.index import Records, entry_sizes
-from kingbus_node.store.retry import Heal, healing, hopeless
+from kingbus_node.store.retry import CorruptionHandler, hopeless, retry_after_repair
 from kingbus_node.store.segment import SUMMED
 from kingbus_node.store.segments import Segment, Segments
 from kingbus_node.store.watermark import Watermark
@@ -117,9 +117,14 @@ class Cursor:
     """A position in the log, from `LogReader.cursor`. It can finish its segment after a purge. Not thread-safe."""
 
     def __init__(
-        self, segments: Segments, watermark: Watermark, index: int, payload_start: int, heal: Heal = hopeless
+        self,
+        segments: Segments,
+        watermark: Watermark,
+        index: int,
+        payload_start: int,
+        on_corruption: CorruptionHandler = hopeless,
     ) -> None:
-        self.heal = heal
+        self.on_corruption = on_corruption
         self._segments = segments
         self._watermark = watermark
         self._next = index
@@ -155,7 +160,7 @@ class Cursor:
         if len(self._side) > _KEPT:
             self._side = np.empty(0, np.uint8)
 
-    @healing
+    @retry_after_repair
     def read(self, max_bytes: int) -> Block | None:
         """Return up to `max_bytes` of whole entries, or None at the end of the visible log.
 

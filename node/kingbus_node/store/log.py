@@ -44,7 +44,7 @@ from kingbus_node.store.install import begin_adoption, finish_adoption
 from kingbus_node.store.marks import Mark, MarkFile, read_hard_state, write_hard_state
 from kingbus_node.store.recovery import index_fits, make_index, recover_tail, remove_leftovers, repair_indexes
 from kingbus_node.store.reset import begin_reset, finish_reset
-from kingbus_node.store.retry import Heal, healing, hopeless
+from kingbus_node.store.retry import CorruptionHandler, hopeless, retry_after_repair
 from kingbus_node.store.segment import Located, SegmentFile, SegmentHeader, index_path, list_segments, log_path
 from kingbus_node.store.segments import Elsewhere, Segments, derive_record
 from kingbus_node.store.state import LogState
@@ -87,7 +87,7 @@ class Log:
         self._sync_lock = threading.Lock()  # these three are always taken in this order
         self._append_lock = threading.Lock()
         self._commit_lock = threading.Lock()
-        self.heal: Heal = hopeless
+        self.on_corruption: CorruptionHandler = hopeless
         """Called when a read hits corruption. It must not block, because the Raft thread reads here too."""
         self.on_drop: Callable[[], None] = lambda: None
         """Called after segments are removed. Their space is not freed while a process has them open."""
@@ -290,7 +290,7 @@ class Log:
 
     # Reading
 
-    @healing
+    @retry_after_repair
     def read(self, index: int) -> Entry:
         """Return a verified entry, committed or not. Raises PurgedError, CorruptLogError, or StoreError if absent."""
         self._check_usable()
@@ -332,7 +332,7 @@ class Log:
         segment, _ = self._segments.record(self._check_exists(index))
         return self._segments.records(segment, index, 4096, last)
 
-    @healing
+    @retry_after_repair
     def state_at(self, index: int) -> LogState:
         """Return the state after entry `index` (at least ``first_index - 1``). Raises PurgedError or StoreError."""
         self._check_usable()
@@ -606,7 +606,7 @@ class Log:
             except OSError as error:
                 raise self._failed(error, "replacing the log") from error
 
-    def mended(self, first_index: int) -> None:
+    def reload_segment(self, first_index: int) -> None:
         """Reload a segment after its ``.log`` was repaired, and rebuild its index if that no longer matches."""
         with self._commit_lock:
             self._check_usable()

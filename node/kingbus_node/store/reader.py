@@ -35,7 +35,7 @@ from kingbus_node.store.errors import (
     UnknownFileError,
 )
 from kingbus_node.store.index import Records
-from kingbus_node.store.retry import Heal, healing, hopeless
+from kingbus_node.store.retry import CorruptionHandler, hopeless, retry_after_repair
 from kingbus_node.store.segments import Elsewhere, Segment, Segments, fold_stored
 from kingbus_node.store.state import LogState
 from kingbus_node.store.tail import Tail
@@ -54,11 +54,11 @@ class LogReader:
         self,
         directory: Path,
         watermark: Watermark | None = None,
-        heal: Heal = hopeless,
+        on_corruption: CorruptionHandler = hopeless,
         elsewhere: Elsewhere | None = None,
     ) -> None:
         """Open the log in `directory` for reading. `Log.open` must have opened it at least once."""
-        self.heal = heal
+        self.on_corruption = on_corruption
         self._directory = directory
         self._watermark = Watermark.open(directory) if watermark is None else watermark
         self._segments = Segments(directory, lambda: self.visible_index, lambda: self._watermark.changes, elsewhere)
@@ -97,7 +97,7 @@ class LogReader:
         """When this node was last caught up with a quorum (`time.monotonic_ns`); 0 if never."""
         return self._watermark.contact
 
-    @healing
+    @retry_after_repair
     def state(self) -> LogState:
         """Return the state after the visible entries. It is shared: callers must not modify it."""
         with self._lock:
@@ -156,7 +156,7 @@ class LogReader:
 
     # GTIDs
 
-    @healing
+    @retry_after_repair
     def executed_at_file_start(self, file_id: int) -> ExecutedSet | None:
         """Return the GTIDs executed before a source file's first event, or None while the flavour is unknown.
 
@@ -174,7 +174,7 @@ class LogReader:
         self._remember(file_id, executed)
         return executed
 
-    @healing
+    @retry_after_repair
     def state_after(self, index: int, earlier: LogState | None = None) -> LogState:
         """Return a private copy of the state after entry `index`. Raises PurgedError.
 
@@ -189,7 +189,7 @@ class LogReader:
         self._segments.fold(earlier, index)
         return earlier
 
-    @healing
+    @retry_after_repair
     def newest_file_where(self, accepts: Callable[[ExecutedSet], bool]) -> FileInfo | None:
         """Return the newest retained source file whose executed set at its start satisfies `accepts`, or None.
 
@@ -214,7 +214,7 @@ class LogReader:
             fold_stored(folded, located, segment)
         return self._file(state, best) if best >= state.oldest_file else None
 
-    @healing
+    @retry_after_repair
     def first_entry_where(self, holds: Callable[[ExecutedSet], bool]) -> int | None:
         """Return the first visible entry after which ``holds(executed)``; None if it never or always held.
 
@@ -274,7 +274,7 @@ class LogReader:
             yield found
             first += len(found)
 
-    @healing
+    @retry_after_repair
     def entry(self, index: int) -> Entry | None:
         """Return a visible entry, verified, or None if it was cancelled. Raises PurgedError."""
         _, record = self._segments.record(index)
@@ -289,7 +289,7 @@ class LogReader:
 
     # Positions
 
-    @healing
+    @retry_after_repair
     def locate(self, file_id: int, position: int) -> tuple[int, int]:
         """Return the entry index and payload offset of the event at `position` of a source file.
 
@@ -327,7 +327,7 @@ class LogReader:
         """Return a cursor at an entry and payload offset, as `locate` gives them. Raises PurgedError."""
         self._check_open()
         self._segments.check_held(index, self._watermark.first_index)
-        return Cursor(self._segments, self._watermark, index, payload_start, self.heal)
+        return Cursor(self._segments, self._watermark, index, payload_start, self.on_corruption)
 
     def tail(self, index: int, position: int) -> Tail:
         """Return a `Tail` before entry `index`, which is at `position` of its source file."""
@@ -370,12 +370,12 @@ class LogReader:
                     yield info
                     following = info.id + 1
             except CorruptLogError as damage:
-                if not self.heal(damage):
+                if not self.on_corruption(damage):
                     raise
                 yield from CatalogueReader(self._directory).range(following, current.id - 1)
         yield current
 
-    @healing
+    @retry_after_repair
     def _listed(self, file_id: int) -> FileInfo:
         try:
             return CatalogueReader(self._directory).get(file_id)

@@ -99,7 +99,7 @@ def damaged_tail(log: Log) -> int | None:
     return None
 
 
-def mend(log: Log, first_index: int, holder: Holder) -> None:
+def repair_segment(log: Log, first_index: int, holder: Holder) -> None:
     """Durably overwrite the corrupt parts of a segment. Repairs made before a failure are kept.
 
     :raises CopyError: the peer's data is corrupt or does not match
@@ -107,7 +107,7 @@ def mend(log: Log, first_index: int, holder: Holder) -> None:
     """
     segment = _Segment(log, first_index, os.O_RDWR)
     file, before = segment.file, os.fstat(segment.file.fd)
-    at, index = _mend_head(segment, holder), first_index
+    at, index = _repair_header(segment, holder), first_index
     while index <= segment.last:
         found = segment.check(at, index)
         if not isinstance(found, str):
@@ -122,10 +122,10 @@ def mend(log: Log, first_index: int, holder: Holder) -> None:
             os.ftruncate(file.fd, at)
         os.utime(file.fd, ns=(before.st_atime_ns, before.st_mtime_ns))  # retention by age uses the mtime
     fdatasync(file.fd)
-    log.mended(first_index)
+    log.reload_segment(first_index)
 
 
-def _mend_head(segment: _Segment, holder: Holder) -> int:
+def _repair_header(segment: _Segment, holder: Holder) -> int:
     """Rebuild a segment's header block if it is corrupt, and return the offset of its first entry."""
     try:
         return segment.data_start()

@@ -8,13 +8,13 @@ from typing import Concatenate, ParamSpec, Protocol, TypeAlias, TypeVar
 
 from kingbus_node.store.errors import CorruptLogError
 
-Heal: TypeAlias = Callable[[CorruptLogError], bool]
+CorruptionHandler: TypeAlias = Callable[[CorruptLogError], bool]
 """A callback that reports corruption and returns whether it has been repaired, so that a retry is worthwhile."""
 
 
 class _Reading(Protocol):
     @property
-    def heal(self) -> Heal: ...
+    def on_corruption(self) -> CorruptionHandler: ...
 
 
 _Reader = TypeVar("_Reader", bound=_Reading)
@@ -23,11 +23,11 @@ _T = TypeVar("_T")
 
 
 def hopeless(_damage: CorruptLogError) -> bool:
-    """Return False: the `Heal` for use where no repair is possible."""
+    """Return False: the `CorruptionHandler` for use where no repair is possible."""
     return False
 
 
-def healing(method: Callable[Concatenate[_Reader, _P], _T]) -> Callable[Concatenate[_Reader, _P], _T]:
+def retry_after_repair(method: Callable[Concatenate[_Reader, _P], _T]) -> Callable[Concatenate[_Reader, _P], _T]:
     """Decorate a read method so that it is retried once if the corruption that it hit has been repaired."""
 
     @functools.wraps(method)
@@ -35,7 +35,7 @@ def healing(method: Callable[Concatenate[_Reader, _P], _T]) -> Callable[Concaten
         try:
             return method(self, *args, **kwargs)
         except CorruptLogError as damage:
-            if not self.heal(damage):
+            if not self.on_corruption(damage):
                 raise
         return method(self, *args, **kwargs)
 

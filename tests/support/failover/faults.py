@@ -143,7 +143,7 @@ def _meanwhile(
     source: Server,
     dice: random.Random,
     hit: Callable[[NodeProcess], None],
-    mend: Callable[[NodeProcess], object],
+    recover: Callable[[NodeProcess], object],
 ) -> None:
     leader = stage.cluster.wait_leader()
     other = next(node for node in stage.cluster.running if node is not leader)
@@ -166,7 +166,7 @@ def _meanwhile(
                 lambda: others_see_source(stage, leader) or _try_promote(stage, other), 60, "a source", interval=0.2
             )
     finally:
-        mend(leader)
+        recover(leader)
     ordering.join(60)
     stage.wait_source()
 

@@ -14,8 +14,8 @@ from kingbus_node.admin.views import (
     Counters,
     Gtid,
     Member,
-    Mended,
     Readiness,
+    RepairResult,
     Replica,
     Status,
     Storage,
@@ -122,11 +122,11 @@ class FakeNode:
             return BootstrapResult("", "7", fetching=True)
         return BootstrapResult(request.cluster_id or "a-new-one", "7", warnings=["the archive reaches up to noon"])
 
-    def mend(self, segment: str) -> Mended:
+    def repair(self, segment: str) -> RepairResult:
         if segment not in self.mendable:
             raise Declined(409, "nobody has an intact copy: no other member is connected")
         self.mended.append(segment)
-        return Mended(segment, "node-2")
+        return RepairResult(segment, "node-2")
 
     def stale(self) -> str | None:
         return self.cut_off

@@ -15,7 +15,7 @@ from kingbus_node.store.entry import HEADER_SIZE, Json
 from kingbus_node.store.errors import CorruptLogError, StoreError
 from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
-from kingbus_node.store.repair import damage_in, mend
+from kingbus_node.store.repair import damage_in, repair_segment
 from kingbus_node.store.segment import log_path
 from kingbus_node.store.transfer import CopyError
 from kingbus_node.store.verify import verify
@@ -116,7 +116,7 @@ def test_damage_is_found_and_mended_where_it_lies(logs: tuple[Log, Other], kind:
     if kind != "the file's head":  # readers do not need the header block
         with pytest.raises(CorruptLogError):
             read_all(LogReader(log.directory))
-    mend(log, first, other)
+    repair_segment(log, first, other)
     assert damage_in(log, first) is None
     assert len(path.read_bytes()) == len(good)
     assert path.stat().st_mtime_ns == modified or which == "newest", "retention goes by it"
@@ -134,7 +134,7 @@ def test_only_what_is_damaged_is_fetched(logs: tuple[Log, Other]) -> None:
     for index in (5, 50):
         path, offset, _ = entry_at(log, index)
         change(path, offset + HEADER_SIZE)
-    mend(log, 1, other)
+    repair_segment(log, 1, other)
     assert other.asked == [5, 50]
 
 
@@ -144,10 +144,10 @@ def test_what_is_damaged_elsewhere_as_well_stays_as_it_is(logs: tuple[Log, Other
         path, offset, _ = entry_at(one, 5)
         change(path, offset + HEADER_SIZE)
     with pytest.raises(CopyError, match="no intact entry 5 either"):
-        mend(log, 1, other)
+        repair_segment(log, 1, other)
     assert damage_in(log, 1) is not None
     with pytest.raises(StoreError, match="no segment begins with entry 2"):
-        mend(log, 2, other)
+        repair_segment(log, 2, other)
 
 
 def test_a_segment_that_was_cut_does_not_keep_a_log_from_opening(logs: tuple[Log, Other]) -> None:
@@ -164,7 +164,7 @@ def test_a_segment_that_was_cut_does_not_keep_a_log_from_opening(logs: tuple[Log
     with pytest.raises(CorruptLogError):
         read_all(LogReader(log.directory))
     for first in again.damaged:
-        mend(again, first, other)
+        repair_segment(again, first, other)
     assert read_all(LogReader(log.directory)) == whole
     again.close()
 
@@ -176,13 +176,13 @@ def test_readers_go_on_when_it_is_mended_while_they_wait(logs: tuple[Log, Other]
 
     def heal(damage: CorruptLogError) -> bool:
         told.append(damage.segment)
-        mend(log, damage.segment or 0, other)
+        repair_segment(log, damage.segment or 0, other)
         return True
 
     for segment in log.segment_files():
         path, offset, size = entry_at(log, segment.first_index + 2)
         change(path, offset + size - 1)
-    assert read_all(LogReader(log.directory, heal=heal)) == whole
+    assert read_all(LogReader(log.directory, on_corruption=heal)) == whole
     assert len(told) == len(set(told)) > 3, "each once, but for those that hold only what was cancelled"
 
 

@@ -260,7 +260,7 @@ def test_a_catalogue_that_loses_its_end_is_made_again_by_whoever_reads_it(tmp_pa
     for _ in range(20):
         write(log, source.file(), source.transaction(), source.transaction())
     path, purger = tmp_path / "files.cat", Purger(log)
-    reader = LogReader(tmp_path, heal=purger.heal)
+    reader = LogReader(tmp_path, on_corruption=purger.on_corruption)
     files, whole = list(reader.files()), path.read_bytes()
     uses: tuple[Callable[[], object], ...] = (
         lambda: list(reader.files()) == files,
