@@ -188,7 +188,7 @@ class Node:
             self._log.set_remote(self._archive)
         reader = LogReader(
             directory,
-            on_corruption=lambda damage: self._await_repair(damage.segment or 0, _REPAIR_TIMEOUT),
+            on_corruption=lambda error: self._await_repair(error.segment or 0, _REPAIR_TIMEOUT),
             elsewhere=self._archive,
         )
         self._log.on_drop = reader.let_go
@@ -240,7 +240,7 @@ class Node:
             config, self._log, cluster, self._leader, retention, switching, failover, self._init_warnings
         )
         self._serve_backend = ServeBackend(config, self._log, cluster, self._leader, commands)
-        scrub = Scrub(directory, config.storage.scrub, lambda damages: self.backend.report_corruption(damages))
+        scrub = Scrub(directory, config.storage.scrub, lambda corruptions: self.backend.report_corruption(corruptions))
         self.backend = NodeBackend(
             config=config,
             log=self._log,
@@ -309,7 +309,7 @@ class Node:
                 options,
                 on_sync=self._metrics.observe_fsync,
                 on_commit=self._metrics.observe_commit,
-                on_damage=self._metrics.note_corruption,
+                on_corruption=self._metrics.note_corruption,
             )
         except PeerTlsError as error:
             raise FatalError(f"raft.tls: {error}") from error

@@ -21,7 +21,7 @@ from kingbus_node.config.schema import AdminSettings
 from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.store.catalogue import FileInfo
-from kingbus_node.store.verify import Damage, Report
+from kingbus_node.store.verify import Corruption, Report
 
 SCHEMAS = Path(__file__).parent / "data" / "openapi-schemas.txt"
 
@@ -52,7 +52,7 @@ def test_openapi_schemas_keep_their_names_and_fields():
     [
         (PurgeOutcome, "oldest purged held readers"),
         (Report, "segments entries transactions bytes gaps damages"),
-        (Damage, "file offset entry problem"),
+        (Corruption, "file offset entry problem"),
         (
             ReplicaReport,
             (

@@ -48,7 +48,7 @@ from kingbus_node.source.settings import ignored
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
-from kingbus_node.store.scrub import Damages, Scrub
+from kingbus_node.store.scrub import Corruptions, Scrub
 from kingbus_node.store.transfer import CopyError
 from kingbus_node.util.certificates import first_end
 from kingbus_node.util.errors import Declined
@@ -131,7 +131,7 @@ class NodeBackend:
                 oldest=stats.oldest_timestamp or None,
                 free_bytes=stats.free_bytes,
                 capacity_bytes=shutil.disk_usage(log.directory).total,
-                damaged=cluster.repairer.damaged,
+                damaged=cluster.repairer.corrupt_count,
                 scrubbed=self.scrub.last,
             ),
             ready=readiness.ready,
@@ -238,12 +238,14 @@ class NodeBackend:
     def forget_replica(self, replica_id: str) -> bool:
         return self.supervisor.forget(replica_id)
 
-    def report_corruption(self, damages: Damages) -> None:
+    def report_corruption(self, corruptions: Corruptions) -> None:
         """Count and log corruption that a scrub or verification found, and repair it if another node has a copy."""
-        self.metrics.note_corruption(len(damages))
-        for damage in damages:
-            logger.error("%s is corrupt at byte %s: %s", damage["file"], damage["offset"], damage["problem"])
-            self.cluster.repairer.report(int(Path(str(damage["file"])).stem), known=True)
+        self.metrics.note_corruption(len(corruptions))
+        for corruption in corruptions:
+            logger.error(
+                "%s is corrupt at byte %s: %s", corruption["file"], corruption["offset"], corruption["problem"]
+            )
+            self.cluster.repairer.report(int(Path(str(corruption["file"])).stem), known=True)
 
     def begin_from_archive(self, request: BootstrapRequest, wait: float | None = None) -> BootstrapResult:
         if self.bootstrapper is None:

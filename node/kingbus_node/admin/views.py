@@ -325,8 +325,8 @@ class Node(Protocol):
     def forget_replica(self, replica_id: str) -> bool:
         """Forget a disconnected replica. Return False if none has this ID."""
 
-    def report_corruption(self, damages: Sequence[Mapping[str, Json]]) -> None:
-        """Report the corruption that a verification found, as `store.verify.Damage` in JSON form."""
+    def report_corruption(self, corruptions: Sequence[Mapping[str, Json]]) -> None:
+        """Report the corruption that a verification found, as `store.verify.Corruption` in JSON form."""
 
     def begin_from_archive(self, request: BootstrapRequest, wait: float | None = None) -> BootstrapResult:
         """Bootstrap an empty node from the archive, or return the progress after `wait` s. Raises ``Declined``."""

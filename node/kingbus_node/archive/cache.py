@@ -31,7 +31,7 @@ _AHEAD: Final = 16  # objects, and at most a quarter of the cache
 _FILES: Final = 1000  # the most objects in the cache, however small, because readers list the directory
 _ERROR_PERIOD: Final = 600.0  # seconds for which a failed read is reported, unless a retry succeeds
 _RECHECK: Final = 2.0
-_RECHECK_DAMAGED: Final = 30.0  # longer, because each retry downloads the corrupt object
+_RECHECK_CORRUPT: Final = 30.0  # longer, because each retry downloads the corrupt object
 _PART: Final = ".part"
 
 
@@ -90,7 +90,7 @@ class Shelf:
         why = str(error) or f"{self.parcels.bucket.url} did not answer in time"
         if why != self._trouble:
             logger.warning("cannot read binlogs from the archive: %s", why)
-        pause = _RECHECK if isinstance(error, BucketError | TimeoutError) else _RECHECK_DAMAGED
+        pause = _RECHECK if isinstance(error, BucketError | TimeoutError) else _RECHECK_CORRUPT
         self._trouble, self._recheck_at = why, time.monotonic() + pause
         return why
 

@@ -159,8 +159,8 @@ class Archiving:
         if leads and report.skipped not in (None, self._skipped):
             self.note_hole(self.hole or "binlogs were purged before they were archived")
             self._skipped = report.skipped
-        if (damaged := self._archive.state.damaged) is not None:
-            self._cluster.repairer.report(damaged)
+        if (corrupt := self._archive.state.damaged) is not None:
+            self._cluster.repairer.report(corrupt)
 
     def _update_recoverable(self) -> None:
         """Update `recoverable`. An entry's arrival time is no guide: the cluster may have been hours behind."""

@@ -27,9 +27,9 @@ def verify(context: click.Context, client: AdminClient, form: Format, repair: bo
     """
     client.use_first_node()
     report = _read(client)
-    damaged = sorted({text(field(damage, "file")) for damage in items(field(report, "damages"))})
-    if repair and damaged:
-        for segment in damaged:
+    corrupt = sorted({text(field(corruption, "file")) for corruption in items(field(report, "damages"))})
+    if repair and corrupt:
+        for segment in corrupt:
             response = client.send("POST", "/v1/verify/mend", {"segment": segment}, _LINE_SECONDS)
             click.echo(f"{segment}: fetched from {text(field(response, 'source'))}", err=True)
         report = _read(client)
@@ -59,17 +59,17 @@ def _read(client: AdminClient) -> object:
 
 def _report(response: object) -> Report:
     made = Report()
-    damages = items(field(response, "damages"))
+    corruptions = items(field(response, "damages"))
     made.pairs(
         {
             "Read": f"{size(field(response, 'bytes'))} in {text(field(response, 'segments'))} segments",
             "Entries": text(field(response, "entries")),
             "Transactions": text(field(response, "transactions")),
             "Gaps": text(field(response, "gaps")),
-            "Corruptions": text(len(damages)),
+            "Corruptions": text(len(corruptions)),
         }
     )
-    if damages:
+    if corruptions:
         names = ("file", "offset", "entry", "problem")
-        made.table(names, [[text(field(damage, name)) for name in names] for damage in damages])
+        made.table(names, [[text(field(corruption, name)) for name in names] for corruption in corruptions])
     return made

@@ -60,7 +60,7 @@ class Cluster:
         *,
         on_sync: Callable[[float], None] | None = None,
         on_commit: Callable[[float], None] | None = None,
-        on_damage: Callable[[], None] = lambda: None,
+        on_corruption: Callable[[], None] = lambda: None,
         listener: socket.socket | None = None,
     ) -> None:
         """Start listening, connect to the peers and run Raft. Raises OSError, PeerTlsError or StoreError.
@@ -114,8 +114,8 @@ class Cluster:
         listens = listening is not None
         self._membership = Membership(self._loop, self._terms, self._roster, self._transport, listens=listens)
         self._bootstrap = Bootstrapper(self._loop, journal, self._terms, self._membership, self.listens_at)
-        self.repairer = Repairer(log, journal, self._loop, self._terms, self._roster, self.open_stream, on_damage)
-        journal.on_damage = self.repairer.report
+        self.repairer = Repairer(log, journal, self._loop, self._terms, self._roster, self.open_stream, on_corruption)
+        journal.on_corruption = self.repairer.report
         log.on_corruption = self.repairer.on_read_error
         self._segments = SegmentServer(log, options.copy_rate, self.repairer.report)
         self._transport.serve_streams(STREAM, self._segments.serve)

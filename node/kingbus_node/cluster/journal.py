@@ -24,7 +24,7 @@ import numpy as np
 
 from kingbus_node.cluster.identity import load_identity, save_identity
 from kingbus_node.raft.configuration import Configuration
-from kingbus_node.raft.errors import DamagedError, ProtocolError
+from kingbus_node.raft.errors import CorruptEntryError, ProtocolError
 from kingbus_node.raft.messages import Buffer, Entry, Kind
 from kingbus_node.raft.storage import Identity, Snapshot
 from kingbus_node.store import entry as stored_entry
@@ -84,7 +84,7 @@ class Journal:
         self.held = False
         self.spoiled = 0
         """The index of a corrupt uncommitted entry, which prevents this node from replicating its log; 0 if none."""
-        self.on_damage: Callable[[int], None] = lambda _entry: None
+        self.on_corruption: Callable[[int], None] = lambda _entry: None
         """Is called with the index of an unreadable entry. It must not block."""
         log.sync()
         self._commit_floor = log.commit_index
@@ -189,7 +189,7 @@ class Journal:
         try:
             entries = _entries(*self._log.places(index, self.last_index, max_bytes))
         except CorruptLogError:
-            self.on_damage(index)
+            self.on_corruption(index)
             raise
         self._shared = (index, max_bytes, entries)
         return entries
@@ -215,7 +215,7 @@ class Journal:
     def append(self, entries: Sequence[Entry]) -> None:
         """Append `entries`, all or none. Raises LogFullError; after LogFailedError the node must stop.
 
-        A corrupt or misplaced entry raises DamagedError if it is from a peer, and InvalidEntryError if it is local.
+        A corrupt or misplaced entry raises CorruptEntryError if it is from a peer, and InvalidEntryError if it is local.
         """
         before, term = self.last_index, self._log.last_term
         try:
@@ -224,7 +224,7 @@ class Journal:
             if all(isinstance(entry, LocalEntry) for entry in entries):
                 raise
             text = f"invalid entries {entries[0].index} to {entries[-1].index} from a peer: {error}"
-            raise DamagedError(entries[0].index, text) from error
+            raise CorruptEntryError(entries[0].index, text) from error
         self._proposed = None
         if len(entries) == 1 and isinstance(only := entries[0], LocalEntry) and only.size <= _READ:
             self._proposed = (Entry(only.index, only.term, only.kind, (b"".join(only.parts),), only.size),)

@@ -41,7 +41,7 @@ from kingbus_node.cluster.transport.hello import Hello
 from kingbus_node.cluster.transport.links import Lane, Link, LinkError
 from kingbus_node.cluster.transport.transport import Connected, Transport
 from kingbus_node.raft.core import Raft
-from kingbus_node.raft.errors import ChangeRefusedError, DamagedError, ProtocolError, RaftError
+from kingbus_node.raft.errors import ChangeRefusedError, CorruptEntryError, ProtocolError, RaftError
 from kingbus_node.raft.expected_cluster import stranger
 from kingbus_node.raft.incarnation import Greeting
 from kingbus_node.raft.messages import Append, Message, Part
@@ -441,7 +441,7 @@ class Loop:
                 self._step(link, message)
             except (ProtocolError, LogFullError) as error:  # LogFullError: no vote was saved, so none was sent
                 self._drop(link, error)
-                if isinstance(error, DamagedError):
+                if isinstance(error, CorruptEntryError):
                     self._observer.doubted(link.address, error.entry)
                 return
         if lane.unread:
@@ -571,9 +571,9 @@ class Loop:
         """Send a lane's queued data. The caller holds ``_sending``."""
         try:
             lane.flush()
-        except CorruptLogError as damage:
-            self._broken.append((self._lanes[lane.number][0], damage))
-            self._journal.on_damage(damage.segment or 0)
+        except CorruptLogError as corruption:
+            self._broken.append((self._lanes[lane.number][0], corruption))
+            self._journal.on_corruption(corruption.segment or 0)
             return
         except OSError as error:
             self._broken.append((self._lanes[lane.number][0], error))

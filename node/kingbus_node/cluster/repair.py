@@ -23,7 +23,7 @@ from kingbus_node.raft.errors import RaftError
 from kingbus_node.store.entry import HEADER_SIZE, MAX_META, MAX_PAYLOAD, Json
 from kingbus_node.store.errors import CorruptLogError, PurgedError, StoreError
 from kingbus_node.store.log import Log
-from kingbus_node.store.repair import damage_in, damaged_tail, repair_segment
+from kingbus_node.store.repair import find_corrupt_tail, find_corruption, repair_segment
 from kingbus_node.store.transfer import CopyError
 from kingbus_node.util.backoff import Backoff
 
@@ -39,10 +39,10 @@ _LONGEST_WAIT: Final = 300.0
 
 @dataclass(slots=True)
 class _Case:
-    """A suspect segment. `damaged`: the corruption is confirmed. `trouble`: why the last repair failed."""
+    """A suspect segment. `corrupt`: the corruption is confirmed. `trouble`: why the last repair failed."""
 
     due: float = 0.0
-    damaged: bool = False
+    corrupt: bool = False
     trouble: str = ""
     backoff: Backoff = field(default_factory=lambda: Backoff(_FIRST_WAIT, _LONGEST_WAIT))
 
@@ -74,7 +74,7 @@ class _Holder:
 
 
 class Repairer:
-    """The repair thread. Start and close it once. Thread-safe. `on_damage` is called once per corrupt segment."""
+    """The repair thread. Start and close it once. Thread-safe. `on_corruption` is called once per corrupt segment."""
 
     def __init__(
         self,
@@ -84,12 +84,12 @@ class Repairer:
         terms: LeaderTermTracker,
         roster: Roster,
         open_stream: OpenStream,
-        on_damage: Callable[[], None],
+        on_corruption: Callable[[], None],
     ) -> None:
         self._log, self._journal, self._loop = log, journal, loop
         self._terms, self._roster, self._open_stream = terms, roster, open_stream
-        self._on_damage = on_damage
-        self._cases = {first: _Case() for first in log.damaged}
+        self._on_corruption = on_corruption
+        self._cases = {first: _Case() for first in log.corrupt_segments}
         self._changed = threading.Condition()
         self._closing = False
         self._thread = threading.Thread(target=self._run, name="mend-log", daemon=True)
@@ -107,10 +107,10 @@ class Repairer:
             self._thread.join()
 
     @property
-    def damaged(self) -> int:
+    def corrupt_count(self) -> int:
         """The number of segments that are known to be corrupt."""
         with self._changed:
-            return sum(case.damaged for case in self._cases.values())
+            return sum(case.corrupt for case in self._cases.values())
 
     def report(self, entry: int, *, known: bool = False) -> None:
         """Report the segment that holds `entry`, or `FILES`, as suspect, or as `known` corrupt. Does not block."""
@@ -119,7 +119,7 @@ class Repairer:
         except PurgedError:
             return
         with self._changed:
-            self._cases.setdefault(first, _Case(damaged=known))
+            self._cases.setdefault(first, _Case(corrupt=known))
             self._changed.notify_all()
 
     def wait_repaired(self, entry: int, seconds: float) -> bool:
@@ -166,7 +166,7 @@ class Repairer:
                 send_json(connection, {"op": "look", "entry": first_index})
                 raise
 
-    def _doubt_tail(self, index: int | None) -> bool:
+    def _discard_tail(self, index: int | None) -> bool:
         """Discard the corrupt uncommitted tail from `index` on if that is safe, and return whether it is gone.
 
         Otherwise this node must not lead, because it could not replicate those entries. None: the tail is intact.
@@ -179,9 +179,9 @@ class Repairer:
         self._loop.wake()
         return given_up
 
-    def on_read_error(self, damage: CorruptLogError) -> bool:
+    def on_read_error(self, corruption: CorruptLogError) -> bool:
         """Schedule a repair, as `Log.on_corruption`. Returns False: the reader that hit the corruption retries by itself."""
-        self.report(damage.segment or 0)
+        self.report(corruption.segment or 0)
         return False
 
     def notify_peer(self, address: str, entry: int) -> None:
@@ -238,21 +238,21 @@ class Repairer:
             return ""
         if first != self._log.segment_of(first):
             return ""  # the log has been replaced
-        damage = damage_in(self._log, first)
-        if damage is None:
+        corruption = find_corruption(self._log, first)
+        if corruption is None:
             return self._attend_tail(case)
-        self._confirm(case, str(damage))
-        logger.warning("%s is intact again: repaired from %s", damage.path, self.repair_segment(first))
+        self._confirm(case, str(corruption))
+        logger.warning("%s is intact again: repaired from %s", corruption.path, self.repair_segment(first))
         return ""
 
     def _attend_tail(self, case: _Case) -> str:
         """Verify the uncommitted tail. It cannot be repaired: peers may lack those entries, or have different ones."""
-        index = damaged_tail(self._log)
+        index = find_corrupt_tail(self._log)
         if index is None:
-            self._doubt_tail(None)
+            self._discard_tail(None)
             return ""
         self._confirm(case, f"uncommitted entry {index} does not match its checksum")
-        if self._doubt_tail(index):
+        if self._discard_tail(index):
             logger.warning("removed corrupt entry %d: its events will be read from the source again", index)
             return ""
         return (
@@ -261,8 +261,8 @@ class Repairer:
             "see docs/operations.md (Lost quorum)"
         )
 
-    def _confirm(self, case: _Case, damage: str) -> None:
-        if not case.damaged:
-            case.damaged = True
-            logger.error("%s", damage)
-            self._on_damage()
+    def _confirm(self, case: _Case, corruption: str) -> None:
+        if not case.corrupt:
+            case.corrupt = True
+            logger.error("%s", corruption)
+            self._on_corruption()

@@ -49,7 +49,7 @@ class ProtocolError(RaftError):
     """A peer violated the protocol. The connection to it is closed."""
 
 
-class DamagedError(ProtocolError):
+class CorruptEntryError(ProtocolError):
     """A peer sent corrupt entries. `entry` is the index of the first entry in the batch."""
 
     def __init__(self, entry: int, text: str) -> None:

@@ -295,8 +295,8 @@ class Leadership:
             except PurgedError:
                 self._send_snapshot(progress)
                 return
-            except CorruptLogError as damage:
-                logger.debug("cannot send entries to %s yet: %s", progress.address, damage)
+            except CorruptLogError as error:
+                logger.debug("cannot send entries to %s yet: %s", progress.address, error)
                 return
             raft.send(
                 progress.address,

@@ -76,7 +76,7 @@ class _Begun(NamedTuple):
     checksum: bool
     gtid: str
     moment: int  # its commit time, in Unix microseconds
-    doubt: str  # why that time is uncertain
+    uncertainty: str  # why that time is uncertain
 
 
 class Finder:
@@ -147,9 +147,9 @@ class Finder:
                 reset = reset or one
             elif hole or reset is not None:
                 break
-            elif one.doubt:
+            elif one.uncertainty:
                 raise RestoreError(
-                    f"cannot tell whether {one.gtid} was committed by that time: {one.doubt}. If the time and "
+                    f"cannot tell whether {one.gtid} was committed by that time: {one.uncertainty}. If the time and "
                     "time zone are right, find the transaction with `kingbus binlogs events` and use --before-gtid"
                 )
             elif near is None and last is None:
@@ -230,7 +230,7 @@ class Finder:
         if not found:
             raise RestoreError(f"there is no transaction {wanted} in the archive: {why}")
         if len(found) > 1:
-            times = " and at ".join(when(0 if one.doubt else one.moment // 1000) for one in found)
+            times = " and at ".join(when(0 if one.uncertainty else one.moment // 1000) for one in found)
             raise RestoreError(f"{wanted} was used more than once, at {times}: use --until instead")
         (one,) = found
         if before:

@@ -46,10 +46,10 @@ class Purger:
             int, tuple[int | None, int]
         ] = {}  # per committed, finished segment: file start, last event time
 
-    def on_corruption(self, damage: CorruptLogError) -> bool:
+    def on_corruption(self, error: CorruptLogError) -> bool:
         """Repair corruption, as a `CorruptionHandler` callback. A corrupt catalogue of binlog files is rebuilt at once."""
-        if damage.segment is not None:
-            return self._log.on_corruption(damage)
+        if error.segment is not None:
+            return self._log.on_corruption(error)
         self._log.renew_files()
         return True
 

@@ -334,10 +334,10 @@ class Worker:
             return None
         return index if isinstance(index, int) else None
 
-    def _repair(self, damage: CorruptLogError) -> bool:
+    def _repair(self, corruption: CorruptLogError) -> bool:
         """Ask the core to repair a corrupt segment, and return whether it did. Implements `retry.CorruptionHandler`."""
         try:
-            response = self.request("mend", _REPAIR_SECONDS, entry=damage.segment or 0, within=_REPAIR_SECONDS)
+            response = self.request("mend", _REPAIR_SECONDS, entry=corruption.segment or 0, within=_REPAIR_SECONDS)
         except MySQLError:  # no answer in time
             return False
         return response.get("mended") is True

@@ -259,7 +259,7 @@ class SourceReader:
         # Used only by the thread.
         self._failures: dict[Address, _Failure] = {}
         self._gone: tuple[str, int] | None = None
-        self._damaged = False  # the last connection ended on corrupt data
+        self._corrupt = False  # the last connection ended on corrupt data
         self._in_vain = 0  # consecutive failed attempts that left part of a large transaction in the log
         self._skip_variables = False
         self._commit_index = 0
@@ -429,7 +429,7 @@ class SourceReader:
             hint = _WRONG_PASSWORD if at_login else ""
             self._fail(SourceState.REFUSED, Refused(f"{error}{hint}"), error.missing)
         except SourceError as error:
-            self._damaged = isinstance(error, StreamError)
+            self._corrupt = isinstance(error, StreamError)
             self._fail(SourceState.CONNECTING, error, None)
         except CorruptLogError as error:  # another node may have an intact copy
             self._fail(SourceState.CONNECTING, error, None)
@@ -538,7 +538,7 @@ class SourceReader:
         self._wait_committed(self._consensus.last_index)
         if self._log.state.open_index is not None:
             self._wait_committed(self._consensus.propose([Entry(Kind.CANCEL)]))
-            self._in_vain = min(self._in_vain + self._damaged, _TRIES + 16)
+            self._in_vain = min(self._in_vain + self._corrupt, _TRIES + 16)
 
     def _wait_committed(self, index: int) -> None:
         while not self._consensus.wait_committed(index, time.monotonic() + 0.5):

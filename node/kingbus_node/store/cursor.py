@@ -259,7 +259,7 @@ class Cursor:
         sums = _sums(segment, run, side_bounds[:-1] >> 2, words)
         for k, expected in enumerate(sums.tolist()):
             if crc32(payloads[k], crc32(sides[k][HEADER_SIZE:])) != expected:
-                raise _damaged_body(segment, run[k])
+                raise _corrupt_body(segment, run[k])
         return data[: ends[-1]], words
 
     def _gather(self, segment: Segment, run: Records, total: int, bounds: Offsets, side_bounds: Offsets) -> _Read:
@@ -327,7 +327,7 @@ class Cursor:
         _scatter(segment, [data], body + low, high - low)
         first, last = low // SUMMED, -(-high // SUMMED)
         if crc32(data, big.sums[first - 1] if first else 0) != big.sums[last - 1]:
-            raise _damaged_body(segment, big.record[0])
+            raise _corrupt_body(segment, big.record[0])
         return data[before + start - low : before + end - low]
 
     def _reserve(self, data: int, side: int) -> None:
@@ -366,11 +366,11 @@ def _check_bodies(
         return
     for row, start, end, expected in zip(run, at[:-1].tolist(), at[1:].tolist(), sums.tolist(), strict=True):
         if crc32(everything[start + HEADER_SIZE : end]) != expected:
-            raise _damaged_body(segment, row)
+            raise _corrupt_body(segment, row)
     raise AssertionError("unreachable: the combined checksum is wrong, but every body is correct")
 
 
-def _damaged_body(segment: Segment, row: np.void) -> CorruptLogError:
+def _corrupt_body(segment: Segment, row: np.void) -> CorruptLogError:
     what = f"the body of entry {int(row['index'])} does not match its checksum"
     return CorruptLogError(segment.log.path, int(row["offset"]), what)
 

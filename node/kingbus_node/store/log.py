@@ -116,7 +116,7 @@ class Log:
         oldest = self._segments.oldest
         noted = 0 if mark is None else min(tail.last_index, mark.commit_index)
         self._commit_index = commit_index = max(oldest - 1, noted)
-        self.damaged = repair_indexes(self._segments, tail)
+        self.corrupt_segments = repair_indexes(self._segments, tail)
         """First indexes of the segments that were found truncated or corrupt when the log was opened."""
         self._active = ActiveSegment(directory, tail.first_index, tail.end)
         self._last_index = self._durable_index = tail.last_index

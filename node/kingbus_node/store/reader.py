@@ -369,8 +369,8 @@ class LogReader:
                 for info in CatalogueReader(self._directory).range(following, current.id - 1):
                     yield info
                     following = info.id + 1
-            except CorruptLogError as damage:
-                if not self.on_corruption(damage):
+            except CorruptLogError as corruption:
+                if not self.on_corruption(corruption):
                     raise
                 yield from CatalogueReader(self._directory).range(following, current.id - 1)
         yield current

@@ -156,7 +156,7 @@ def repair_indexes(segments: Segments, tail: Tail) -> list[int]:
     them; until then the corrupt entries are not served.
     """
     firsts = segments.firsts
-    damaged: list[int] = []
+    corrupt: list[int] = []
     # Newest first: only later segments show whether a transaction that is open at a segment's end was cancelled.
     for first, following in reversed(list(pairwise([*firsts, tail.last_index + 1]))):
         newest = first == tail.first_index
@@ -164,13 +164,13 @@ def repair_indexes(segments: Segments, tail: Tail) -> list[int]:
             continue
         try:
             make_index(segments, first, following - first)
-        except CorruptLogError as damage:
+        except CorruptLogError as corruption:
             if newest or _indexed_end(segments.directory, first, following - first, every=True) is None:
                 raise
-            logger.error("%s", damage)
-            damaged.append(first)
+            logger.error("%s", corruption)
+            corrupt.append(first)
     fsync_directory(segments.directory)
-    return damaged
+    return corrupt
 
 
 def make_index(segments: Segments, first: int, count: int) -> None:

@@ -68,13 +68,13 @@ class _Segment:
             return f"entry {index} cannot be read: {error}"
 
 
-def damage_in(log: Log, first_index: int) -> CorruptLogError | None:
+def find_corruption(log: Log, first_index: int) -> CorruptLogError | None:
     """Return the first corruption in a segment's committed part, or None. Raises StoreError if absent, or OSError."""
     segment = _Segment(log, first_index, os.O_RDONLY)
     try:
         at = segment.data_start()
-    except CorruptLogError as damage:
-        return damage
+    except CorruptLogError as corruption:
+        return corruption
     except OSError as error:
         if error.errno != errno.EIO:
             raise
@@ -89,7 +89,7 @@ def damage_in(log: Log, first_index: int) -> CorruptLogError | None:
     return None
 
 
-def damaged_tail(log: Log) -> int | None:
+def find_corrupt_tail(log: Log) -> int | None:
     """Return the first corrupt uncommitted entry, or None. Raises StoreError or OSError."""
     for index in range(log.commit_index + 1, log.last_index + 1):
         try:

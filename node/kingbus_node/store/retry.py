@@ -22,7 +22,7 @@ _P = ParamSpec("_P")
 _T = TypeVar("_T")
 
 
-def hopeless(_damage: CorruptLogError) -> bool:
+def hopeless(_corruption: CorruptLogError) -> bool:
     """Return False: the `CorruptionHandler` for use where no repair is possible."""
     return False
 
@@ -34,8 +34,8 @@ def retry_after_repair(method: Callable[Concatenate[_Reader, _P], _T]) -> Callab
     def read(self: _Reader, /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
         try:
             return method(self, *args, **kwargs)
-        except CorruptLogError as damage:
-            if not self.on_corruption(damage):
+        except CorruptLogError as corruption:
+            if not self.on_corruption(corruption):
                 raise
         return method(self, *args, **kwargs)
 

@@ -25,13 +25,13 @@ RATE: Final = 32 << 20  # bytes per second: 50 GiB take half an hour
 _TRY_AGAIN: Final = 3600.0
 _POLL_INTERVAL: Final = 60.0  # seconds between checks of the wall clock, which may have been changed
 
-Damages = Sequence[Mapping[str, Json]]
+Corruptions = Sequence[Mapping[str, Json]]
 
 
 class Scrub:
     """A one-use thread that verifies the log every `interval` seconds (None: never) and passes findings to `on_result`."""
 
-    def __init__(self, directory: Path, interval: float | None, on_result: Callable[[Damages], None]) -> None:
+    def __init__(self, directory: Path, interval: float | None, on_result: Callable[[Corruptions], None]) -> None:
         self._directory = directory
         self._interval = interval
         self._on_result = on_result
@@ -101,8 +101,8 @@ class Scrub:
                 logger.warning("the log scrub exited with code %d; retrying in an hour", process.returncode)
             return False
         report = json.loads(line)
-        damages = report["damages"]
-        logger.info("log scrub finished: verified %d bytes, found %d problem(s)", report["bytes"], len(damages))
+        corruptions = report["damages"]
+        logger.info("log scrub finished: verified %d bytes, found %d problem(s)", report["bytes"], len(corruptions))
         self._note()
-        self._on_result(damages)
+        self._on_result(corruptions)
         return True

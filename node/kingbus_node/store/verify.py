@@ -51,7 +51,7 @@ from kingbus_node.util.crc import crc32
 
 Progress = Callable[[int, int], None]
 
-MAX_DAMAGES: Final = 100
+MAX_CORRUPTIONS: Final = 100
 """The most problems that are listed. With that many, the disk is broken."""
 _STEP: Final = 32 << 20
 _SHORTEST_PAUSE: Final = 0.01
@@ -59,7 +59,7 @@ _TYPE_AT: Final = EVENT_AT + 4
 
 
 @dataclass(frozen=True, slots=True)
-class Damage:
+class Corruption:
     file: str
     offset: int  # in the file
     entry: int  # the entry's index; 0 for the header block, or if unknown
@@ -73,7 +73,7 @@ class Report:
     transactions: int = 0
     bytes: int = 0  # read from the files
     gaps: str = ""  # GTIDs that are missing between others
-    damages: list[Damage] = field(default_factory=list)
+    damages: list[Corruption] = field(default_factory=list)
 
 
 def verify(directory: Path, progress: Progress | None = None, rate: int = 0) -> Report:
@@ -114,7 +114,7 @@ class _Verifier:
                 self._unreadable(error, path, 0, 0, f"the data after entry {self._index}")
                 self._state = None
             self._drop_page_cache(file)
-            if len(self._report.damages) >= MAX_DAMAGES:
+            if len(self._report.damages) >= MAX_CORRUPTIONS:
                 break
         if self._final is not None:
             self._report.gaps = _gaps(self._final)
@@ -130,13 +130,13 @@ class _Verifier:
             header = read_header(file, first)
             snapshot = state_of(header, file.path)
         except (CorruptLogError, FormatVersionError) as error:
-            self._damage(file.path, 0, 0, str(error))
+            self._record(file.path, 0, 0, str(error))
             self._state = None
             self._read(file.size())
             return
         before = self._state
         if before is not None and (before.index != snapshot.index or before.to_json() != snapshot.to_json()):
-            self._damage(file.path, 64, 0, "the snapshot in the header does not match the preceding entries")
+            self._record(file.path, 64, 0, "the snapshot in the header does not match the preceding entries")
         self._state = snapshot
         self._read(header.data_start)
         index = first - 1
@@ -144,7 +144,7 @@ class _Verifier:
             if isinstance(located, str):
                 if index >= self._last and first == self._newest:
                     break  # padding, or an entry that is half written
-                self._damage(file.path, header.data_start, 0, f"after entry {self._index}: {located}")
+                self._record(file.path, header.data_start, 0, f"after entry {self._index}: {located}")
                 self._state = None
                 break
             index = located.header.index
@@ -171,19 +171,19 @@ class _Verifier:
             again = _repeated(state, meta)
             state.fold(header, meta)
         except (InvalidEntryError, BinlogError) as error:
-            self._damage(file.path, located.offset, header.index, str(error))
+            self._record(file.path, located.offset, header.index, str(error))
             self._state = None
             return
         self._final = state
         self._report.transactions += header.transaction_count
         if again:
-            self._damage(file.path, located.offset, header.index, f"duplicate GTIDs: {again}")
+            self._record(file.path, located.offset, header.index, f"duplicate GTIDs: {again}")
 
     def _body(self, path: Path, located: Located, body: bytearray) -> None:
         header, actual = located.header, crc32(body)
         if len(body) < header.body_len or actual != header.body_crc:
             problem = f"the body's checksum is {actual:#010x}, expected {header.body_crc:#010x}"
-            self._damage(path, located.offset, header.index, problem)
+            self._record(path, located.offset, header.index, problem)
             self._events.reset()
         elif header.kind == Kind.DATA:
             self._data(path, located, body)
@@ -202,11 +202,11 @@ class _Verifier:
                 self._checksums = _has_checksums(payload)
             wrong = self._events.verify(payload, packets) if self._checksums else None
         except (BinlogError, ValueError) as error:
-            self._damage(path, located.offset, header.index, f"cannot parse the entry's events: {error}")
+            self._record(path, located.offset, header.index, f"cannot parse the entry's events: {error}")
             return
         if wrong is not None:
             at = located.offset + HEADER_SIZE + payload_at + wrong
-            self._damage(path, at, header.index, "a binlog event does not match its checksum")
+            self._record(path, at, header.index, "a binlog event does not match its checksum")
 
     @property
     def _index(self) -> int:
@@ -215,11 +215,11 @@ class _Verifier:
     def _unreadable(self, error: OSError, path: Path, offset: int, entry: int, what: str) -> None:
         if error.errno != errno.EIO:
             raise error
-        self._damage(path, offset, entry, f"{what} cannot be read: {error.strerror}")
+        self._record(path, offset, entry, f"{what} cannot be read: {error.strerror}")
 
-    def _damage(self, path: Path, offset: int, entry: int, problem: str) -> None:
-        if len(self._report.damages) < MAX_DAMAGES:
-            self._report.damages.append(Damage(path.name, offset, entry, problem))
+    def _record(self, path: Path, offset: int, entry: int, problem: str) -> None:
+        if len(self._report.damages) < MAX_CORRUPTIONS:
+            self._report.damages.append(Corruption(path.name, offset, entry, problem))
 
     def _read(self, count: int) -> None:
         self._report.bytes += count

@@ -253,7 +253,7 @@ def _traced(inject: str, calls: str) -> Play:
     return play
 
 
-def _damaged(pattern: str, damage: Callable[[bytes, random.Random], bytes]) -> Play:
+def _corrupted(pattern: str, corrupt: Callable[[bytes, random.Random], bytes]) -> Play:
     """Return a fault that kills a node, corrupts one of its files, and restarts it."""
 
     @contextmanager
@@ -261,7 +261,7 @@ def _damaged(pattern: str, damage: Callable[[bytes, random.Random], bytes]) -> P
         node = scene.someone()
         node.kill()
         path = disks.some_file(node, pattern, scene.dice)
-        path.write_bytes(damage(path.read_bytes(), scene.dice))
+        path.write_bytes(corrupt(path.read_bytes(), scene.dice))
         node.launch()
         yield
         scene.afterwards.append(lambda: _comes_back(scene, node))
@@ -413,12 +413,12 @@ FAULTS: Mapping[str, Fault] = {
     "failing disk: EIO on sync": Fault(_traced("error=EIO", "fdatasync"), _TRACED),
     "failing disk: EIO on read": Fault(_traced("error=EIO", "pread64,preadv,sendfile"), _TRACED),
     "full disk: ENOSPC on write": Fault(_traced("error=ENOSPC", "pwrite64,pwritev,fallocate"), _TRACED),
-    "a bit flipped in a .log": Fault(_damaged("*.log", disks.flipped), _PAST),
-    "a bit flipped in an .idx": Fault(_damaged("*.idx", disks.flipped), _PAST),
-    "a bit flipped in files.cat, mark, hardstate or identity": Fault(_damaged("[fmhi][!0-9]*", disks.flipped), _PAST),
-    "a .log cut in the middle": Fault(_damaged("*.log", disks.halved), _PAST),
-    "an .idx cut in the middle": Fault(_damaged("*.idx", disks.halved), _PAST),
-    "files.cat, mark, hardstate or identity cut in the middle": Fault(_damaged("[fmhi][!0-9]*", disks.halved), _PAST),
+    "a bit flipped in a .log": Fault(_corrupted("*.log", disks.flipped), _PAST),
+    "a bit flipped in an .idx": Fault(_corrupted("*.idx", disks.flipped), _PAST),
+    "a bit flipped in files.cat, mark, hardstate or identity": Fault(_corrupted("[fmhi][!0-9]*", disks.flipped), _PAST),
+    "a .log cut in the middle": Fault(_corrupted("*.log", disks.halved), _PAST),
+    "an .idx cut in the middle": Fault(_corrupted("*.idx", disks.halved), _PAST),
+    "files.cat, mark, hardstate or identity cut in the middle": Fault(_corrupted("[fmhi][!0-9]*", disks.halved), _PAST),
     "a disk lost": Fault(_disk_lost, Touches.DISK),
     "a disk rolled back to a copy": Fault(_disk_rolled_back, _PAST),
     "leadership handed over again and again": Fault(_leadership_moves),

@@ -113,8 +113,8 @@ class FakeNode:
             raise Declined(404, f"there is no binlog file {name!r}")
         return iter([b"\xfebin", str(position).encode()])
 
-    def report_corruption(self, damages: Sequence[Mapping[str, Json]]) -> None:
-        self.damages += [str(damage["file"]) for damage in damages]
+    def report_corruption(self, corruptions: Sequence[Mapping[str, Json]]) -> None:
+        self.damages += [str(damage["file"]) for damage in corruptions]
 
     def begin_from_archive(self, request: BootstrapRequest) -> BootstrapResult:
         self.births.append(request)

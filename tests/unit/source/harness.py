@@ -218,23 +218,23 @@ class Harness:
         portions: Iterator[int] | None = None,
         semi_sync: bool = False,
         wanted: Sequence[bytes] = (),
-        damage: Callable[[bytes], bytes] | None = None,
+        corrupt: Callable[[bytes], bytes] | None = None,
     ) -> SourceError:
         """Run one connection, cut after `cut` bytes if given, and return the error that ended it.
 
-        `damage` modifies the dump in transit. Like the reader, this retries if the source no longer has the file.
+        `corrupt` modifies the dump in transit. Like the reader, this retries if the source no longer has the file.
         """
-        damage = damage or (lambda data: data if cut is None else data[:cut])
-        error = self._session(origin, damage, portions or everything(), semi_sync, wanted)
+        corrupt = corrupt or (lambda data: data if cut is None else data[:cut])
+        error = self._session(origin, corrupt, portions or everything(), semi_sync, wanted)
         if isinstance(error, PositionGone):
             self.gone = (origin.info().identity, self.log.state.file_id)
-            error = self._session(origin, damage, portions or everything(), semi_sync, wanted)
+            error = self._session(origin, corrupt, portions or everything(), semi_sync, wanted)
         return error
 
     def _session(
         self,
         origin: Origin,
-        damage: Callable[[bytes], bytes],
+        corrupt: Callable[[bytes], bytes],
         portions: Iterator[int],
         semi_sync: bool,
         wanted: Sequence[bytes],
@@ -251,8 +251,8 @@ class Harness:
             except SourceEnd as error:
                 end = error
             data = stream(events, semi_sync=semi_sync, wanted=wanted)
-            damaged = damage(data)
-            link = Script(damaged, portions, end if len(damaged) == len(data) else None)
+            corrupted = corrupt(data)
+            link = Script(corrupted, portions, end if len(corrupted) == len(data) else None)
             try:
                 self.reader._info = info
                 self.reader._dump(link, info, plan)  # type: ignore[arg-type]

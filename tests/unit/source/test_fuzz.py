@@ -27,7 +27,7 @@ def is_beginning(harness: Harness, origin: Origin) -> bool:
 def test_garbage_after_any_byte_is_a_clear_error(semi_sync: bool, garbage: bytes, after: int, portion: int) -> None:
     origin, harness = small(Flavor.MYSQL), Harness(entry_bytes=400)
     error = harness.session(
-        origin, semi_sync=semi_sync, portions=by(portion), damage=lambda data: data[:after] + garbage
+        origin, semi_sync=semi_sync, portions=by(portion), corrupt=lambda data: data[:after] + garbage
     )
     assert isinstance(error, SourceError)
     assert str(error)
@@ -60,7 +60,7 @@ def test_changed_bytes_never_reach_the_log(
     # Large events are checksummed on arrival, small ones after each read.
     with mock.patch.object(framing, "SUM_FROM", 1 if big else framing.SUM_FROM):
         assert isinstance(
-            harness.session(origin, semi_sync=semi_sync, damage=damage, portions=by(portion)), SourceError
+            harness.session(origin, semi_sync=semi_sync, corrupt=damage, portions=by(portion)), SourceError
         )
         assert is_beginning(harness, origin)
         assert isinstance(harness.session(origin, portions=by(portion)), Disconnected)
@@ -83,7 +83,7 @@ def test_changed_bytes_without_checksums_are_at_worst_a_clear_error(
         return bytes(changed)
 
     origin = small(flavor, checksum=False)
-    assert isinstance(Harness().session(origin, semi_sync=semi_sync, damage=damage), SourceError)
+    assert isinstance(Harness().session(origin, semi_sync=semi_sync, corrupt=damage), SourceError)
 
 
 @pytest.mark.fuzz
@@ -98,7 +98,7 @@ def test_bytes_left_out_or_repeated_never_reach_the_log(flavor: Flavor, low: int
         return data[: low + count] + data[low:] if again else data[:low] + data[low + count :]
 
     origin, harness = small(flavor), Harness()
-    assert isinstance(harness.session(origin, damage=damage), SourceError)
+    assert isinstance(harness.session(origin, corrupt=damage), SourceError)
     assert is_beginning(harness, origin)
     assert isinstance(harness.session(origin), Disconnected)
     assert_holds(harness, origin)

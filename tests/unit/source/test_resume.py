@@ -329,7 +329,7 @@ def test_no_event_where_the_log_has_one_is_another_file(semi_sync: bool) -> None
     harness.session(origin)
     before = harness.log.files()
     origin.write(b"five")
-    error = harness.session(origin, semi_sync=semi_sync, damage=damaged(2))  # after ROTATE and FORMAT_DESCRIPTION
+    error = harness.session(origin, semi_sync=semi_sync, corrupt=damaged(2))  # after ROTATE and FORMAT_DESCRIPTION
     position = parse_binlog_dump_gtid(harness.commands[-1][1:]).position
     assert isinstance(error, Diverged)
     assert f"event at position {position} of binlog.000002, but the source does not" in str(error)
@@ -344,7 +344,7 @@ def test_a_damaged_event_behind_good_ones_is_told_with_its_place(semi_sync: bool
     end = origin.files[-1].end
     origin.write(b"five")
     ends = [event.end for event in origin.files[-1].events if event.end >= end]
-    error = harness.session(origin, semi_sync=semi_sync, damage=lambda data: data[:-1] + bytes([data[-1] ^ 1]))
+    error = harness.session(origin, semi_sync=semi_sync, corrupt=lambda data: data[:-1] + bytes([data[-1] ^ 1]))
     assert isinstance(error, StreamError)
     assert f"an event after binlog.000002 {ends[-2]} does not match its checksum" in str(error)
     assert isinstance(harness.session(origin), Disconnected)

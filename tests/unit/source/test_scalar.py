@@ -97,7 +97,7 @@ def test_a_changed_byte_has_the_same_effect_on_both_paths(flavor: Flavor, semi_s
 
         live, bulk = Harness(live=True), Harness()
         errors = [
-            harness.session(origin, portions=cycle(pieces), semi_sync=semi_sync, damage=damage)
+            harness.session(origin, portions=cycle(pieces), semi_sync=semi_sync, corrupt=damage)
             for harness in (live, bulk)
         ]
         assert stored(live) == stored(bulk), at

@@ -15,7 +15,7 @@ from kingbus_node.store.entry import HEADER_SIZE, Json
 from kingbus_node.store.errors import CorruptLogError, StoreError
 from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
-from kingbus_node.store.repair import damage_in, repair_segment
+from kingbus_node.store.repair import find_corruption, repair_segment
 from kingbus_node.store.segment import log_path
 from kingbus_node.store.transfer import CopyError
 from kingbus_node.store.verify import verify
@@ -107,17 +107,17 @@ def test_damage_is_found_and_mended_where_it_lies(logs: tuple[Log, Other], kind:
     first = {"oldest": firsts[0], "second": firsts[1], "newest": firsts[-1]}[which]
     path = log_path(log.directory, first)
     good, modified = path.read_bytes(), path.stat().st_mtime_ns
-    assert damage_in(log, first) is None
+    assert find_corruption(log, first) is None
     DAMAGES[kind](log, first)
     os.utime(path, ns=(modified, modified))
-    found = damage_in(log, first)
+    found = find_corruption(log, first)
     assert found is not None
     assert found.segment == first
     if kind != "the file's head":  # readers do not need the header block
         with pytest.raises(CorruptLogError):
             read_all(LogReader(log.directory))
     repair_segment(log, first, other)
-    assert damage_in(log, first) is None
+    assert find_corruption(log, first) is None
     assert len(path.read_bytes()) == len(good)
     assert path.stat().st_mtime_ns == modified or which == "newest", "retention goes by it"
     assert read_all(reader) == whole, "who had it open reads on"
@@ -145,7 +145,7 @@ def test_what_is_damaged_elsewhere_as_well_stays_as_it_is(logs: tuple[Log, Other
         change(path, offset + HEADER_SIZE)
     with pytest.raises(CopyError, match="no intact entry 5 either"):
         repair_segment(log, 1, other)
-    assert damage_in(log, 1) is not None
+    assert find_corruption(log, 1) is not None
     with pytest.raises(StoreError, match="no segment begins with entry 2"):
         repair_segment(log, 2, other)
 
@@ -159,11 +159,11 @@ def test_a_segment_that_was_cut_does_not_keep_a_log_from_opening(logs: tuple[Log
     cut(log_path(log.directory, firsts[0]), 5000)
     cut(log_path(log.directory, firsts[1]), 0)
     again = Log.open(log.directory, segment_bytes=SEGMENT)
-    assert sorted(again.damaged) == firsts[:2]
+    assert sorted(again.corrupt_segments) == firsts[:2]
     assert str(again.state.executed) == str(other.log.state.executed)
     with pytest.raises(CorruptLogError):
         read_all(LogReader(log.directory))
-    for first in again.damaged:
+    for first in again.corrupt_segments:
         repair_segment(again, first, other)
     assert read_all(LogReader(log.directory)) == whole
     again.close()
@@ -235,7 +235,7 @@ def test_what_the_disk_cannot_read_is_damage(logs: tuple[Log, Other], monkeypatc
 
     monkeypatch.setattr(os, "pread", pread)
     monkeypatch.setattr(os, "preadv", preadv)
-    found = damage_in(log, 1)
+    found = find_corruption(log, 1)
     assert found is not None
     assert "Input/output error" in str(found)
     with pytest.raises(CorruptLogError, match="Input/output error"):

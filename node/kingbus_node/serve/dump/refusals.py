@@ -89,7 +89,7 @@ def purged_between(flavor: Flavor, missing: ExecutedSet, following: str) -> MySQ
     )
 
 
-def damaged() -> MySQLError:
+def corrupt_entry() -> MySQLError:
     """Return ER_SERVER_SHUTDOWN for a corrupt entry, which is never sent until it is repaired."""
     text = "The next events are corrupt in this node's log and not repaired yet; reconnect, or use another node"
     return error(ErrorCode.SERVER_SHUTDOWN, text)

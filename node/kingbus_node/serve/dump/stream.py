@@ -56,7 +56,7 @@ from kingbus_node.serve.dump.refusals import (
     Coordinates,
     checksum_unknown,
     come_again,
-    damaged,
+    corrupt_entry,
     has_written,
     left_out,
     not_fetched,
@@ -136,8 +136,8 @@ def run_dump(
         _Stream(dump, reader, settings, source, registry).run()
     except LaterError:
         raise shutting_down() from None
-    except CorruptLogError as damage:
-        raise damaged() from damage
+    except CorruptLogError as exc:
+        raise corrupt_entry() from exc
     finally:
         registry.remove(dump)
 
