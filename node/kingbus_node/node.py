@@ -43,7 +43,7 @@ from kingbus_node.kube.own_cluster import own_cluster
 from kingbus_node.kube.source_service import SourceService
 from kingbus_node.raft.errors import ConsensusError, RestoredError
 from kingbus_node.retention.connected_replicas import ReplicaFloors
-from kingbus_node.retention.controller import NO_ARCHIVE, RetentionKeeper, policy_of
+from kingbus_node.retention.controller import NO_ARCHIVE, RetentionController, policy_of
 from kingbus_node.retention.disk_budget import Room
 from kingbus_node.retention.known_replicas import KnownReplicas
 from kingbus_node.retention.leader_start import LeaderStart
@@ -205,7 +205,7 @@ class Node:
         )
         floors = ReplicaFloors(cluster, lambda: [report.index for report in self._supervisor.replicas()])
         known = KnownReplicas(config.node.data_dir / "replicas.json", self._log, cluster, self._supervisor)
-        retention = RetentionKeeper(
+        retention = RetentionController(
             self._log,
             cluster,
             policy_of(config.storage),

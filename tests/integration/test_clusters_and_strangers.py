@@ -32,7 +32,7 @@ from kingbus_node.cluster.transport.hello import Hello, Purpose, Refusal
 from kingbus_node.cluster.transport.tls import PeerTls
 from kingbus_node.raft.errors import ChangeRefusedError
 from kingbus_node.raft.messages import TimeoutNow
-from kingbus_node.retention.controller import RetentionKeeper
+from kingbus_node.retention.controller import RetentionController
 from kingbus_node.retention.policy import RetentionPolicy
 
 PEER = "10.255.255.1:7401"
@@ -151,7 +151,7 @@ def test_no_question_of_a_peer_ends_a_thread(
         entries += [source.transaction((79, 60_000, 31)), source.end_of_file(), source.file()]
     assert node.cluster.leader_term().wait_committed(node.cluster.leader_term().propose(entries), soon())
     rpc.register(node.cluster, "echo", lambda asked: asked)
-    keeper = RetentionKeeper(node.log, node.cluster, RetentionPolicy(), source_clock=lambda: None)
+    keeper = RetentionController(node.log, node.cluster, RetentionPolicy(), source_clock=lambda: None)
     ByLeader(node.cluster, "order", 10.0, {"purge": keeper.purge})
     with visit(node) as connection:
         first = greeting(node, purpose=Purpose.STREAM, link=0, info={"stream": kind}, sender=member)
@@ -168,7 +168,7 @@ def test_who_is_no_member_gets_no_log_and_purges_nothing(lab: Lab) -> None:
     """He may have been one, and have his certificate still."""
     node = lab.begin_cluster(3)[0]
     lab.write("known to all")
-    keeper = RetentionKeeper(node.log, node.cluster, RetentionPolicy(), source_clock=lambda: None)
+    keeper = RetentionController(node.log, node.cluster, RetentionPolicy(), source_clock=lambda: None)
     ByLeader(node.cluster, "order", 10.0, {"purge": keeper.purge})
     for kind in ("segments", "order"):
         answer = say(node, greeting(node, purpose=Purpose.STREAM, link=0, info={"stream": kind}))

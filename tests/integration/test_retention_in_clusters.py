@@ -19,7 +19,7 @@ from kingbus_node.cluster.transport.hello import Hello
 from kingbus_node.config.schema import AdminSettings
 from kingbus_node.retention import connected_replicas
 from kingbus_node.retention.connected_replicas import EVERYTHING, ReplicaFloors
-from kingbus_node.retention.controller import RetentionKeeper
+from kingbus_node.retention.controller import RetentionController
 from kingbus_node.retention.policy import NOTHING, RetentionPolicy
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.store.reader import LogReader
@@ -50,9 +50,9 @@ class Keepers:
         lab.settle()
         until(lambda: all(node.cluster.leader == leader.name for node in self.nodes), "all follow the leader")
 
-    def _keeper(self, node: Node) -> RetentionKeeper:
+    def _keeper(self, node: Node) -> RetentionController:
         ask = ReplicaFloors(node.cluster, lambda: self.replicas[node.name])
-        return RetentionKeeper(
+        return RetentionController(
             node.log, node.cluster, RetentionPolicy(max_bytes=1), source_clock=lambda: None, replica_floors=ask
         )
 

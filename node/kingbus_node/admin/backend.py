@@ -39,7 +39,7 @@ from kingbus_node.config.schema import Config
 from kingbus_node.failover.controller import Failover
 from kingbus_node.failover.state import is_primary
 from kingbus_node.ingest.manager import LeaderWork
-from kingbus_node.retention.controller import NO_ARCHIVE, RetentionKeeper
+from kingbus_node.retention.controller import NO_ARCHIVE, RetentionController
 from kingbus_node.retention.known_replicas import KnownReplicas
 from kingbus_node.serve.read_lease import ReadLease
 from kingbus_node.serve.supervisor import Supervisor
@@ -75,7 +75,7 @@ class NodeBackend:
     lease: ReadLease
     ingest: LeaderWork
     failover: Failover
-    retention: RetentionKeeper
+    retention: RetentionController
     supervisor: Supervisor
     known_replicas: KnownReplicas
     users_file: UsersFileCheck
@@ -83,7 +83,7 @@ class NodeBackend:
     metrics: Metrics
     archive: Archive | None
     archive_controller: Archiving | None
-    archived_index: Callable[[], int | None]  # as for `RetentionKeeper`
+    archived_index: Callable[[], int | None]  # as for `RetentionController`
     bootstrapper: Callable[[BootstrapRequest, float | None], BootstrapResult] | None  # None without an archive
     is_stopping: Callable[[], bool]
 

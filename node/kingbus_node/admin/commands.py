@@ -22,7 +22,7 @@ from kingbus_node.ingest.manager import LeaderWork
 from kingbus_node.ingest.status import SourceDetails, settings_view, source_view
 from kingbus_node.ingest.switch import PATIENCE, Switching, explained
 from kingbus_node.raft.errors import DeadlineError
-from kingbus_node.retention.controller import RetentionKeeper
+from kingbus_node.retention.controller import RetentionController
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.source import settings
 from kingbus_node.source.reader import SourceState
@@ -51,7 +51,7 @@ class AdminCommands:
         log: ReadableLog,
         cluster: Cluster,
         work: LeaderWork,
-        keeper: RetentionKeeper,
+        retention: RetentionController,
         switching: Switching,
         failover: Failover,
         init_warnings: Callable[[], Sequence[str]] = tuple,
@@ -62,7 +62,7 @@ class AdminCommands:
         self._log = log
         self._cluster = cluster
         self._work = work
-        self._keeper = keeper
+        self._retention = retention
         self._switching = switching
         self._failover = failover
         token = config.admin.token_file
@@ -140,7 +140,7 @@ class AdminCommands:
         return self._by_leader(self._transfer, to)
 
     def purge(self, to: str | None, before: float | None, *, dry_run: bool = False) -> PurgeOutcome | None:
-        """Purge the binlogs before the file `to` or the Unix time `before`: see `RetentionKeeper.purge`."""
+        """Purge the binlogs before the file `to` or the Unix time `before`: see `RetentionController.purge`."""
         return self._by_leader(self._purge, to, before, dry_run)
 
     def free_disk(self, to: str | None, before: float | None, *, dry_run: bool = False) -> int:
@@ -310,13 +310,13 @@ class AdminCommands:
 
     def _purge(self, to: str | None, before: float | None, dry_run: bool) -> PurgeOutcome | None:
         with _archive_errors(), explained():
-            return self._keeper.purge(to, before, dry_run=dry_run)
+            return self._retention.purge(to, before, dry_run=dry_run)
 
     def _free_disk(self, to: str | None, before: float | None, dry_run: bool) -> int:
         if self._config.archive.url is None:
             raise Declined(HTTPStatus.CONFLICT, "--keep-archived needs an archive, and archive.url is not set")
         with _archive_errors(), explained():
-            return self._keeper.free_disk(to, before, dry_run=dry_run)
+            return self._retention.free_disk(to, before, dry_run=dry_run)
 
 
 @contextmanager

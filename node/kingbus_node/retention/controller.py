@@ -63,7 +63,7 @@ class PurgeUnfinishedError(ConsensusError):
 NO_ARCHIVE: Final = -1  # the value of the `archived` callback when no archive is configured
 
 
-class RetentionKeeper:
+class RetentionController:
     """The retention controller. Start it with the node, and stop it before Raft is closed. Thread-safe."""
 
     def __init__(

@@ -11,7 +11,7 @@ from typing import Any
 from unit.leader.played import FakeLeaderTerm
 from unit.store.samples import started, write
 
-from kingbus_node.retention.controller import RetentionKeeper
+from kingbus_node.retention.controller import RetentionController
 from kingbus_node.retention.policy import RetentionPolicy
 from kingbus_node.store.entry import Entry
 from kingbus_node.store.log import Log
@@ -59,8 +59,8 @@ class Node:
         self.floors: list[int] = []
         self.source_clock: Callable[[], float | None] = time.time
 
-    def keeper(self, policy: RetentionPolicy, interval: float = 0.01, **more: Any) -> RetentionKeeper:
-        return RetentionKeeper(
+    def controller(self, policy: RetentionPolicy, interval: float = 0.01, **more: Any) -> RetentionController:
+        return RetentionController(
             self.log,
             self.cluster,
             policy,

@@ -20,7 +20,7 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.config.schema import Retention, StorageSettings
 from kingbus_node.raft.errors import NotLeaderError
 from kingbus_node.retention import controller as keeper_module
-from kingbus_node.retention.controller import PurgeUnfinishedError, RetentionKeeper, policy_of
+from kingbus_node.retention.controller import PurgeUnfinishedError, RetentionController, policy_of
 from kingbus_node.retention.disconnected_replicas import Away
 from kingbus_node.retention.planner import Purger
 from kingbus_node.retention.policy import Decision, RetentionPolicy
@@ -46,7 +46,7 @@ def names(first: int, last: int = 10) -> list[str]:
 
 def test_the_oldest_files_go_with_their_segments_and_count_as_purged(node: Node) -> None:
     before = node.log.stats()
-    decision = node.keeper(RetentionPolicy(max_bytes=before.bytes // 2)).run_once()
+    decision = node.controller(RetentionPolicy(max_bytes=before.bytes // 2)).run_once()
     after = node.log.stats()
     assert after.bytes <= before.bytes // 2
     assert after.segments == before.segments - decision.segments
@@ -57,21 +57,21 @@ def test_the_oldest_files_go_with_their_segments_and_count_as_purged(node: Node)
     assert str(node.log.state.purged) == executed(10 * (oldest.id - 1))
     assert str(node.log.state.executed) == executed(100)
     assert list_segments(node.directory)[0] <= oldest.start_index
-    assert node.keeper(RetentionPolicy(max_bytes=before.bytes // 2)).run_once() == Decision(None)
+    assert node.controller(RetentionPolicy(max_bytes=before.bytes // 2)).run_once() == Decision(None)
 
 
 def test_old_files_go_by_when_they_were_written(node: Node) -> None:
     firsts = list_segments(node.directory)
     for first in firsts[:5]:
         os.utime(node.directory / f"{first:020}.log", (time.time() - 1000, time.time() - 1000))
-    keeper = node.keeper(RetentionPolicy(max_age=900))
+    keeper = node.controller(RetentionPolicy(max_age=900))
     decision = keeper.run_once()
     assert 0 < decision.segments <= 5
     assert list_segments(node.directory) == firsts[decision.segments :]
 
 
 def test_one_wrong_clock_makes_nothing_old(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    keeper = node.keeper(policy_of(StorageSettings(min_free_bytes=0)))
+    keeper = node.controller(policy_of(StorageSettings(min_free_bytes=0)))
     now = time.time()
     in_eight_days = now + 8 * 86400
     with monkeypatch.context() as patched:
@@ -90,7 +90,7 @@ def test_without_the_source_what_was_seen_to_lie_long_enough_is_old(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The source may be stopped, or may allow this account only one connection."""
-    keeper = node.keeper(RetentionPolicy(max_age=900))
+    keeper = node.controller(RetentionPolicy(max_age=900))
     node.source_clock = lambda: None
     assert keeper.run_once() == Decision(None)
     clocks = time.time, time.monotonic
@@ -105,9 +105,9 @@ def test_what_was_written_while_the_clock_was_behind_is_not_old(node: Node, monk
         os.utime(node.directory / f"{first:020}.log", (1000, 1000))
     last_event = int(node.log.records_from(node.log.last_index, node.log.last_index)[0]["timestamp"])
     monkeypatch.setattr(time, "time", lambda: float(last_event + 60))
-    assert node.keeper(RetentionPolicy(max_age=900)).run_once() == Decision(None)
+    assert node.controller(RetentionPolicy(max_age=900)).run_once() == Decision(None)
     monkeypatch.setattr(time, "time", lambda: float(last_event + 2000))
-    assert node.keeper(RetentionPolicy(max_age=900)).run_once().segments > 0
+    assert node.controller(RetentionPolicy(max_age=900)).run_once().segments > 0
 
 
 def test_what_was_written_while_the_clock_was_ahead_is_as_old_as_what_follows(node: Node) -> None:
@@ -119,7 +119,7 @@ def test_what_was_written_while_the_clock_was_ahead_is_as_old_as_what_follows(no
     ages = [use.age for use in Purger(node.log).survey(now)]
     assert ages[:5] == pytest.approx([1000] * 5)
     assert ages[5] == ages[6] < 900
-    assert node.keeper(RetentionPolicy(max_age=900)).run_once().segments >= 3
+    assert node.controller(RetentionPolicy(max_age=900)).run_once().segments >= 3
 
 
 def test_clocks_that_are_wrong_in_turn_make_nothing_old(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -132,7 +132,7 @@ def test_clocks_that_are_wrong_in_turn_make_nothing_old(node: Node, monkeypatch:
 
     now = time.time()
     node.source_clock = ask
-    keeper = node.keeper(RetentionPolicy(max_age=900))
+    keeper = node.controller(RetentionPolicy(max_age=900))
     assert keeper.run_once() == Decision(None)
     assert not asked
     monkeypatch.setattr(time, "time", lambda: now + 1000)
@@ -145,7 +145,7 @@ def test_the_source_is_asked_for_its_time_now_and_then(node: Node, monkeypatch: 
     monkeypatch.setattr(keeper_module, "CLOCK_INTERVAL", 0.01)
     asked = threading.Semaphore(0)
     node.source_clock = asked.release
-    keeper = node.keeper(RetentionPolicy())
+    keeper = node.controller(RetentionPolicy())
     keeper.start()
     assert asked.acquire(timeout=60)
     assert asked.acquire(timeout=60)
@@ -153,7 +153,7 @@ def test_the_source_is_asked_for_its_time_now_and_then(node: Node, monkeypatch: 
 
 
 def test_the_thread_keeps_looking(node: Node) -> None:
-    keeper = node.keeper(RetentionPolicy(max_bytes=1))
+    keeper = node.controller(RetentionPolicy(max_bytes=1))
     keeper.start()
     assert node.cluster.committed.wait(60)
     keeper.stop()
@@ -161,12 +161,12 @@ def test_the_thread_keeps_looking(node: Node) -> None:
 
 
 def test_a_keeper_that_was_never_started_stops(node: Node) -> None:
-    node.keeper(RetentionPolicy()).stop()
+    node.controller(RetentionPolicy()).stop()
 
 
 def test_what_a_connected_replica_needs_stays(node: Node) -> None:
     node.floors = [node.start_of(7) - 1, node.start_of(9)]
-    keeper = node.keeper(RetentionPolicy(max_bytes=1))
+    keeper = node.controller(RetentionPolicy(max_bytes=1))
     decision = keeper.run_once()
     assert decision.held == node.floors[0]
     assert 1 < LogReader(node.directory).state().oldest_file <= 6
@@ -180,7 +180,7 @@ def test_low_space_takes_it_even_from_a_connected_replica(
     node: Node, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     node.floors = [5]
-    keeper = node.keeper(RetentionPolicy(max_bytes=1, min_free_bytes=1000))
+    keeper = node.controller(RetentionPolicy(max_bytes=1, min_free_bytes=1000))
     monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_bavail=1000, f_frsize=1))
     assert keeper.run_once().cut is None
     monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_bavail=999, f_frsize=1))
@@ -192,7 +192,7 @@ def test_low_space_takes_it_even_from_a_connected_replica(
 
 
 def test_a_purge_to_a_file_leaves_that_one_as_the_oldest(node: Node) -> None:
-    keeper = node.keeper(RetentionPolicy())
+    keeper = node.controller(RetentionPolicy())
     assert keeper.purge("binlog.000004", None) == PurgeOutcome("binlog.000004", 3, 0)
     assert node.files() == names(4)
     assert str(node.log.state.purged) == executed(30)
@@ -205,7 +205,7 @@ def test_a_purge_to_a_file_leaves_that_one_as_the_oldest(node: Node) -> None:
 
 
 def test_a_purge_to_a_file_spares_what_a_replica_reads(node: Node) -> None:
-    keeper = node.keeper(RetentionPolicy(keep_for_replicas=False))
+    keeper = node.controller(RetentionPolicy(keep_for_replicas=False))
     node.floors = [node.start_of(3) + 2]
     assert keeper.purge("binlog.000006", None) == PurgeOutcome("binlog.000003", 2, 3)
     assert node.files() == names(3)
@@ -216,7 +216,7 @@ def test_a_purge_to_a_file_spares_what_a_replica_reads(node: Node) -> None:
 
 
 def test_a_purge_before_a_time_ends_with_the_first_file_that_is_not_older(node: Node) -> None:
-    keeper = node.keeper(RetentionPolicy())
+    keeper = node.controller(RetentionPolicy())
     stamp = 1_700_000_000
     assert keeper.purge(None, stamp + 10) is None
     assert keeper.purge(None, stamp + 11) == PurgeOutcome("binlog.000002", 1, 0)
@@ -235,7 +235,7 @@ def test_a_new_leader_learns_of_the_latest_files_before_it_says_that_there_is_no
         node.log.commit(last)
 
     monkeypatch.setattr(FakeLeaderTerm, "catch_up", catch_up)
-    assert node.keeper(RetentionPolicy()).purge("binlog.000011", None) == PurgeOutcome("binlog.000011", 10, 0)
+    assert node.controller(RetentionPolicy()).purge("binlog.000011", None) == PurgeOutcome("binlog.000011", 10, 0)
 
 
 def test_purges_are_refused_where_the_cluster_is_not_led(node: Node) -> None:
@@ -246,7 +246,7 @@ def test_purges_are_refused_where_the_cluster_is_not_led(node: Node) -> None:
             raise NotLeaderError("node-2")
 
     node.cluster = Follower()
-    keeper = node.keeper(RetentionPolicy(max_bytes=1))
+    keeper = node.controller(RetentionPolicy(max_bytes=1))
     assert keeper.run_once() == Decision(None)
     with pytest.raises(NotLeaderError, match="node-2 is"):
         keeper.purge("binlog.000004", None)
@@ -259,7 +259,7 @@ def test_a_purge_that_no_majority_takes_is_reported_and_not_waited_for_when_stop
             return 999
 
     node.cluster = Isolated(node.log)
-    keeper = node.keeper(RetentionPolicy(max_bytes=1))
+    keeper = node.controller(RetentionPolicy(max_bytes=1))
     keeper.start()
     assert node.cluster.committed.wait(60)
     keeper.stop()
@@ -270,7 +270,7 @@ def test_a_purge_that_no_majority_takes_is_reported_and_not_waited_for_when_stop
 def test_an_empty_log_has_nothing_to_purge(tmp_path: Path) -> None:
     log = Log.open(tmp_path)
     cluster: Any = Alone(log)
-    keeper = RetentionKeeper(log, cluster, RetentionPolicy(max_age=1e-9, max_bytes=0), source_clock=time.time)
+    keeper = RetentionController(log, cluster, RetentionPolicy(max_age=1e-9, max_bytes=0), source_clock=time.time)
     assert keeper.run_once() == Decision(None)
     assert keeper.purge(None, time.time()) is None
     with pytest.raises(UnknownLogError):
@@ -295,7 +295,7 @@ def test_the_purged_set_is_exact_with_many_servers(tmp_path: Path) -> None:
             write(log, source.end_of_file(), source.file())
             before.append(total.copy())
     cluster: Any = Alone(log)
-    keeper = RetentionKeeper(log, cluster, RetentionPolicy(), source_clock=time.time)
+    keeper = RetentionController(log, cluster, RetentionPolicy(), source_clock=time.time)
     for file_id in (2, 5, 11, 16):
         keeper.purge(f"binlog.{file_id:06}", None)
         assert log.state.purged == before[file_id - 1]
@@ -330,16 +330,16 @@ def test_who_has_left_any_node_is_waited_for_and_not_for_ever(node: Node, monkey
     known: list[Away] = []
     theirs = Away("x", "cdc", node.start_of(7) + 2, 10.0)
     policy = RetentionPolicy(max_bytes=1, keep_for_replicas_for=60.0)
-    node.keeper(policy, readers_away=lambda: known, fetch_disconnected=lambda: known.append(theirs)).run_once()
+    node.controller(policy, readers_away=lambda: known, fetch_disconnected=lambda: known.append(theirs)).run_once()
     assert node.files()[0] in names(2, 5)  # includes the margin for data in flight
-    node.keeper(policy, readers_away=lambda: [replace(theirs, seconds=61.0)]).run_once()
+    node.controller(policy, readers_away=lambda: [replace(theirs, seconds=61.0)]).run_once()
     assert node.files()[0] in names(9)
 
 
 @pytest.mark.parametrize("who", ["reader", "archive"])
 def test_nobody_is_waited_for_until_the_disk_is_full(node: Node, monkeypatch: pytest.MonkeyPatch, who: str) -> None:
     told: list[str] = []
-    keeper = node.keeper(
+    keeper = node.controller(
         RetentionPolicy(max_bytes=1, min_free_bytes=100_000, keep_for_replicas_for=60.0),
         readers_away=lambda: [Away("x", "cdc", 2, 10.0)],
         archived=lambda: 2 if who == "archive" else keeper_module.NO_ARCHIVE,
@@ -357,7 +357,7 @@ def test_nobody_is_waited_for_until_the_disk_is_full(node: Node, monkeypatch: py
 @pytest.mark.parametrize("who", ["reader", "archive"])
 def test_nobody_is_waited_for_when_the_disks_of_the_others_are_full(node: Node, who: str) -> None:
     room = node.log.stats().bytes
-    keeper = node.keeper(
+    keeper = node.controller(
         RetentionPolicy(max_bytes=1, keep_for_replicas_for=60.0),
         readers_away=lambda: [Away("x", "cdc", 2, 10.0)],
         archived=lambda: 2 if who == "archive" else keeper_module.NO_ARCHIVE,
@@ -374,7 +374,7 @@ def test_nobody_is_waited_for_when_the_disks_of_the_others_are_full(node: Node, 
 def test_of_what_is_not_known_to_be_stored_only_that_is_purged_which_has_left_the_disk(
     node: Node, stored: int | None
 ) -> None:
-    keeper = node.keeper(RetentionPolicy(), archived=lambda: stored)
+    keeper = node.controller(RetentionPolicy(), archived=lambda: stored)
     node.log.make_room(node.start_of(5))
     with pytest.raises(PurgeUnfinishedError, match="not in the archive yet") as refusal:
         keeper.purge("binlog.000008", None)
@@ -387,7 +387,7 @@ def test_a_file_that_is_half_stored_is_purged_only_from_a_full_disk(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node.log.make_room(node.start_of(5))
-    keeper = node.keeper(RetentionPolicy(min_free_bytes=1000), archived=lambda: node.log.first_index - 1)
+    keeper = node.controller(RetentionPolicy(min_free_bytes=1000), archived=lambda: node.log.first_index - 1)
     following = next(file for file in LogReader(node.directory).files() if file.start_index > node.log.first_index)
     with pytest.raises(PurgeUnfinishedError):
         keeper.purge(following.name, None)
