@@ -55,7 +55,7 @@ class _Disk:
         os.close(self._fd)
 
 
-def floor_seconds(server: Server, path: Path) -> tuple[float, float]:
+def baseline_seconds(server: Server, path: Path) -> tuple[float, float]:
     """Return the elapsed and CPU seconds to receive, checksum, write and sync the server's whole binlog."""
     flags = DumpFlag.NON_BLOCK
     command = struct.pack("<BIHI", Command.BINLOG_DUMP, 4, flags, 0)

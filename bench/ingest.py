@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from bench.figures import figure, settle
-from bench.floor import floor_seconds
+from bench.floor import baseline_seconds
 from support.single_node import lead_alone
 
 from kingbus_node.binlog.constants import Flavor
@@ -53,10 +53,10 @@ class Result:
     ingest: float
     tool: float
     durable: float
-    floor: float
+    baseline: float
     ingest_processor: float
     tool_processor: float
-    floor_processor: float
+    baseline_cpu: float
 
     @property
     def speed(self) -> float:
@@ -83,8 +83,8 @@ class Result:
             f"       with its files synced after it{speed(self.durable)}   {self.durable_ratio:5.2f} x\n"
             f"       processor time {self.ingest_processor / gigabytes:.1f} s a GB, mysqlbinlog "
             f"{self.tool_processor / gigabytes:.1f}, beside that of the server\n"
-            f"       lower bound (only receive, checksum, write and sync): {speed(self.floor)}, "
-            f"{self.floor_processor / gigabytes:.1f} s a GB"
+            f"       lower bound (only receive, checksum, write and sync): {speed(self.baseline)}, "
+            f"{self.baseline_cpu / gigabytes:.1f} s a GB"
         )
 
 
@@ -206,7 +206,7 @@ def measure(workload: str, release: str, megabytes: int, folder: Path) -> Result
             size = sum(int(str(row["File_size"])) for row in server.table("SHOW BINARY LOGS"))
             ingest: list[tuple[float, float]] = []
             tool: list[tuple[float, float, float]] = []
-            floor: list[tuple[float, float]] = []
+            baseline: list[tuple[float, float]] = []
             events = 0
             for _ in range(ROUNDS):
                 settle()
@@ -218,8 +218,8 @@ def measure(workload: str, release: str, megabytes: int, folder: Path) -> Result
                     ingest.append((took, processor))
                 settle()
                 with tempfile.TemporaryDirectory(dir=work) as target:
-                    floor.append(floor_seconds(server, Path(target) / "file"))
-    best = [min(values) for runs in (ingest, tool, floor) for values in zip(*runs, strict=True)]
+                    baseline.append(baseline_seconds(server, Path(target) / "file"))
+    best = [min(values) for runs in (ingest, tool, baseline) for values in zip(*runs, strict=True)]
     return Result(workload, size, events, best[0], best[2], best[4], best[5], best[1], best[3], best[6])
 
 

@@ -42,7 +42,7 @@ from kingbus_node.kube.leader_service import LeaderService
 from kingbus_node.kube.own_cluster import own_cluster
 from kingbus_node.kube.source_service import SourceService
 from kingbus_node.raft.errors import ConsensusError, RestoredError
-from kingbus_node.retention.connected_replicas import ReplicaFloors
+from kingbus_node.retention.connected_replicas import RequiredIndexes
 from kingbus_node.retention.controller import NO_ARCHIVE, RetentionController, policy_of
 from kingbus_node.retention.disk_budget import Room
 from kingbus_node.retention.known_replicas import KnownReplicas
@@ -203,14 +203,14 @@ class Node:
         self._leader = LeaderWork(
             config, self._log, lambda: cluster.cluster_id, cluster.lend, on_ack, lambda: cluster.in_touch
         )
-        floors = ReplicaFloors(cluster, lambda: [report.index for report in self._supervisor.replicas()])
+        positions = RequiredIndexes(cluster, lambda: [report.index for report in self._supervisor.replicas()])
         known = KnownReplicas(config.node.data_dir / "replicas.json", self._log, cluster, self._supervisor)
         retention = RetentionController(
             self._log,
             cluster,
             policy_of(config.storage),
             source_clock=lambda: self._leader.source_clock(_CLOCK_SECONDS),
-            replica_floors=floors,
+            required_indexes=positions,
             purged=LeaderStart(cluster, self._log, has_archive=self._archive is not None),
             archived=self._archived,
             on_hole=lambda text: logger.error(text) if self._archiving is None else self._archiving.note_hole(text),

@@ -18,7 +18,7 @@ from kingbus_node.admin.commands import AdminCommands
 from kingbus_node.cluster.transport.hello import Hello
 from kingbus_node.config.schema import AdminSettings
 from kingbus_node.retention import connected_replicas
-from kingbus_node.retention.connected_replicas import EVERYTHING, ReplicaFloors
+from kingbus_node.retention.connected_replicas import EVERYTHING, RequiredIndexes
 from kingbus_node.retention.controller import RetentionController
 from kingbus_node.retention.policy import NOTHING, RetentionPolicy
 from kingbus_node.serve.sql.view import PurgeOutcome
@@ -51,9 +51,9 @@ class Keepers:
         until(lambda: all(node.cluster.leader == leader.name for node in self.nodes), "all follow the leader")
 
     def _keeper(self, node: Node) -> RetentionController:
-        ask = ReplicaFloors(node.cluster, lambda: self.replicas[node.name])
+        ask = RequiredIndexes(node.cluster, lambda: self.replicas[node.name])
         return RetentionController(
-            node.log, node.cluster, RetentionPolicy(max_bytes=1), source_clock=lambda: None, replica_floors=ask
+            node.log, node.cluster, RetentionPolicy(max_bytes=1), source_clock=lambda: None, required_indexes=ask
         )
 
     def orders(self, node: Node) -> AdminCommands:
@@ -151,7 +151,7 @@ def test_a_node_that_does_not_answer_counts_as_needing_everything(lab: Lab, monk
 
     follower.cluster.serve_streams(connected_replicas.STREAM, hang)
     try:
-        assert EVERYTHING in ReplicaFloors(leader.cluster, list)()
+        assert EVERYTHING in RequiredIndexes(leader.cluster, list)()
         assert story.keepers[leader.name].run_once().cut is None
     finally:
         released.set()

@@ -19,7 +19,7 @@ EVERYTHING: Final = 0
 _SECONDS: Final = 5.0
 
 
-class ReplicaFloors:
+class RequiredIndexes:
     """A callable that returns the oldest entries that each node's replicas need. `own` returns those of this node."""
 
     def __init__(self, cluster: Cluster, own: Callable[[], Iterable[int]]) -> None:

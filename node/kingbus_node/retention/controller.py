@@ -73,7 +73,7 @@ class RetentionController:
         policy: RetentionPolicy,
         *,
         source_clock: Callable[[], float | None],
-        replica_floors: Callable[[], Iterable[int]] = tuple,
+        required_indexes: Callable[[], Iterable[int]] = tuple,
         purged: Callable[[], int] = lambda: 0,
         archived: Callable[[], int | None] = lambda: NO_ARCHIVE,
         on_hole: Callable[[str], None] = logger.error,
@@ -85,7 +85,7 @@ class RetentionController:
     ) -> None:
         """
         :param source_clock: queries the source's current time in Unix seconds; None if it does not respond
-        :param replica_floors: the oldest entry that each replica on any node still needs: the last one sent to it
+        :param required_indexes: the oldest entry that each replica on any node still needs: the last one sent to it
         :param purged: on a follower, the leader's first entry if this node should keep nothing older; otherwise 0
         :param archived: the index up to which the archive is complete; None if unknown; or `NO_ARCHIVE`
         :param on_hole: called with a message when a purge leaves a gap in the archive
@@ -98,7 +98,7 @@ class RetentionController:
         self._cluster = cluster
         self._policy = policy
         self._source_clock = source_clock
-        self._floors = replica_floors
+        self._required = required_indexes
         self._purged = purged
         self._archived = archived
         self._on_hole = on_hole
@@ -153,9 +153,9 @@ class RetentionController:
                 return self._leave_to_archive(leader_term, segments, free_bytes, archived)
             decision = self._sparing(segments, free_bytes, ())
             if decision.cut is not None:  # ask the other nodes only when there is something to purge
-                floors = list(self._floors())
+                positions = list(self._required())
                 self._fetch_disconnected()
-                decision = self._sparing(segments, free_bytes, floors)
+                decision = self._sparing(segments, free_bytes, positions)
             if decision.cut is None:
                 return decision
             if decision.forced is not None:
@@ -168,7 +168,7 @@ class RetentionController:
 
     def _sparing(self, segments: Sequence[SegmentUse], free_bytes: int, connected: Sequence[int]) -> Decision:
         """Decide what to purge without an archive, sparing the `connected` positions and disconnected readers."""
-        absent = disconnected_replicas.floors(self._away(), segments, self._policy)
+        absent = disconnected_replicas.required_indexes(self._away(), segments, self._policy)
         if absent and decide(segments, self._policy, free_bytes, absent).held is not None:
             absent = [max(*absent, self._needed(segments, free_bytes))]
         return decide(segments, self._policy, free_bytes, [*connected, *absent])
@@ -228,8 +228,10 @@ class RetentionController:
         """
         leader_term = self._all_known()
         with self._one_at_a_time:
-            floors = self._floors()
-            found = self._purger.to_file(to, floors) if to is not None else self._purger.before(before or 0.0, floors)
+            positions = self._required()
+            found = (
+                self._purger.to_file(to, positions) if to is not None else self._purger.before(before or 0.0, positions)
+            )
             return self._run_requested(leader_term, found, dry_run=dry_run)
 
     def free_disk(self, to: str | None, before: float | None, *, dry_run: bool = False) -> int:

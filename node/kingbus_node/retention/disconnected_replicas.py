@@ -50,16 +50,16 @@ def away(left: Iterable[ReplicaReport], connected: Iterable[ReplicaReport], firs
     ]
 
 
-def floors(readers: Iterable[Away], segments: Sequence[SegmentUse], policy: RetentionPolicy) -> list[int]:
+def required_indexes(readers: Iterable[Away], segments: Sequence[SegmentUse], policy: RetentionPolicy) -> list[int]:
     """Return the oldest entry to keep for disconnected readers, as a list that is empty if there is none."""
     sent = [one.index for one in readers if one.seconds < policy.keep_for_replicas_for]
     if not sent:
         return []
-    floor, left = min(sent), MARGIN
-    for segment in reversed([one for one in segments if one.first_index <= floor][:-1]):
+    position, left = min(sent), MARGIN
+    for segment in reversed([one for one in segments if one.first_index <= position][:-1]):
         if left > 0:
-            floor, left = segment.first_index, left - segment.bytes
-    return [floor]
+            position, left = segment.first_index, left - segment.bytes
+    return [position]
 
 
 def losing(readers: Iterable[Away], segments: Sequence[SegmentUse], policy: RetentionPolicy) -> list[Losing]:

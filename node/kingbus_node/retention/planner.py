@@ -141,13 +141,13 @@ class Purger:
         return found
 
     def _up_to(self, state: LogState, file_id: int, replicas: Iterable[int]) -> PurgePlan | NothingGoes | None:
-        floors = sorted(replicas)
+        positions = sorted(replicas)
         wanted, readers = file_id, 0
         catalogue, newest = self._catalogue(state)
-        if floors:
-            behind = catalogue.starting_from(floors[0] + 1, state.oldest_file, newest)
+        if positions:
+            behind = catalogue.starting_from(positions[0] + 1, state.oldest_file, newest)
             file_id = min(file_id, (newest if behind is None else behind.id - 1))
-            readers = sum(behind is None or floor + 1 < behind.start_index for floor in floors)
+            readers = sum(behind is None or position + 1 < behind.start_index for position in positions)
         held = wanted - file_id
         if file_id > state.oldest_file:
             return self._plan(state, catalogue.get(file_id), held, readers)

@@ -63,10 +63,10 @@ def decide(
     condemned = max(aged, sized)
     if not condemned:
         return NOTHING
-    floor = min(replicas, default=None) if policy.keep_for_replicas else None
-    allowed = condemned if floor is None else _last_cut(segments, condemned, floor)
+    position = min(replicas, default=None) if policy.keep_for_replicas else None
+    allowed = condemned if position is None else _last_cut(segments, condemned, position)
     low = free_bytes < policy.min_free_bytes
-    held = floor if allowed < condemned else None
+    held = position if allowed < condemned else None
     chosen = condemned if low else allowed
     if not chosen:
         return Decision(None, held=held)
@@ -110,11 +110,11 @@ def _oversized(segments: Sequence[SegmentUse], max_bytes: int | None) -> int:
     return best
 
 
-def _last_cut(segments: Sequence[SegmentUse], most: int, floor: int) -> int:
-    """Return how many segments, at most `most`, can be purged while keeping everything from entry `floor` on."""
+def _last_cut(segments: Sequence[SegmentUse], most: int, position: int) -> int:
+    """Return how many segments, at most `most`, can be purged while keeping everything from entry `position` on."""
     for number in range(most, 0, -1):
         start = segments[number].file_start
-        if start is not None and start <= floor:
+        if start is not None and start <= position:
             return number
     return 0
 

@@ -27,7 +27,7 @@ def test_disk_space_is_freed_and_no_file_is_purged(node, by_time):
     keeper = node.controller(RetentionPolicy(), archived=lambda: node.log.last_index)
     files, size, last = node.files(), on_disk(node), node.log.last_index
     selection = (None, time.time()) if by_time else (files[5], None)
-    node.floors = [1]  # a replica at the very beginning holds nothing back
+    node.required_indexes = [1]  # a replica at the very beginning holds nothing back
     planned = keeper.free_disk(*selection, dry_run=True)
     assert on_disk(node) == size
     assert keeper.free_disk(*selection) == planned == size - on_disk(node) > 0

@@ -56,7 +56,7 @@ class Node:
             write(self.log, self.source.end_of_file(), self.source.file())
             write(self.log, *(self.source.transaction() for _ in range(10)))
         self.cluster: Any = Alone(self.log)
-        self.floors: list[int] = []
+        self.required_indexes: list[int] = []
         self.source_clock: Callable[[], float | None] = time.time
 
     def controller(self, policy: RetentionPolicy, interval: float = 0.01, **more: Any) -> RetentionController:
@@ -65,7 +65,7 @@ class Node:
             self.cluster,
             policy,
             source_clock=lambda: self.source_clock(),
-            replica_floors=lambda: self.floors,
+            required_indexes=lambda: self.required_indexes,
             interval=interval,
             **more,
         )

@@ -165,13 +165,13 @@ def test_a_keeper_that_was_never_started_stops(node: Node) -> None:
 
 
 def test_what_a_connected_replica_needs_stays(node: Node) -> None:
-    node.floors = [node.start_of(7) - 1, node.start_of(9)]
+    node.required_indexes = [node.start_of(7) - 1, node.start_of(9)]
     keeper = node.controller(RetentionPolicy(max_bytes=1))
     decision = keeper.run_once()
-    assert decision.held == node.floors[0]
+    assert decision.held == node.required_indexes[0]
     assert 1 < LogReader(node.directory).state().oldest_file <= 6
-    LogReader(node.directory).cursor(node.floors[0]).close()
-    node.floors = []
+    LogReader(node.directory).cursor(node.required_indexes[0]).close()
+    node.required_indexes = []
     assert keeper.run_once().held is None
     assert node.files() == names(10)
 
@@ -179,7 +179,7 @@ def test_what_a_connected_replica_needs_stays(node: Node) -> None:
 def test_low_space_takes_it_even_from_a_connected_replica(
     node: Node, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    node.floors = [5]
+    node.required_indexes = [5]
     keeper = node.controller(RetentionPolicy(max_bytes=1, min_free_bytes=1000))
     monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_bavail=1000, f_frsize=1))
     assert keeper.run_once().cut is None
@@ -206,7 +206,7 @@ def test_a_purge_to_a_file_leaves_that_one_as_the_oldest(node: Node) -> None:
 
 def test_a_purge_to_a_file_spares_what_a_replica_reads(node: Node) -> None:
     keeper = node.controller(RetentionPolicy(keep_for_replicas=False))
-    node.floors = [node.start_of(3) + 2]
+    node.required_indexes = [node.start_of(3) + 2]
     assert keeper.purge("binlog.000006", None) == PurgeOutcome("binlog.000003", 2, 3)
     assert node.files() == names(3)
     kept = keeper.purge("binlog.000006", None)
