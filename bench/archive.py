@@ -196,9 +196,9 @@ def crowd(pool: Pool, store: ObjectStore, log: Report) -> None:
         return 1000 * (time.monotonic() - begun)
 
     def read(line: Socket) -> None:
-        room, left = memoryview(bytearray(1 << 20)), 30_000_000
+        buffer, left = memoryview(bytearray(1 << 20)), 30_000_000
         while left > 0:
-            got = line.recv_into(room, len(room))
+            got = line.recv_into(buffer, len(buffer))
             assert got
             left -= got
 
@@ -254,7 +254,7 @@ def files(pool: Pool, _store: ObjectStore, report: Report) -> None:
         with mock.patch.object(uploader, "MAX_OBJECT_BYTES", 1), mock.patch.object(os, "fsync", id):
             while writer.step():
                 pass
-        log.make_room(log.last_index)
+        log.drop_segments_before(log.last_index)
     restart(_FILES)
 
 

@@ -44,7 +44,7 @@ from kingbus_node.kube.source_service import SourceService
 from kingbus_node.raft.errors import ConsensusError, RestoredError
 from kingbus_node.retention.connected_replicas import RequiredIndexes
 from kingbus_node.retention.controller import NO_ARCHIVE, RetentionController, policy_of
-from kingbus_node.retention.disk_budget import Room
+from kingbus_node.retention.disk_budget import ClusterCapacity
 from kingbus_node.retention.known_replicas import KnownReplicas
 from kingbus_node.retention.leader_start import LeaderStart
 from kingbus_node.serve.passthrough.route import Route, UnavailableError, current_route
@@ -216,7 +216,7 @@ class Node:
             on_hole=lambda text: logger.error(text) if self._archiving is None else self._archiving.note_hole(text),
             readers_away=known.resumable,
             fetch_disconnected=known.file.sync_from_peers,
-            room=Room(cluster, self._log, config.storage.min_free_bytes),
+            capacity=ClusterCapacity(cluster, self._log, config.storage.min_free_bytes),
             in_archive=lambda index: self._archive is not None and self._archive.oldest(index) == index,
         )
         if self._archive is not None:
@@ -431,7 +431,7 @@ class Node:
             return
         if cluster.in_touch and cluster.votes:
             why = "this node votes again"
-        elif cluster.leader is not None and cluster.lacks_room:
+        elif cluster.leader is not None and cluster.lacks_space:
             why = f"the space is needed to copy the log from {cluster.leader}"
         else:
             return

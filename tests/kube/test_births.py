@@ -140,7 +140,7 @@ def test_grown_from_one_to_three_the_first_volume_may_be_lost(namespace: Namespa
 def test_three_are_wanted_and_one_has_room(namespace: Namespace) -> None:
     async def story() -> None:
         async with scene(namespace) as it:
-            it.nodes.room = 1
+            it.nodes.capacity = 1
             await it.settle()
             assert it.nodes.raft.awaited == 3, "nothing is read that would be on one disk only"
             assert (await it.condition("Progressing"))[

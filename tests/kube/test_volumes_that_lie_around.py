@@ -54,7 +54,7 @@ def test_nor_is_one_that_a_pod_could_not_use(namespace: Namespace) -> None:
         async with scene(namespace, body=DELETING) as it:
             await it.settle()
             await claim(it, "data-orders-3")
-            it.nodes.room = 3
+            it.nodes.capacity = 3
             for replicas in (5, 3):
                 await it.admin.merge_patch("BinlogCluster", namespace.name, "orders", {"spec": {"replicas": replicas}})
                 await it.settle(8)

@@ -113,8 +113,8 @@ def body(data: bytes) -> Change:
     """Fill an event's body with `data`, keeping its type and position."""
 
     def change(event: bytes) -> Iterable[bytes]:
-        room = len(event) - HEADER_LENGTH - 4
-        yield rechecksum(event[:HEADER_LENGTH] + (data * room)[:room] + event[-4:])
+        length = len(event) - HEADER_LENGTH - 4
+        yield rechecksum(event[:HEADER_LENGTH] + (data * length)[:length] + event[-4:])
 
     return change
 

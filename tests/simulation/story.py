@@ -337,9 +337,9 @@ class Story:
             if seconds < 5:  # otherwise short entries still fit
                 node.disk.full = True
                 node.raft.suspend("the disk is full", self.world.clock(node))
-            self.world.after(seconds, lambda: self._room_again(node))
+            self.world.after(seconds, lambda: self._free_space(node))
 
-    def _room_again(self, node: Node) -> None:
+    def _free_space(self, node: Node) -> None:
         node.disk.full = node.disk.low = False
         node.raft.suspend(None, self.world.clock(node))
 

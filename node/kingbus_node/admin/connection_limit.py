@@ -108,7 +108,7 @@ class ConnectionLimiter:
                 loop.remove_reader(listener)
                 loop.call_later(_BREATHER, self._accept, listener, server, tls)
                 return
-            if not self._make_room(where[0]):
+            if not self._evict_if_full(where[0]):
                 connection.close()
                 continue
             connection.setblocking(False)
@@ -126,7 +126,7 @@ class ConnectionLimiter:
         except OSError:
             self._visitors.pop(visitor, None)
 
-    def _make_room(self, host: str) -> bool:
+    def _evict_if_full(self, host: str) -> bool:
         """Evict a connection if one from `host` would exceed the limit. Return False to reject the new one instead."""
         if len(self._visitors) < CONNECTIONS:
             return True

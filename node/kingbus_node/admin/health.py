@@ -11,7 +11,7 @@ from typing import Final
 from kingbus_node.admin.findings import Finding, findings_of, merge, summarize
 from kingbus_node.admin.views import Health, Member, Status, Verdict
 from kingbus_node.failover.protection import COMMITS_WAIT, NOT_YET, WAS_PROTECTED
-from kingbus_node.raft.errors import NO_ROOM
+from kingbus_node.raft.errors import NO_SPACE
 from kingbus_node.source.commit_monitor import STALLED
 from kingbus_node.store.entry import Json
 
@@ -126,8 +126,8 @@ def _source(status: Status) -> Iterator[Finding]:
         yield Finding("replication from the source is stopped", advice="To resume, run `kingbus source start`")
     elif source.state != "connected" and source.error is None:
         yield Finding(f"{name} has not responded yet")
-    elif source.state != "connected" and str(source.error).startswith(NO_ROOM):
-        yield _from_text(NO_ROOM if status.suspended else str(source.error))  # `_troubles` reports the suspension
+    elif source.state != "connected" and str(source.error).startswith(NO_SPACE):
+        yield _from_text(NO_SPACE if status.suspended else str(source.error))  # `_troubles` reports the suspension
     elif source.state != "connected":
         summary = f"cannot replicate from {name}" if source.state == "refused" else f"{name} is unreachable"
         yield Finding(summary, str(source.error), _source_advice(status))

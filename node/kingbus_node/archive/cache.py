@@ -136,19 +136,19 @@ class Shelf:
         found = self.parcels.entries(first)
         if found is None:
             raise ParcelError(f"the object that held entry {first} was deleted")
-        if not self._make_room(2 * found[0].size):
+        if not self._free_space(2 * found[0].size):
             raise LaterError("not enough free disk space to download them")
         unpack(self.directory, *found)
 
     def give_way(self) -> None:
         """Evict objects if the log has grown into the disk space that must stay free."""
         if self._lacking(0) > 0:
-            self._make_room(0)
+            self._free_space(0)
 
     def _lacking(self, wanted: int) -> int:
         return self._least + wanted - shutil.disk_usage(self.directory).free
 
-    def _make_room(self, wanted: int) -> bool:
+    def _free_space(self, wanted: int) -> bool:
         """Evict the least recently opened objects until `wanted` bytes fit. Return False if the disk is too full."""
         used, files = wanted, []
         for first in list_segments(self.directory):

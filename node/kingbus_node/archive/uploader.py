@@ -253,10 +253,10 @@ class Writer:
         """Add entries from one segment, up to entry `last`. Return False if the object is full."""
         segment, record = self._segments.record(state.index + 1)
         offset, size = int(record[0]["offset"]), int(entry_sizes(record)[0])
-        room = MOST - len(bundle.data)
-        if size > room and bundle.data:
+        space = MOST - len(bundle.data)
+        if size > space and bundle.data:
             return False
-        data = read_at(segment.log.fd, max(size, room), offset)
+        data = read_at(segment.log.fd, max(size, space), offset)
         taken = self._fold(segment, offset, memoryview(data), state, last, bundle)
         bundle.data += data[:taken] if taken < len(data) else data
         return True

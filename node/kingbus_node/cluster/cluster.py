@@ -332,10 +332,10 @@ class Cluster:
         return None if progress is None else replace(progress, peer=self._roster.name_of(progress.peer))
 
     @property
-    def lacks_room(self) -> bool:
+    def lacks_space(self) -> bool:
         """Whether the disk is full or nearly full, counting the remainder of a running copy."""
         progress = self._loop.copier.progress
-        return self._journal.lacks_room(0 if progress is None else progress.total_bytes - progress.done_bytes)
+        return self._journal.lacks_space(0 if progress is None else progress.total_bytes - progress.done_bytes)
 
     def repair(self, first_index: int) -> str:
         """See `Repairer.repair_segment`."""

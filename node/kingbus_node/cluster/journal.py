@@ -138,11 +138,11 @@ class Journal:
             return None
         return f"uncommitted entry {self.spoiled} of its log is corrupt"
 
-    def lacks_room(self, size: int) -> bool:
+    def lacks_space(self, size: int) -> bool:
         """Return whether space is low, or `size` more bytes would leave less than twice the minimum free."""
         return self._space.low or self._space.free_bytes() - size < 2 * self._space.min_free_bytes
 
-    def check_room(self, size: int) -> None:
+    def check_free_space(self, size: int) -> None:
         """Raise LogFullError if `size` more bytes would leave less than the minimum free."""
         free, least = self._space.free_bytes(), self._space.min_free_bytes
         if free - size < least:

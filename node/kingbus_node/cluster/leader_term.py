@@ -21,13 +21,13 @@ from kingbus_node.cluster.journal import Draft
 from kingbus_node.raft.configuration import Configuration
 from kingbus_node.raft.core import Raft
 from kingbus_node.raft.errors import (
-    NO_ROOM,
+    NO_SPACE,
     ChangeRefusedError,
     ConsensusClosedError,
     ConsensusFailedError,
     DeadlineError,
     MajorityError,
-    NoRoomError,
+    NoSpaceError,
     NotLeaderError,
     UndecidedError,
 )
@@ -101,7 +101,7 @@ class LeaderTerm:
         acknowledging them, and do not modify their payloads until then. Blocks while too many bytes are in flight, so
         that a slow disk or quorum slows the source instead of filling memory.
 
-        Raises NoRoomError (only for source events), or InvalidEntryError for an entry that may not come next.
+        Raises NoSpaceError (only for source events), or InvalidEntryError for an entry that may not come next.
         """
         drafts = [Draft(entry) for entry in entries]
         cost = sum(draft.size for draft in drafts)
@@ -153,7 +153,7 @@ class LeaderTerm:
         with self._driver.lock:
             self._check()
             if from_source:
-                self._check_room()
+                self._check_free_space()
             raft, now = self._driver.raft, self._driver.now()
             try:
                 index = raft.propose(drafts, now)
@@ -165,18 +165,18 @@ class LeaderTerm:
                 self._proposed.append(_Proposed(index, cost, len(drafts), now))
             return index, index - len(drafts) <= raft.commit_index
 
-    def check_room(self) -> None:
-        """Raise NoRoomError if `propose` would refuse entries from the source."""
+    def check_free_space(self) -> None:
+        """Raise NoSpaceError if `propose` would refuse entries from the source."""
         with self._driver.lock:
             self._check()
-            self._check_room()
+            self._check_free_space()
 
-    def _check_room(self) -> None:
+    def _check_free_space(self) -> None:
         """The caller holds the core's lock."""
         if self._driver.raft.storage.low:
-            raise NoRoomError(f"{NO_ROOM}: this node's disk is full")
+            raise NoSpaceError(f"{NO_SPACE}: this node's disk is full")
         if self._leadership.crowded():
-            raise NoRoomError(f"{NO_ROOM}: the disks of too many other nodes are full")
+            raise NoSpaceError(f"{NO_SPACE}: the disks of too many other nodes are full")
 
     def _failed(self, error: StoreError) -> ConsensusFailedError:
         """Stop the driver after a log failure, so that this node stops leading. Return the error to raise."""

@@ -309,7 +309,7 @@ class Copier:
     def _fetch(self, intake: Intake, connection: socket.socket, responses: BinaryIO, peer: str) -> Staged | None:
         done, total = intake.done_bytes, intake.total_bytes
         self._progress = CopyProgress(peer, done, total)  # before the space check, so that retention sees the need
-        self._journal.check_room(total - done)
+        self._journal.check_free_space(total - done)
         begun, before, logged = time.monotonic(), done, time.monotonic()
         while (needed := intake.next()) is not None:
             for count in _read(connection, responses, intake, *needed):

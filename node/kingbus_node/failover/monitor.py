@@ -100,7 +100,7 @@ class _Watch:
                         "%s is out of connections while commits wait for semi-sync; raising max_connections",
                         self._endpoint,
                     )
-                    server.make_room()
+                    server.raise_max_connections()
             except SourceError as error:
                 self._fail(str(error))
                 if server is not None:

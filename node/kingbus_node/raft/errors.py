@@ -29,11 +29,11 @@ class ConsensusFailedError(ConsensusError):
     """The log failed (see `__cause__`). This node commits nothing more until the log is reopened."""
 
 
-NO_ROOM: Final = "nothing more is read from the source"
-"""The prefix of every ``NoRoomError`` message. Health checks match on it, also across nodes: do not change it."""
+NO_SPACE: Final = "nothing more is read from the source"
+"""The prefix of every ``NoSpaceError`` message. Health checks match on it, also across nodes: do not change it."""
 
 
-class NoRoomError(ConsensusError):
+class NoSpaceError(ConsensusError):
     """The leader accepts nothing from the source, because its disk or those of too many followers are full."""
 
 

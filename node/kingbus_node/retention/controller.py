@@ -79,7 +79,7 @@ class RetentionController:
         on_hole: Callable[[str], None] = logger.error,
         readers_away: Callable[[], Sequence[disconnected_replicas.Away]] = tuple,
         fetch_disconnected: Callable[[], object] = tuple,
-        room: Callable[[], int | None] = lambda: None,
+        capacity: Callable[[], int | None] = lambda: None,
         in_archive: Callable[[int], bool] = lambda _: True,
         interval: float = INTERVAL,  # seconds between checks
     ) -> None:
@@ -91,7 +91,7 @@ class RetentionController:
         :param on_hole: called with a message when a purge leaves a gap in the archive
         :param readers_away: the disconnected readers that this node knows of
         :param fetch_disconnected: fetches the other nodes' lists of disconnected readers
-        :param room: asks the nodes how many bytes of log fit on a majority of the disks; None if unknown
+        :param capacity: asks the nodes how many bytes of log fit on a majority of the disks; None if unknown
         :param in_archive: asks the object store whether it still has an entry. It may raise LaterError
         """
         self._log = log
@@ -104,7 +104,7 @@ class RetentionController:
         self._on_hole = on_hole
         self._away = readers_away
         self._fetch_disconnected = fetch_disconnected
-        self._room = room
+        self._capacity = capacity
         self._in_archive = in_archive
         self.losing: list[disconnected_replicas.Losing] = []
         """On the leader: the disconnected readers whose binlogs will be purged soon."""
@@ -129,7 +129,7 @@ class RetentionController:
         """Run one retention check, and purge if this node is the leader. Raises ConsensusError, StoreError, OSError."""
         if not self._cluster.is_leader:
             self.losing, self._known = [], time.monotonic()
-            self._log.make_room(self._purged())
+            self._log.drop_segments_before(self._purged())
             return NOTHING
         leader_term = self._cluster.leader_term()
         with self._one_at_a_time:
@@ -179,7 +179,7 @@ class RetentionController:
 
     def _fitting(self, segments: Sequence[SegmentUse], free_bytes: int) -> int:
         """Return how many bytes of log fit both on this disk and on a majority of the disks."""
-        own, others = sum(one.bytes for one in segments) + free_bytes, self._room()
+        own, others = sum(one.bytes for one in segments) + free_bytes, self._capacity()
         own -= int(TIGHT * self._policy.min_free_bytes)
         return own if others is None else min(own, others)
 
@@ -191,7 +191,7 @@ class RetentionController:
         if decision.cut is None:
             return decision
         if archived is not None:
-            self._log.make_room(min(decision.cut, archived))  # keeps the last archived entry, for comparison
+            self._log.drop_segments_before(min(decision.cut, archived))  # keeps the last archived entry, for comparison
         elif time.monotonic() - self._known < _SILENCE:
             return decision
         if decision.cut <= (archived or 0) + 1:
@@ -259,7 +259,7 @@ class RetentionController:
                 )
             if freed and not dry_run:
                 logger.info("deleting the local copy of the archived binlogs before %s", plan.oldest.name)
-                self._log.make_room(cut)
+                self._log.drop_segments_before(cut)
             return freed
 
     def _all_known(self) -> LeaderTerm:

@@ -16,7 +16,7 @@ _STREAM: Final = "room"
 _SECONDS: Final = 2.0
 
 
-class Room:
+class ClusterCapacity:
     """A callable that returns that size in bytes, or None if too few voters respond. Each gets a few seconds."""
 
     def __init__(self, cluster: Cluster, log: Log, min_free_bytes: int) -> None:

@@ -26,7 +26,7 @@ class LeaderStart:
         rpc.register(cluster, _RPC, lambda _: log.first_index)
 
     def __call__(self) -> int:
-        if not self._cluster.lacks_room and (not self._has_archive or time.monotonic() < self._next_poll):
+        if not self._cluster.lacks_space and (not self._has_archive or time.monotonic() < self._next_poll):
             return 0
         self._next_poll = time.monotonic() + _POLL_INTERVAL
         try:

@@ -125,7 +125,7 @@ class ConnectionTable:
         self._strangers[self._last_id] = host
         return self._last_id
 
-    def make_room(self, host: str, most: int) -> int | None:
+    def choose_eviction(self, host: str, most: int) -> int | None:
         """Choose the connection to evict for a new one from `host` at the limit `most`; None to reject the new one.
 
         Evict the oldest unauthenticated connection of the address that has the most, so that a flood displaces itself.

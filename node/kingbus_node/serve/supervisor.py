@@ -400,7 +400,7 @@ class Supervisor:
                     self._pause()
                 return
             host, port = str(peer[0]), int(peer[1])
-            if self._is_full() and not self._make_room(host):
+            if self._is_full() and not self._evict_unauthenticated(host):
                 self._refuse(sock)
                 continue
             sock.setblocking(True)
@@ -412,10 +412,10 @@ class Supervisor:
     def _is_full(self) -> bool:
         return len(self._table) >= self._options.max_connections
 
-    def _make_room(self, host: str) -> bool:
+    def _evict_unauthenticated(self, host: str) -> bool:
         """Evict an unauthenticated connection, so that idle or password-guessing clients cannot lock others out."""
         with self._lock:
-            stranger = self._table.make_room(host, self._options.max_connections)
+            stranger = self._table.choose_eviction(host, self._options.max_connections)
         if stranger is None:
             return False
         self._kill_connection(stranger, "")

@@ -47,23 +47,23 @@ class CompressedStream:
         self._received = memoryview(bytearray(_RECEIVE))
         self._piece = memoryview(b"")
 
-    def receive_into(self, room: memoryview, receive: Callable[[memoryview], int]) -> int:
-        """Fill `room` with the available decompressed bytes, and return their number.
+    def receive_into(self, buffer: memoryview, receive: Callable[[memoryview], int]) -> int:
+        """Fill `buffer` with the available decompressed bytes, and return their number.
         `receive` reads raw bytes into a buffer, and returns 0 if there are none. Raises StreamError for invalid data.
         """
         done = 0
-        while done < len(room):
+        while done < len(buffer):
             if not self._piece:
                 self._piece = memoryview(self._inflate())
             if not self._piece:
-                # Return the bytes already in `room` first: `receive` may raise at the end of the stream.
+                # Return the bytes already in `buffer` first: `receive` may raise at the end of the stream.
                 count = 0 if done else receive(self._received)
                 if not count:
                     break
                 self._piece = memoryview(self._inflate(bytes(self._received[:count])))
                 continue
-            count = min(len(room) - done, len(self._piece))
-            room[done : done + count] = self._piece[:count]
+            count = min(len(buffer) - done, len(self._piece))
+            buffer[done : done + count] = self._piece[:count]
             self._piece = self._piece[count:]
             done += count
         return done

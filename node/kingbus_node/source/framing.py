@@ -3,7 +3,7 @@
 Without semi-sync, the source's packets are stored unchanged except for their sequence numbers. So they are received
 directly into the buffer whose slices become the payloads of log entries, without a copy.
 
-A `Framer` owns that buffer. The caller receives into `room()`, reports the count with `received()`, takes the new
+A `Framer` owns that buffer. The caller receives into `free_space()`, reports the count with `received()`, takes the new
 packets with `frame()`, and passes the ranges that became entries to `release()`; the rest is carried over. Memory is
 bounded by the unreleased bytes, one packet and one block.
 """
@@ -45,7 +45,7 @@ BIG_PORTION: Final = 8 << 20
 _EVENTS: Final = 40_000
 """The target number of events per read, within the limits `PORTION` and `BIG_PORTION`."""
 SPARE: Final = 8
-ROOM: Final = 256 << 10
+MIN_FREE: Final = 256 << 10
 SUM_FROM: Final = 16 << 10
 """The average event size in bytes from which checksums are computed on arrival (`Framer.received`)."""
 COPY_BELOW: Final = 128 << 10
@@ -106,7 +106,7 @@ class Framer:
     def __init__(self, *, semi_sync: bool, buffers: Buffers | None = None) -> None:
         self._buffers = buffers or Buffers()
         self.buffer = self._buffers.get(self._buffers.size)
-        """The packets of the frames. `room` may replace the buffer; only `release`, `drop` and `skip` shift offsets."""
+        """The packets of the frames. `free_space` may replace the buffer; only `release`, `drop` and `skip` shift offsets."""
         self._stripper = PrefixStripper() if semi_sync else None
         self._done = 0  # end of the finished packets
         self._raw = 0  # start of the unprocessed bytes: `_done` plus the stripper's unfinished packet
@@ -143,20 +143,20 @@ class Framer:
             self.buffer[: self._fill] = self.buffer[count : count + self._fill]
         self._sum = None
 
-    def room(self) -> memoryview:
+    def free_space(self) -> memoryview:
         """Return the space to receive into. It is large enough for the rest of the current packet."""
-        wanted = self._fill + ROOM
+        wanted = self._fill + MIN_FREE
         if self._fill - self._raw >= PACKET_HEADER:
             length = _HEADER.unpack_from(self.buffer, self._raw)[0] & MAX_PACKET
             wanted = max(wanted, self._raw + PACKET_HEADER + length)
         if wanted > len(self.buffer):
-            grown = self._buffers.get(max(wanted + ROOM, self._buffers.size))
+            grown = self._buffers.get(max(wanted + MIN_FREE, self._buffers.size))
             grown[: self._fill] = self.buffer[: self._fill]
             self.buffer = grown
         return self.buffer[self._fill : self._fill + max(wanted - self._fill, self.portion)]
 
     def received(self, count: int) -> None:
-        """Record that `count` bytes were received into `room()`.
+        """Record that `count` bytes were received into `free_space()`.
 
         Large events are checksummed here, while the bytes are in the CPU cache, which is three times as fast as doing
         it later. One CRC covers all of them, because its expected value follows from their lengths.
@@ -256,7 +256,7 @@ class Framer:
             return taken
         taken = [old[start:end].toreadonly() for start, end in stretches]
         rest = self._fill - keep
-        self.buffer = self._buffers.get(max(self._buffers.size, rest + ROOM))
+        self.buffer = self._buffers.get(max(self._buffers.size, rest + MIN_FREE))
         self.buffer[:rest] = old[keep : self._fill]
         self._done -= keep
         self._raw -= keep

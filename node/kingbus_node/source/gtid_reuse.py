@@ -215,7 +215,7 @@ def _committed(link: DumpSocket, gtid: str, stopping: threading.Event) -> int | 
     while time.monotonic() < ends:
         if stopping.is_set():
             raise Stopped("stopped")
-        count = link.receive_into(framer.room())
+        count = link.receive_into(framer.free_space())
         framer.received(count)
         frame = framer.frame()
         for packet in frame.packets.tolist():

@@ -36,13 +36,13 @@ class DumpSocket:
     def fileno(self) -> int:
         return self._sock.fileno()
 
-    def receive_into(self, room: memoryview) -> int:
-        """Receive into `room` and return the number of bytes; 0 if none are available."""
-        return self._receive(room) if self._stream is None else self._stream.receive_into(room, self._receive)
+    def receive_into(self, buffer: memoryview) -> int:
+        """Receive into `buffer` and return the number of bytes; 0 if none are available."""
+        return self._receive(buffer) if self._stream is None else self._stream.receive_into(buffer, self._receive)
 
-    def _receive(self, room: memoryview) -> int:
+    def _receive(self, buffer: memoryview) -> int:
         try:
-            count = self._sock.recv_into(room)
+            count = self._sock.recv_into(buffer)
         except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError, InterruptedError):
             return 0
         except OSError as error:

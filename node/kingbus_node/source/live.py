@@ -80,7 +80,7 @@ class LiveIngest:
 
     def _pull(self, offer: Callable[[Entry], int | None]) -> bool:
         framer = self._framer
-        while count := self._link.receive_into(framer.room()[:SCALAR_BYTES]):
+        while count := self._link.receive_into(framer.free_space()[:SCALAR_BYTES]):
             framer.received(count)
             if framer.waiting > SCALAR_BYTES:
                 return False

@@ -35,8 +35,8 @@ class Proposer(Protocol):
     def propose(self, entries: Sequence[Entry]) -> int:
         """Append entries to the log, and return the index of the last."""
 
-    def check_room(self) -> None:
-        """Raise NoRoomError if there is not enough free space for binlogs."""
+    def check_free_space(self) -> None:
+        """Raise NoSpaceError if there is not enough free space for binlogs."""
 
     def wait_committed(self, index: int, deadline: float, /) -> bool: ...
 

@@ -31,7 +31,7 @@ from kingbus_node.binlog.executed import ExecutedSet, executed_set
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.config.schema import SourceSettings
-from kingbus_node.raft.errors import ConsensusError, NoRoomError, NotLeaderError
+from kingbus_node.raft.errors import ConsensusError, NoSpaceError, NotLeaderError
 from kingbus_node.source.batch import TARGET, Batcher
 from kingbus_node.source.checks import (
     Replica,
@@ -119,7 +119,7 @@ SEARCH: Final = 120.0
 
 
 _TRIES: Final = 8
-_NO_ROOM: Final = 1.0  # seconds between checks for free space
+_FREE_SPACE_INTERVAL: Final = 1.0  # seconds between checks for free space
 _LONGEST_WAIT: Final = 3600.0
 """The maximum retry delay in seconds. Each retry of a large transaction that is corrupt near its end writes its first
 part to disk again, so after `_TRIES` such attempts in a row the delay doubles each time.
@@ -376,8 +376,8 @@ class SourceReader:
         try:
             while not self._stopping.is_set():
                 self._endpoint = self._settings.endpoints[turn]
-                if not self._has_room():
-                    self._stop_signal.wait(_NO_ROOM)
+                if not self._has_free_space():
+                    self._stop_signal.wait(_FREE_SPACE_INTERVAL)
                     continue
                 began, connections, transactions = time.monotonic(), self._connections, self._tally.transactions
                 again = self._round()
@@ -402,10 +402,10 @@ class SourceReader:
             self._standing = replace(self._standing, state=SourceState.STOPPED, error=error)
             self._on_end()
 
-    def _has_room(self) -> bool:
+    def _has_free_space(self) -> bool:
         try:
-            self._consensus.check_room()
-        except NoRoomError as error:
+            self._consensus.check_free_space()
+        except NoSpaceError as error:
             self._fail(SourceState.CONNECTING, error, None)
             return False
         return True
@@ -433,7 +433,7 @@ class SourceReader:
             self._fail(SourceState.CONNECTING, error, None)
         except CorruptLogError as error:  # another node may have an intact copy
             self._fail(SourceState.CONNECTING, error, None)
-        except NoRoomError:
+        except NoSpaceError:
             return True  # retry as soon as there is free space
         except ConsensusError:
             raise
@@ -738,7 +738,7 @@ class SourceReader:
         ends: float | None = None
         while total < portion:
             try:
-                count = link.receive_into(framer.room())
+                count = link.receive_into(framer.free_space())
             except Disconnected:
                 if total:  # deliver the received data first; the next call raises again
                     break

@@ -656,7 +656,7 @@ class Log:
             raise StoreError("the flavor of the log is not known yet")
         return Entry(Kind.PURGE, meta=Meta(json={"first_index": start, "file_id": file_id, "purged": purged.to_json()}))
 
-    def make_room(self, index: int) -> None:
+    def drop_segments_before(self, index: int) -> None:
         """Remove the segments before entry `index`, which the cluster has purged or archived.
 
         This cannot wait for the PURGE entry: with a full disk, this node could never store the entries leading to it.

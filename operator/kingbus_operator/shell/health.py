@@ -44,7 +44,7 @@ class Health:
                 visitor.transport.abort()
 
     async def _visit(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._make_room()
+        self._evict_if_full()
         self._visitors[writer] = str((writer.get_extra_info("peername") or [None])[0])
         try:
             async with asyncio.timeout(LONGEST):
@@ -63,7 +63,7 @@ class Health:
             self._visitors.pop(writer, None)
             writer.transport.abort()
 
-    def _make_room(self) -> None:
+    def _evict_if_full(self) -> None:
         if len(self._visitors) < PLACES:
             return
         (most, _), *_ = Counter(self._visitors.values()).most_common(1)

@@ -25,7 +25,7 @@ class FakeNodes:
     """By pod."""
     incarnations: dict[str, Disk] = field(default_factory=dict)
     """By the uid of the claim."""
-    room: int = 99
+    capacity: int = 99
     """How many pods fit on the machines."""
     parted: bool = False
     """The nodes respond to the operator but cannot reach each other."""
@@ -152,7 +152,7 @@ async def kubelet(api: Api, namespace: str, name: str, nodes: FakeNodes) -> None
         claim = await api.get("PersistentVolumeClaim", namespace, f"data-{own}")
         if dig(body, "metadata", "deletionTimestamp") is not None:
             await delete_now(api, namespace, own)
-        elif int(own.rpartition("-")[2]) >= nodes.room or dig(claim, "status", "phase") != "Bound":
+        elif int(own.rpartition("-")[2]) >= nodes.capacity or dig(claim, "status", "phase") != "Bound":
             full: Json = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "no room"}
             await api.merge_patch("Pod", namespace, f"{own}/status", {"status": {"conditions": [full]}})
         else:

@@ -12,7 +12,7 @@ from kingbus_node.admin.health import WITH_FINDINGS, from_rpc, judge, to_rpc, wo
 from kingbus_node.admin.views import Copying, Member, Status
 from kingbus_node.failover.protection import COMMITS_WAIT
 from kingbus_node.ingest.status import Source
-from kingbus_node.raft.errors import NO_ROOM
+from kingbus_node.raft.errors import NO_SPACE
 
 THREE = [
     Member("node-1", "n1:7401", "leader", 42, True),
@@ -79,9 +79,9 @@ CASES: list[tuple[Status, str, str]] = [
         "node-5: unreachable: 1 more may fail. Start or replace it",
     ),
     (
-        replace(WELL, source=replace(REFUSED, state="connecting", error=f"{NO_ROOM}: this node's disk is full")),
+        replace(WELL, source=replace(REFUSED, state="connecting", error=f"{NO_SPACE}: this node's disk is full")),
         "degraded",
-        f"{NO_ROOM}: this node's disk is full",
+        f"{NO_SPACE}: this node's disk is full",
     ),
     (
         replace(WELL, source=replace(REFUSED, error="Access denied. Another node: `kingbus leader transfer`")),

@@ -51,7 +51,7 @@ def test_what_is_in_the_archive_alone_is_read_as_if_it_were_here(
         patch.setattr(uploader, "MAX_OBJECT_BYTES", most)
         parcels = parcels_in(directory / "bucket")
         assert stored(directory, parcels) == story.log.visible_index
-        story.log.make_room(data.draw(st.integers(1, story.log.last_index)))
+        story.log.drop_segments_before(data.draw(st.integers(1, story.log.last_index)))
         with shelved(directory, parcels) as shelf:
             reader = LogReader(directory, elsewhere=shelf)
             cursor = reader.cursor(1)
@@ -106,7 +106,7 @@ def test_a_log_that_went_another_way_stores_nothing_more(tmp_path: Path) -> None
 
 def test_what_was_neither_stored_nor_kept_is_told(tmp_path: Path) -> None:
     log, source = started(tmp_path / "log", segment_bytes=4096, transactions=50)
-    log.make_room(log.last_index)
+    log.drop_segments_before(log.last_index)
     with pytest.raises(GapError, match="PURGE BINARY LOGS TO"):
         writer_of(tmp_path / "log", parcels_in(tmp_path / "bucket")).step()
     write(log, source.end_of_file(), source.file(), source.transaction())
@@ -122,7 +122,7 @@ def test_a_part_counts_up_to_the_next_one(tmp_path: Path) -> None:
     write(log, source.transaction())
     assert stored(tmp_path / "log", own) == log.last_index
     assert [(about.first, about.last) for about in own.all(1)] == [(1, 30), (31, log.last_index)]
-    log.make_room(log.last_index)
+    log.drop_segments_before(log.last_index)
     with shelved(tmp_path / "log", own) as shelf:
         reader = LogReader(tmp_path / "log", elsewhere=shelf)
         cursor, seen = reader.cursor(1), 0
@@ -196,7 +196,7 @@ def test_a_changed_byte_of_a_parcel_is_found_or_changes_nothing(tmp_path: Path) 
 
 def test_what_is_nowhere_may_come_again(tmp_path: Path) -> None:
     log, _ = started(tmp_path / "log", segment_bytes=4096, transactions=50)
-    log.make_room(log.last_index)
+    log.drop_segments_before(log.last_index)
     with shelved(tmp_path / "log", parcels_in(tmp_path / "bucket")) as shelf, pytest.raises(LaterError):
         LogReader(tmp_path / "log", elsewhere=shelf).cursor(1).read(65536)
     log.close()
@@ -214,7 +214,7 @@ def test_a_search_skips_any_number_of_unreadable_objects_that_it_does_not_need(t
     stored(log.directory, parcels)
     write(log, *(source.transaction() for _ in range(25)))
     stored(log.directory, parcels)
-    log.make_room(log.last_index)
+    log.drop_segments_before(log.last_index)
     with shelved(log.directory, parcels_in(tmp_path / "bucket")) as shelf:
         reader = LogReader(log.directory, elsewhere=shelf)
         assert reader.first_here > reader.file(2).start_index

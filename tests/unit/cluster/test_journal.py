@@ -346,7 +346,7 @@ def test_a_snapshot_purges_nothing_that_has_only_left_the_disk(tmp_path: Path, c
     origin.commit()
     inside = []
     for file in origin.log.segment_files()[1:]:
-        origin.log.make_room(file.first_index)
+        origin.log.drop_segments_before(file.first_index)
         inside.append(origin.log.state_at(file.first_index - 1).open_index is not None)
         other = Disk(tmp_path / str(file.first_index), segment_bytes=4096)
         other.journal.reset(origin.journal.snapshot())

@@ -36,7 +36,7 @@ class FakeLeaderTerm(LeaderTerm):
         if self.over:
             raise NotLeaderError(None)
 
-    def check_room(self) -> None:
+    def check_free_space(self) -> None:
         self.check()
 
     def propose(self, entries: Sequence[Entry]) -> int:

@@ -361,7 +361,7 @@ def test_nobody_is_waited_for_when_the_disks_of_the_others_are_full(node: Node, 
         RetentionPolicy(max_bytes=1, keep_for_replicas_for=60.0),
         readers_away=lambda: [Away("x", "cdc", 2, 10.0)],
         archived=lambda: 2 if who == "archive" else keeper_module.NO_ARCHIVE,
-        room=lambda: room,
+        capacity=lambda: room,
     )
     keeper.run_once()
     assert node.files() == names(1)
@@ -375,7 +375,7 @@ def test_of_what_is_not_known_to_be_stored_only_that_is_purged_which_has_left_th
     node: Node, stored: int | None
 ) -> None:
     keeper = node.controller(RetentionPolicy(), archived=lambda: stored)
-    node.log.make_room(node.start_of(5))
+    node.log.drop_segments_before(node.start_of(5))
     with pytest.raises(PurgeUnfinishedError, match="not in the archive yet") as refusal:
         keeper.purge("binlog.000008", None)
     keeper.purge(whole := str(refusal.value).split()[0], None)
@@ -386,7 +386,7 @@ def test_of_what_is_not_known_to_be_stored_only_that_is_purged_which_has_left_th
 def test_a_file_that_is_half_stored_is_purged_only_from_a_full_disk(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    node.log.make_room(node.start_of(5))
+    node.log.drop_segments_before(node.start_of(5))
     keeper = node.controller(RetentionPolicy(min_free_bytes=1000), archived=lambda: node.log.first_index - 1)
     following = next(file for file in LogReader(node.directory).files() if file.start_index > node.log.first_index)
     with pytest.raises(PurgeUnfinishedError):

@@ -54,7 +54,7 @@ def test_who_opens_many_connections_without_a_login_sends_away_his_own() -> None
     replica = table.open(0, "10.0.0.2", 5000)
     his = [table.open(0, "10.0.0.1", port) for port in range(3)]
     table.note(0, {"op": "login", "id": his.pop(), "user": "repl"})
-    assert [table.make_room("10.0.0.3", 4) for _ in range(4)] == [his[0], replica, his[1], None]
+    assert [table.choose_eviction("10.0.0.3", 4) for _ in range(4)] == [his[0], replica, his[1], None]
 
 
 @pytest.mark.parametrize("addresses", [1, 5])
@@ -62,7 +62,7 @@ def test_who_opens_more_connections_than_can_be_ended_leaves_room_for_others(add
     table, most = ConnectionTable(), 100
 
     def let_in(host: str) -> bool:
-        taken = len(table) < most or table.make_room(host, most) is not None
+        taken = len(table) < most or table.choose_eviction(host, most) is not None
         if taken:
             table.open(0, host, 5000)
         return taken

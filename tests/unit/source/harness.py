@@ -87,7 +87,7 @@ class MemoryLog:
         del index, deadline
         return True
 
-    def check_room(self) -> None:
+    def check_free_space(self) -> None:
         return
 
     def add_commit_listener(self, listener: CommitListener) -> None:
@@ -142,14 +142,14 @@ class Script:
         self.pause = False
         self.backlog = b""
 
-    def receive_into(self, room: memoryview) -> int:
+    def receive_into(self, buffer: memoryview) -> int:
         if self.pause:
             self.pause = False
             return 0
         if not self.data:
             raise self.end or Disconnected("the script is over")
-        count = min(len(room), len(self.data), next(self.portions))
-        room[:count] = self.data[:count]
+        count = min(len(buffer), len(self.data), next(self.portions))
+        buffer[:count] = self.data[:count]
         self.data = self.data[count:]
         self.pause = True
         return count

@@ -29,7 +29,7 @@ def received(framer: Framer, data: bytes, portions: Iterator[int], *, release: b
     left = memoryview(data)
     count = 0
     while left:
-        room = framer.room()
+        room = framer.free_space()
         size = min(len(room), len(left), next(portions))
         room[:size] = left[:size]
         left = left[size:]
@@ -100,7 +100,7 @@ def test_memory_is_bounded_by_a_packet_and_a_block() -> None:
     biggest = 0
     left = memoryview(data)
     while left:
-        room = framer.room()
+        room = framer.free_space()
         size = min(len(room), len(left), 1 << 20)
         room[:size] = left[:size]
         left = left[size:]
@@ -120,7 +120,7 @@ def sound(framer: Framer, data: bytes) -> bool:
     """Return whether the framer verifies the checksums of `data`, received in several portions."""
     left = memoryview(data)
     while left:
-        room = framer.room()
+        room = framer.free_space()
         size = min(len(room), len(left), 20_000)
         room[:size], left = left[:size], left[size:]
         framer.received(size)

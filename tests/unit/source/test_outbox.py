@@ -9,7 +9,7 @@ from collections.abc import Sequence
 import pytest
 
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.raft.errors import NoRoomError, NotLeaderError
+from kingbus_node.raft.errors import NoSpaceError, NotLeaderError
 from kingbus_node.source.entry_builder import Batch
 from kingbus_node.source.proposal_queue import DEPTH, INLINE, ProposalQueue
 from kingbus_node.store.entry import Entry, Kind
@@ -40,7 +40,7 @@ class Consensus:
         self.threads.append(threading.current_thread().name)
         return len(self.entries)
 
-    def check_room(self) -> None:
+    def check_free_space(self) -> None:
         raise AssertionError("nobody asks")
 
     def wait_committed(self, _index: int, _deadline: float, /) -> bool:
@@ -158,7 +158,7 @@ def test_an_outbox_that_is_empty_because_it_has_failed_takes_nothing_more() -> N
         def __bool__(self) -> bool:
             """The queue's thread fails exactly while the caller checks the queue."""
             if threading.current_thread().name != "source-outbox" and len(self):
-                consensus.refusal = NoRoomError("full")
+                consensus.refusal = NoSpaceError("full")
                 consensus.open.set()
                 wait_until(lambda: not len(self), PATIENCE, "the outbox to be empty")
                 consensus.refusal = None
@@ -167,7 +167,7 @@ def test_an_outbox_that_is_empty_because_it_has_failed_takes_nothing_more() -> N
     with ProposalQueue(consensus, lambda: None) as outbox:
         outbox._waiting = Emptied()
         outbox.put(batch(INLINE, 1))
-        with pytest.raises(NoRoomError):
+        with pytest.raises(NoSpaceError):
             outbox.put(batch(100, 2))
     assert consensus.entries == []
 

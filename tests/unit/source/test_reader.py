@@ -22,7 +22,7 @@ from kingbus_node.config.schema import SourceSettings
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.errors import (
     ConsensusFailedError,
-    NoRoomError,
+    NoSpaceError,
     NotLeaderError,
 )
 from kingbus_node.source import connection
@@ -511,10 +511,10 @@ def test_where_there_is_no_room_the_source_is_left_alone(setup: Setup, monkeypat
 
     def check_room() -> None:
         if full.is_set():
-            raise NoRoomError("the disk is full")
+            raise NoSpaceError("the disk is full")
 
     reader = setup.reader()
-    monkeypatch.setattr(setup.log, "check_room", check_room)
+    monkeypatch.setattr(setup.log, "check_free_space", check_room)
     reader.start()
     wait_until(lambda: reader.status().error == "the disk is full", 60, "it to say so")
     assert not setup.source.logins

@@ -121,23 +121,23 @@ class FrameReader:
         if not held and not self._patience and len(self._whole) == self._size:  # the common case: short messages
             self._start = self._end = 0
             return self._whole
-        wanted, room = self._wanted(), len(self._whole)
+        wanted, size = self._wanted(), len(self._whole)
         if wanted > self._size:
             self._patience = _PATIENCE
-            room = max(room, wanted)
-        elif self._patience and room <= _KEPT:
+            size = max(size, wanted)
+        elif self._patience and size <= _KEPT:
             self._patience -= 1
         elif held < self._size:
-            room = self._size
-        if room != len(self._whole):
-            self._move(held, _memory(room))
+            size = self._size
+        if size != len(self._whole):
+            self._move(held, _memory(size))
         elif held == 0:
             self._start = self._end = 0
-        elif self._start + wanted > room or self._start > room // 2:
+        elif self._start + wanted > size or self._start > size // 2:
             self._move(held, self._whole)
         # Stop at the end of a long frame, so that the following bytes need not be moved.
         end = self._start + wanted
-        return self._whole[self._end : end if held >= _LONG and end <= room else None]
+        return self._whole[self._end : end if held >= _LONG and end <= size else None]
 
     def _move(self, held: int, whole: memoryview) -> None:
         """Move the `held` pending bytes to the start of `whole`, which becomes the buffer."""

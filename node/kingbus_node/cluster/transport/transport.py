@@ -417,7 +417,7 @@ class Transport:
             name = f"raft-greet-{where[0]}"
             thread = threading.Thread(target=self._greet, args=(attempt, connection, where[0]), name=name, daemon=True)
             with self._changed:
-                self._make_room()
+                self._evict_handshake()
                 self._strangers[attempt] = where[0]
                 self._threads.add(thread)
             try:
@@ -429,7 +429,7 @@ class Transport:
                     self._strangers.pop(attempt, None)
                 connection.close()
 
-    def _make_room(self) -> None:
+    def _evict_handshake(self) -> None:
         """At the limit, drop one handshake, so that idle connections cannot lock members out. The caller holds the
         lock.
         """

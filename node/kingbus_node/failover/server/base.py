@@ -417,7 +417,7 @@ class ManagedServer(ABC):
     @abstractmethod
     def demand_nothing(self, until: float | None = None) -> None: ...
 
-    def make_room(self) -> None:
+    def raise_max_connections(self) -> None:
         """Raise max_connections by one, so that the cluster can connect and acknowledge the waiting commits."""
         self.do(None, "SET GLOBAL max_connections = @@GLOBAL.max_connections + 1")
 

@@ -46,7 +46,7 @@ class SemiSyncOutgoing(Outgoing):
     def __init__(self, channel: Channel) -> None:
         super().__init__(channel)
         self._left = 0  # remaining payload bytes of the event that is being split again
-        self._room = 0  # how many of them fit in the current packet
+        self._packet_left = 0  # how many of them fit in the current packet
         self._full = False  # the current packet has the maximum length
         self._ack_requested = False  # an acknowledgement was requested since the last flush
         self._last: tuple[Bytes, int] | None = None  # the buffer and packet offset of the last event
@@ -99,7 +99,7 @@ class SemiSyncOutgoing(Outgoing):
     def _begin(self, stored: Selection, start: int, end: int) -> None:
         """Add the first part of an event that needs several packets once it has the prefix."""
         size = int.from_bytes(stored.view[start + _SIZE_AT : start + _SIZE_AT + 4], "little")
-        self._left, self._room = _STATUS + len(PREFIX) + size, 0
+        self._left, self._packet_left = _STATUS + len(PREFIX) + size, 0
         self._payload(memoryview(b"\0" + PREFIX))
         self._split(stored, start, end, skip=_PREFIX_AT)
 
@@ -115,11 +115,11 @@ class SemiSyncOutgoing(Outgoing):
     def _payload(self, data: memoryview) -> None:
         self._last = None
         while len(data):
-            if not self._room:
+            if not self._packet_left:
                 self._header(min(self._left, MAX_PACKET))
-            part = data[: self._room]
+            part = data[: self._packet_left]
             self._pending.append(part)
-            self._room -= len(part)
+            self._packet_left -= len(part)
             self._left -= len(part)
             data = data[len(part) :]
             if not self._left and self._full:
@@ -128,7 +128,7 @@ class SemiSyncOutgoing(Outgoing):
     def _header(self, length: int) -> None:
         self._pending.append(length.to_bytes(3, "little") + bytes((self._channel.sequence,)))
         self._channel.sequence = (self._channel.sequence + 1) & 0xFF
-        self._room, self._full = length, length == MAX_PACKET
+        self._packet_left, self._full = length, length == MAX_PACKET
 
 
 def _lengths(data: Bytes, packets: Offsets) -> Offsets:

@@ -140,12 +140,12 @@ class Upstream:
         if response.status is not None:
             self.status = response.status & _SESSION_FLAGS
 
-    def _receive(self, room: memoryview) -> int:
+    def _receive(self, buffer: memoryview) -> int:
         """Receive what has arrived, without waiting. TLS returns one record at a time, which is too little to relay."""
-        total = last = self._link.receive_into(room)
+        total = last = self._link.receive_into(buffer)
         with contextlib.suppress(Disconnected):  # the next call raises it, after these bytes are relayed
-            while last >= _TLS_RECORD and total < len(room):
-                last = self._link.receive_into(room[total:])
+            while last >= _TLS_RECORD and total < len(buffer):
+                last = self._link.receive_into(buffer[total:])
                 total += last
         return total
 
