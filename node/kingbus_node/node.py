@@ -214,7 +214,7 @@ class Node:
             purged=LeaderStart(cluster, self._log, has_archive=self._archive is not None),
             archived=self._archived,
             on_hole=lambda text: logger.error(text) if self._archiving is None else self._archiving.note_hole(text),
-            readers_away=known.resumable,
+            disconnected=known.resumable,
             fetch_disconnected=known.file.sync_from_peers,
             capacity=ClusterCapacity(cluster, self._log, config.storage.min_free_bytes),
             in_archive=lambda index: self._archive is not None and self._archive.oldest(index) == index,

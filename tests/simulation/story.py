@@ -485,16 +485,16 @@ class Story:
         world, leader = self.world, self.world.leader()
         assert leader is not None
         term = leader.raft.term
-        away = self.dice.choice([v for v in voters if v != leader.address])
-        world.note(f"drill: {away} is cut off and comes back")
+        isolated = self.dice.choice([v for v in voters if v != leader.address])
+        world.note(f"drill: {isolated} is cut off and comes back")
         for other in sorted(world.disks):
-            if other != away:
-                world.cut(away, other, 5)
-                world.cut(other, away, 5)
+            if other != isolated:
+                world.cut(isolated, other, 5)
+                world.cut(other, isolated, 5)
         world.run(9)
         if leader.raft.term != term or not leader.raft.is_leader:
             raise ViolationError(
-                f"disturbance: {away} was cut off and came back, and {leader.address} "
+                f"disturbance: {isolated} was cut off and came back, and {leader.address} "
                 f"does not lead in term {term} any more"
             )
         world.settle()

@@ -35,7 +35,7 @@ from kingbus_node.demo.nodes.cluster_process import ClusterProcess
 from kingbus_node.demo.waiting import wait_until
 
 _BAD = (Fate.LOST, Fate.UNANSWERED, Fate.CUT, Fate.LATE, Fate.CONFLICT, Fate.THROTTLED)
-_AWAY = (Fate.HANGS, Fate.THROTTLED, Fate.FULL, Fate.LOST)
+_OUTAGES = (Fate.HANGS, Fate.THROTTLED, Fate.FULL, Fate.LOST)
 _STEPS = ("before the store has the object", "before it receives the response", "while it reads the bucket")
 
 
@@ -141,7 +141,7 @@ def _commits(workload: Workload, cluster: ClusterProcess, seconds: float) -> str
     return f"{len(took)} commits, median {statistics.median(took):.0f} ms, worst {max(took):.0f} ms; {memory:.0f} MiB"
 
 
-def stay_away(pool: Pool, store: ObjectStore, flavor: Flavor, minutes: float, log: Report) -> None:
+def run_outage(pool: Pool, store: ObjectStore, flavor: Flavor, minutes: float, log: Report) -> None:
     """Make the store hang, throttle, fill up and lose requests, each for a quarter of the time."""
     workload = Workload(pool.server(SOURCE[flavor], semi_sync.OPTIONS[flavor])).create()
     with closing(Gate(store.port)) as gate:
@@ -151,9 +151,9 @@ def stay_away(pool: Pool, store: ObjectStore, flavor: Flavor, minutes: float, lo
         replica = chain.replica()
         semi_sync.wait_for_node(workload.source)
         log(f"the store is well: {_commits(workload, cluster, 3 * minutes)}")
-        for fate in _AWAY:
+        for fate in _OUTAGES:
             gate.fate = lambda _, fate=fate: fate  # type: ignore[misc]
-            log(f"{fate}: {_commits(workload, cluster, 60 * minutes / len(_AWAY))}")
+            log(f"{fate}: {_commits(workload, cluster, 60 * minutes / len(_OUTAGES))}")
             chain.converge(replica)
             log(f"    {chain.node.status()['verdict']}")
         assert "cannot archive binlogs" in str(chain.node.status()["verdict"])
@@ -177,7 +177,7 @@ def main() -> None:
         store = ObjectStore(pool.folder / "store")
         try:
             if chosen.away:
-                stay_away(pool, store.start(), chosen.flavor, chosen.away, log)
+                run_outage(pool, store.start(), chosen.flavor, chosen.away, log)
             else:
                 log(f"{chosen.rounds} rounds, seed {chosen.seed}, {chosen.flavor}")
                 play(pool, store.start(), chosen.flavor, chosen.rounds, chosen.seed, log)

@@ -149,7 +149,7 @@ class NodeBackend:
             certificate_ends=first_end(filter(None, certificates)),
             protected=self.failover.protection() if cluster.is_leader else None,
             archive=self._archive_status() if cluster.is_leader else None,
-            losing=list(self.retention.losing),
+            losing=list(self.retention.at_risk),
             unreadable=self._archive_read_error(),
             users_error=self.users_file.problem(),
             failover=config.source.failover.mode,

@@ -9,7 +9,7 @@ from pydantic.json_schema import GenerateJsonSchema
 
 from kingbus_node.admin import bodies, views
 from kingbus_node.failover.state import Promoted
-from kingbus_node.retention.disconnected_replicas import Losing
+from kingbus_node.retention.disconnected_replicas import ReaderAtRisk
 
 _PUBLISHED_NAMES: Final = {
     bodies.BootstrapRequest.__name__: "Birth",
@@ -24,7 +24,7 @@ _PUBLISHED_NAMES: Final = {
     views.Moment.__name__: "Moment",
     views.Purged.__name__: "Purged",
     views.Verdict.__name__: "Verdict",
-    Losing.__name__: "Losing",
+    ReaderAtRisk.__name__: "Losing",
     Promoted.__name__: "Promoted",
 }
 """The schemas whose names differ from their classes'. Generated clients use the names, so they never change."""

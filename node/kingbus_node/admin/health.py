@@ -179,12 +179,12 @@ def _span(seconds: float) -> str:
 def _members(members: Iterable[Member]) -> Iterator[Finding]:
     """Yield the unreachable members, and how many more failures the quorum survives."""
     known = list(members)
-    away = [member.name for member in known if not member.connected]
+    down = [member.name for member in known if not member.connected]
     voters = [member for member in known if member.role != "learner"]
     if len(voters) == 2 and not any(member.joining for member in known):
         yield Finding("the cluster has two voters", "the loss of either stops it", "Add a third, or remove one")
-    if not away:
+    if not down:
         return
     spare = sum(member.connected for member in voters) - (len(voters) // 2 + 1)
     left = "one more failure stops the cluster" if spare <= 0 else f"{spare} more may fail"
-    yield Finding("unreachable", left, f"Start or replace {'it' if len(away) == 1 else 'them'}", away)
+    yield Finding("unreachable", left, f"Start or replace {'it' if len(down) == 1 else 'them'}", down)

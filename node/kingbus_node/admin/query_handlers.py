@@ -125,9 +125,9 @@ class QueryHandlers:
         return result
 
     async def kill_replica(self, request: web.Request) -> web.Response:
-        replica, away = request.match_info["id"], request.query.get("away") == "true"
-        what = "disconnected" if away else "connected"
-        found = await asyncio.to_thread(self._node.forget_replica if away else self._node.kill_replica, replica)
+        replica, forget = request.match_info["id"], request.query.get("away") == "true"
+        what = "disconnected" if forget else "connected"
+        found = await asyncio.to_thread(self._node.forget_replica if forget else self._node.kill_replica, replica)
         silent: list[str] = []
         if HOP not in request.headers:
             members = (await asyncio.to_thread(self._node.status)).members

@@ -15,7 +15,7 @@ from kingbus_node.admin.bodies import BootstrapRequest
 from kingbus_node.admin.findings import Finding
 from kingbus_node.failover.protection import Protection
 from kingbus_node.ingest.status import Source
-from kingbus_node.retention.disconnected_replicas import Losing
+from kingbus_node.retention.disconnected_replicas import ReaderAtRisk
 from kingbus_node.serve.latency import LatencyHistogram
 from kingbus_node.store.entry import Json
 
@@ -173,7 +173,7 @@ class Status:
     verdict: Verdict | None = None
     protected: Protection | None = None
     archive: Archived | None = None
-    losing: Sequence[Losing] = ()
+    losing: Sequence[ReaderAtRisk] = ()
     unreadable: str = ""
     users_error: str = ""
     query_connections: QueryConnections | None = None

@@ -214,7 +214,7 @@ class Loop:
         self._arrivals.append(connected)
         self.wake()
         if self._ended:
-            self._turn_away()
+            self._close_arrivals()
 
     def suspend(self, reason: str | None) -> None:
         """See ``Cluster.suspend``. Thread-safe."""
@@ -233,7 +233,7 @@ class Loop:
         self._thread.join()
         self.copier.close()
         self._syncer.close()
-        self._turn_away()
+        self._close_arrivals()
         self._poll.close()
         with self._waking:
             self._awake = True  # permanently, so that `wake` never writes to the closed descriptor
@@ -261,7 +261,7 @@ class Loop:
             self.feed.close()
             for link in list(self.links.values()):
                 self._forget(link)
-            self._turn_away()
+            self._close_arrivals()
 
     def _run_rounds(self) -> None:
         """Run rounds, and the short syncs between them, until the loop is closed."""
@@ -518,7 +518,7 @@ class Loop:
             link.close()
         self._transport.is_down(link.address, link.number)
 
-    def _turn_away(self) -> None:
+    def _close_arrivals(self) -> None:
         while self._arrivals:
             connected = self._arrivals.popleft()
             connected.close()

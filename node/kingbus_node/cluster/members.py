@@ -120,10 +120,10 @@ class Roster:
             return "this node is not a voter yet, and is waiting for the leader to send it the log"
         voters = configuration.voters
         others = [voter for voter in voters if voter != raft.address]
-        away = [self.name_of(voter) for voter in others if voter not in links]
+        unreachable = [self.name_of(voter) for voter in others if voter not in links]
         empty = [self.name_of(voter) for voter in others if voter in greetings and not greetings[voter].cluster]
         text = f"a quorum needs {configuration.quorum} of {len(voters)} voters"
-        text += f"; unreachable (no data is lost if they return): {', '.join(away)}" if away else ""
+        text += f"; unreachable (no data is lost if they return): {', '.join(unreachable)}" if unreachable else ""
         text += f"; cannot vote with an empty data directory: {', '.join(empty)}" if empty else ""
         if len(voters) - len(empty) >= configuration.quorum or own is not None:
             return text

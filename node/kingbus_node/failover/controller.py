@@ -120,10 +120,10 @@ class Failover:
         doing = None if wanted is None else self._progress(wanted.number).now or "starting"
         status = self._servers.status(source)
         is_named = is_primary(self._servers.config, state.metadata, str(source))
-        is_away = self._servers.polls.get(source, LastPoll()).failed
+        is_down = self._servers.polls.get(source, LastPoll()).failed
         return Primary(
             server=str(source),
-            open=None if is_away else is_named and (status is None or status.access_mode is AccessMode.OPEN),
+            open=None if is_down else is_named and (status is None or status.access_mode is AccessMode.OPEN),
             protected=self.protection(),
             candidates=self._servers.candidates(),
             promotion=None if wanted is None else f"promoting {wanted.to} to replace {wanted.former}: {doing}",

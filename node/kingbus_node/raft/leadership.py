@@ -165,7 +165,7 @@ class Leadership:
         raft = self._raft
         if not self._storage.low and not any(progress.full for progress in self.progress.values()):
             return False
-        there = [voter for voter in raft.configuration.voters if self.counts(voter) and not self._is_away(voter)]
+        there = [voter for voter in raft.configuration.voters if self.counts(voter) and not self._is_unreachable(voter)]
         roomy = [v for v in there if not (self._storage.low if v == raft.address else self.progress[v].full)]
         return len(roomy) < min(len(there), raft.configuration.quorum)
 
@@ -411,7 +411,7 @@ class Leadership:
             raise ChangeRefusedError(f"only one voter can be added or removed at a time: {', '.join(sorted(moved))}")
         if not wanted.voters:
             raise ChangeRefusedError("a cluster needs at least one voter")
-        there = [v for v in wanted.voters if self.counts(v) and not self._is_away(v)]
+        there = [v for v in wanted.voters if self.counts(v) and not self._is_unreachable(v)]
         if any(self.counts(v) for v in before - after) and len(there) < wanted.quorum:
             raise MajorityError(
                 f"removing {', '.join(sorted(before - after))} would lose the quorum: only {len(there)} of the "
@@ -484,7 +484,7 @@ class Leadership:
                 configuration = configuration.with_role(member.address, MemberRole.VOTER, member.incarnation)
             self.change(configuration)
 
-    def _is_away(self, voter: str) -> bool:
+    def _is_unreachable(self, voter: str) -> bool:
         return voter != self._raft.address and self._is_silent(self.progress[voter])
 
     def _is_silent(self, progress: Progress) -> bool:

@@ -77,7 +77,7 @@ class RetentionController:
         purged: Callable[[], int] = lambda: 0,
         archived: Callable[[], int | None] = lambda: NO_ARCHIVE,
         on_hole: Callable[[str], None] = logger.error,
-        readers_away: Callable[[], Sequence[disconnected_replicas.Away]] = tuple,
+        disconnected: Callable[[], Sequence[disconnected_replicas.DisconnectedReader]] = tuple,
         fetch_disconnected: Callable[[], object] = tuple,
         capacity: Callable[[], int | None] = lambda: None,
         in_archive: Callable[[int], bool] = lambda _: True,
@@ -89,7 +89,7 @@ class RetentionController:
         :param purged: on a follower, the leader's first entry if this node should keep nothing older; otherwise 0
         :param archived: the index up to which the archive is complete; None if unknown; or `NO_ARCHIVE`
         :param on_hole: called with a message when a purge leaves a gap in the archive
-        :param readers_away: the disconnected readers that this node knows of
+        :param disconnected: the disconnected readers that this node knows of
         :param fetch_disconnected: fetches the other nodes' lists of disconnected readers
         :param capacity: asks the nodes how many bytes of log fit on a majority of the disks; None if unknown
         :param in_archive: asks the object store whether it still has an entry. It may raise LaterError
@@ -102,11 +102,11 @@ class RetentionController:
         self._purged = purged
         self._archived = archived
         self._on_hole = on_hole
-        self._away = readers_away
+        self._disconnected = disconnected
         self._fetch_disconnected = fetch_disconnected
         self._capacity = capacity
         self._in_archive = in_archive
-        self.losing: list[disconnected_replicas.Losing] = []
+        self.at_risk: list[disconnected_replicas.ReaderAtRisk] = []
         """On the leader: the disconnected readers whose binlogs will be purged soon."""
         self._known = time.monotonic()  # when the archive's progress was last known
         self._interval = interval
@@ -128,7 +128,7 @@ class RetentionController:
     def run_once(self) -> Decision:
         """Run one retention check, and purge if this node is the leader. Raises ConsensusError, StoreError, OSError."""
         if not self._cluster.is_leader:
-            self.losing, self._known = [], time.monotonic()
+            self.at_risk, self._known = [], time.monotonic()
             self._log.drop_segments_before(self._purged())
             return NOTHING
         leader_term = self._cluster.leader_term()
@@ -137,7 +137,9 @@ class RetentionController:
             segments, free_bytes = self._purger.survey(now), self._space.free_bytes()
             self._watch(segments)
             archived = self._archived()
-            self.losing = disconnected_replicas.losing(self._away(), segments, policy) if archived == NO_ARCHIVE else []
+            self.at_risk = (
+                disconnected_replicas.at_risk(self._disconnected(), segments, policy) if archived == NO_ARCHIVE else []
+            )
             if archived is not None:
                 self._known = time.monotonic()
             if archived == NO_ARCHIVE:  # local knowledge first: no RPCs while a reader holds the purge back
@@ -168,7 +170,7 @@ class RetentionController:
 
     def _sparing(self, segments: Sequence[SegmentUse], free_bytes: int, connected: Sequence[int]) -> Decision:
         """Decide what to purge without an archive, sparing the `connected` positions and disconnected readers."""
-        absent = disconnected_replicas.required_indexes(self._away(), segments, self._policy)
+        absent = disconnected_replicas.required_indexes(self._disconnected(), segments, self._policy)
         if absent and decide(segments, self._policy, free_bytes, absent).held is not None:
             absent = [max(*absent, self._needed(segments, free_bytes))]
         return decide(segments, self._policy, free_bytes, [*connected, *absent])

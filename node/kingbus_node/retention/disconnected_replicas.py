@@ -19,7 +19,7 @@ _MOVING: Final = 120.0
 
 
 @dataclass(frozen=True, slots=True)
-class Away:
+class DisconnectedReader:
     id: str
     user: str
     index: int  # the last entry that was sent to it
@@ -27,7 +27,7 @@ class Away:
 
 
 @dataclass(frozen=True, slots=True)
-class Losing:
+class ReaderAtRisk:
     """A disconnected reader whose binlogs will be purged in about ``seconds`` seconds."""
 
     id: str
@@ -35,7 +35,9 @@ class Losing:
     seconds: float
 
 
-def away(left: Iterable[ReplicaReport], connected: Iterable[ReplicaReport], first: int, now: float) -> list[Away]:
+def resumable_readers(
+    left: Iterable[ReplicaReport], connected: Iterable[ReplicaReport], first: int, now: float
+) -> list[DisconnectedReader]:
     """Return the readers in `left` that could resume from a log that starts at `first`. `now` is in Unix seconds."""
     here = {one.user for one in connected if not one.registered and not one.once}
     latest = {
@@ -44,13 +46,15 @@ def away(left: Iterable[ReplicaReport], connected: Iterable[ReplicaReport], firs
         if one.file and (one.registered or one.user not in here)
     }
     return [
-        Away(one.identity, one.user, max(one.index, first), max(0.0, now - one.last_seen))
+        DisconnectedReader(one.identity, one.user, max(one.index, first), max(0.0, now - one.last_seen))
         for one in latest.values()
         if one.index + 1 >= first
     ]
 
 
-def required_indexes(readers: Iterable[Away], segments: Sequence[SegmentUse], policy: RetentionPolicy) -> list[int]:
+def required_indexes(
+    readers: Iterable[DisconnectedReader], segments: Sequence[SegmentUse], policy: RetentionPolicy
+) -> list[int]:
     """Return the oldest entry to keep for disconnected readers, as a list that is empty if there is none."""
     sent = [one.index for one in readers if one.seconds < policy.keep_for_replicas_for]
     if not sent:
@@ -62,11 +66,13 @@ def required_indexes(readers: Iterable[Away], segments: Sequence[SegmentUse], po
     return [position]
 
 
-def losing(readers: Iterable[Away], segments: Sequence[SegmentUse], policy: RetentionPolicy) -> list[Losing]:
+def at_risk(
+    readers: Iterable[DisconnectedReader], segments: Sequence[SegmentUse], policy: RetentionPolicy
+) -> list[ReaderAtRisk]:
     """Return the readers whose binlogs will be purged within a day at the current write rate, soonest first."""
     kept = policy.keep_for_replicas_for if policy.keep_for_replicas else 0.0
     found = (
-        Losing(one.id, one.user, max(0.0, kept - one.seconds, _lasts(one.index, segments, policy)))
+        ReaderAtRisk(one.id, one.user, max(0.0, kept - one.seconds, _lasts(one.index, segments, policy)))
         for one in readers
         if one.seconds > min(_MOVING, kept / 2 or _MOVING)
     )

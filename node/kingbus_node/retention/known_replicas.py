@@ -9,7 +9,7 @@ from pathlib import Path
 
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
-from kingbus_node.retention.disconnected_replicas import Away, away
+from kingbus_node.retention.disconnected_replicas import DisconnectedReader, resumable_readers
 from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.serve.replica_history import RememberedFile
 from kingbus_node.serve.supervisor import Supervisor
@@ -35,9 +35,11 @@ class KnownReplicas:
         source = (known_identity(self._log.state) or "").replace("server_id:", "server-").removeprefix("uuid:")
         return [one for one in self._supervisor.remembered() if one.identity != source]
 
-    def resumable(self) -> list[Away]:
+    def resumable(self) -> list[DisconnectedReader]:
         """Return the disconnected readers that could resume from this log."""
-        return away(self.disconnected(), self._supervisor.replicas(), self._log.state.first_index, time.time())
+        return resumable_readers(
+            self.disconnected(), self._supervisor.replicas(), self._log.state.first_index, time.time()
+        )
 
     def _fetch_from_peers(self) -> Iterator[object]:
         """Yield the replica records of the other reachable nodes."""

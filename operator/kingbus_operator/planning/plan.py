@@ -525,8 +525,8 @@ def _lost_volumes(desired: Desired, observed: Observed, view: Quorum | None) -> 
 def _helpless(outdated: list[PodView], view: Quorum | None) -> Iterator[Step]:
     """Restart outdated pods that are not working, because the new template may fix them."""
     for pod in sorted(outdated, key=lambda pod: -pod.ordinal):
-        away = view.can_lose(pod.name) if view is not None else True
-        if pod.ready or not away or (view is not None and pod.name == view.leader):
+        can_stop = view.can_lose(pod.name) if view is not None else True
+        if pod.ready or not can_stop or (view is not None and pod.name == view.leader):
             continue
         hopeless = view is None and pod.unready_seconds >= HOPELESS_SECONDS
         outside = view is not None and pod.name not in view.alive and pod.node is None

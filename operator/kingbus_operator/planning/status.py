@@ -365,15 +365,15 @@ def _long_without_leader(observed: Observed, present: Json, now: str) -> list[Pr
     silent = datetime.fromisoformat(now) - datetime.fromisoformat(str(healthy["lastTransitionTime"]))
     if silent < _PATIENCE:
         return []
-    return _deaf_to_us(observed) or _volumes_away(observed)
+    return _deaf_to_us(observed) or _volumes_unreachable(observed)
 
 
-def _volumes_away(observed: Observed) -> list[Problem]:
+def _volumes_unreachable(observed: Observed) -> list[Problem]:
     """Report the unreachable volumes that the cluster needs, because the responding ones are too few or empty."""
-    away = needed(observed)
-    if not away:
+    unreachable = needed(observed)
+    if not unreachable:
         return []
-    pods = [claim.name.removeprefix("data-") for claim in away]
+    pods = [claim.name.removeprefix("data-") for claim in unreachable]
     gone = (f"`kubectl delete pvc data-{pod} --wait=false; kubectl delete pod {pod} --force`" for pod in pods)
     text = (
         f"cluster {own_cluster(observed)} has no leader, because too few of its pods respond: the volumes of "

@@ -67,13 +67,15 @@ async def observe(
 ) -> Sight:
     """Read everything concurrently. Claims are listed by name, as the StatefulSet matches them. Raises ApiError."""
     names, labels = Names(cluster.name, cluster.namespace), selector(cluster.name)
-    away: dict[str, Problem] = {}
+    unavailable: dict[str, Problem] = {}
     bodies, claim_bodies, named, services, parts = await asyncio.gather(
         api.list("Pod", cluster.namespace, labels),
         api.list("PersistentVolumeClaim", cluster.namespace, prefix=f"data-{cluster.name}-"),
         _named_secrets(api, cluster),
         source_services(api, cluster, domain),
-        asyncio.gather(*(_get(api, cluster.namespace, kind, name, away) for kind, name in _keys(cluster, kinds))),
+        asyncio.gather(
+            *(_get(api, cluster.namespace, kind, name, unavailable) for kind, name in _keys(cluster, kinds))
+        ),
     )
     objects = {key: body for key, body in parts if body is not None}
     # Regenerate Secrets that an earlier cluster of this name left behind: its owner may know their contents.
@@ -100,8 +102,8 @@ async def observe(
         pods=sorted((pod for pod in pods if pod is not None), key=lambda pod: pod.ordinal),
         claims=await _claims(api, cluster, ours, own),
         others_claims=await _claims(api, cluster, theirs, own),
-        problems=[*_secret_problems(cluster, named, kinds), *query_problems.values(), *away.values()],
-        optional_kinds=kinds - away.keys(),
+        problems=[*_secret_problems(cluster, named, kinds), *query_problems.values(), *unavailable.values()],
+        optional_kinds=kinds - unavailable.keys(),
         source_certificate=_has(named, cluster.spec.source.tls.secret_ref, "tls.crt", "tls.key"),
         source_key=_has(named, cluster.spec.source.credentials_secret_ref, "publicKey"),
         query_as_disabled=frozenset(query_problems) | _query_as_unmounted(cluster, bodies),
@@ -127,16 +129,16 @@ def _keys(cluster: Cluster, kinds: frozenset[str]) -> Iterable[ObjectKey]:
 
 
 async def _get(
-    api: Api, namespace: str, kind: str, name: str, away: dict[str, Problem]
+    api: Api, namespace: str, kind: str, name: str, unavailable: dict[str, Problem]
 ) -> tuple[ObjectKey, Json | None]:
-    """Read an object. An optional kind that fails, as when its conversion webhook is down, is recorded in `away`."""
+    """Read an object. An optional kind that fails, as when its conversion webhook is down, is recorded in `unavailable`."""
     try:
         return (kind, name), await api.get(kind, namespace, name)
     except ApiError as error:
         if kind not in OPTIONAL or error.status != 500:
             raise
         text = f"the API server cannot read {kind}s, so this cluster's {kind} is left unchanged: {error.message}"
-        away[kind] = Problem("ApiServerFails", text)
+        unavailable[kind] = Problem("ApiServerFails", text)
         return (kind, name), None
 
 

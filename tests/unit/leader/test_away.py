@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from kingbus_node.retention.disconnected_replicas import Away, Losing, away, losing
+from kingbus_node.retention.disconnected_replicas import DisconnectedReader, ReaderAtRisk, at_risk, resumable_readers
 from kingbus_node.retention.policy import RetentionPolicy, SegmentUse
 from kingbus_node.serve.connections import ReplicaReport
 
@@ -21,22 +21,29 @@ def left(server_id: int, user: str, index: int, *, registered: bool = False) -> 
 def test_of_tools_the_latest_of_each_user_counts_and_of_servers_each() -> None:
     tools = [left(2, "cdc", 20), left(1, "cdc", 10), left(3, "audit", 5)]
     servers = [left(4, "repl", 7, registered=True), left(5, "repl", 30, registered=True)]
-    assert sorted(one.index for one in away(tools + servers, [], 1, 100)) == [5, 7, 20, 30]
+    assert sorted(one.index for one in resumable_readers(tools + servers, [], 1, 100)) == [5, 7, 20, 30]
     back = [left(9, "cdc", 40), left(8, "repl", 40, registered=True), replace(left(7, "audit", 40), once=True)]
-    assert sorted(one.index for one in away(tools + servers, back, 1, 100)) == [5, 7, 30]
+    assert sorted(one.index for one in resumable_readers(tools + servers, back, 1, 100)) == [5, 7, 30]
 
 
 def test_who_can_not_go_on_is_not_waited_for() -> None:
-    assert away([left(1, "a", 5), replace(left(2, "b", 50), error="1236", file="")], [], 10, 100) == []
+    assert resumable_readers([left(1, "a", 5), replace(left(2, "b", 50), error="1236", file="")], [], 10, 100) == []
 
 
 def test_binlogs_are_lost_when_the_policy_condemns_them_and_nobody_waits_any_more() -> None:
-    reader = [Away("x", "cdc", 150, 3 * HOUR)]
+    reader = [DisconnectedReader("x", "cdc", 150, 3 * HOUR)]
     for policy, hours in (
         (RetentionPolicy(max_age=8 * HOUR), 5),
         (RetentionPolicy(max_age=8 * HOUR, max_bytes=600), 2),
         (RetentionPolicy(max_bytes=100, keep_for_replicas_for=10 * HOUR), 7),
     ):
-        assert losing(reader, SEGMENTS, policy) == [Losing("x", "cdc", hours * HOUR)]
-    assert losing(reader, SEGMENTS, RetentionPolicy(max_age=100 * HOUR)) == []
-    assert losing([Away("x", "cdc", 450, HOUR), Away("y", "cdc", 1, 30)], SEGMENTS, RetentionPolicy(max_age=1)) == []
+        assert at_risk(reader, SEGMENTS, policy) == [ReaderAtRisk("x", "cdc", hours * HOUR)]
+    assert at_risk(reader, SEGMENTS, RetentionPolicy(max_age=100 * HOUR)) == []
+    assert (
+        at_risk(
+            [DisconnectedReader("x", "cdc", 450, HOUR), DisconnectedReader("y", "cdc", 1, 30)],
+            SEGMENTS,
+            RetentionPolicy(max_age=1),
+        )
+        == []
+    )

@@ -21,7 +21,7 @@ from kingbus_node.config.schema import Retention, StorageSettings
 from kingbus_node.raft.errors import NotLeaderError
 from kingbus_node.retention import controller as keeper_module
 from kingbus_node.retention.controller import PurgeUnfinishedError, RetentionController, policy_of
-from kingbus_node.retention.disconnected_replicas import Away
+from kingbus_node.retention.disconnected_replicas import DisconnectedReader
 from kingbus_node.retention.planner import Purger
 from kingbus_node.retention.policy import Decision, RetentionPolicy
 from kingbus_node.serve.sql.view import PurgeOutcome
@@ -327,12 +327,12 @@ def test_the_policy_is_the_configurations() -> None:
 
 def test_who_has_left_any_node_is_waited_for_and_not_for_ever(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kingbus_node.retention.disconnected_replicas.MARGIN", 8000)
-    known: list[Away] = []
-    theirs = Away("x", "cdc", node.start_of(7) + 2, 10.0)
+    known: list[DisconnectedReader] = []
+    theirs = DisconnectedReader("x", "cdc", node.start_of(7) + 2, 10.0)
     policy = RetentionPolicy(max_bytes=1, keep_for_replicas_for=60.0)
-    node.controller(policy, readers_away=lambda: known, fetch_disconnected=lambda: known.append(theirs)).run_once()
+    node.controller(policy, disconnected=lambda: known, fetch_disconnected=lambda: known.append(theirs)).run_once()
     assert node.files()[0] in names(2, 5)  # includes the margin for data in flight
-    node.controller(policy, readers_away=lambda: [replace(theirs, seconds=61.0)]).run_once()
+    node.controller(policy, disconnected=lambda: [replace(theirs, seconds=61.0)]).run_once()
     assert node.files()[0] in names(9)
 
 
@@ -341,7 +341,7 @@ def test_nobody_is_waited_for_until_the_disk_is_full(node: Node, monkeypatch: py
     told: list[str] = []
     keeper = node.controller(
         RetentionPolicy(max_bytes=1, min_free_bytes=100_000, keep_for_replicas_for=60.0),
-        readers_away=lambda: [Away("x", "cdc", 2, 10.0)],
+        disconnected=lambda: [DisconnectedReader("x", "cdc", 2, 10.0)],
         archived=lambda: 2 if who == "archive" else keeper_module.NO_ARCHIVE,
         on_hole=told.append,
     )
@@ -359,7 +359,7 @@ def test_nobody_is_waited_for_when_the_disks_of_the_others_are_full(node: Node, 
     room = node.log.stats().bytes
     keeper = node.controller(
         RetentionPolicy(max_bytes=1, keep_for_replicas_for=60.0),
-        readers_away=lambda: [Away("x", "cdc", 2, 10.0)],
+        disconnected=lambda: [DisconnectedReader("x", "cdc", 2, 10.0)],
         archived=lambda: 2 if who == "archive" else keeper_module.NO_ARCHIVE,
         capacity=lambda: room,
     )

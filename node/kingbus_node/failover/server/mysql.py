@@ -24,7 +24,7 @@ from kingbus_node.failover.server.status import AccessMode, Upstream
 from kingbus_node.source.gtid_owned import parse_gtid_owned
 from kingbus_node.util.addresses import Address
 
-_AWAY: Final = (2002, 2003, 2005, 2013)
+_CONNECTION_ERRORS: Final = (2002, 2003, 2005, 2013)
 """CR_CONNECTION_ERROR and related errors: the server is unreachable."""
 _GLANCE: Final = 0.05
 
@@ -128,7 +128,7 @@ class MysqlServer(ManagedServer):
             while time.monotonic() < ends:
                 (row,) = self._statements.table(f"SHOW REPLICA STATUS {channel}")
                 if error := int(row["Last_IO_Errno"] or 0):
-                    return error not in _AWAY
+                    return error not in _CONNECTION_ERRORS
                 time.sleep(_GLANCE)
             return False
         finally:
