@@ -43,7 +43,7 @@ from kingbus_node.demo.servers.managed import accounts
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.ledger import Ledger
-from kingbus_node.restore.select_archive import parcels_of
+from kingbus_node.restore.select_archive import open_archive
 from kingbus_node.store.log import Log
 from kingbus_node.store.watermark import Watermark
 
@@ -249,8 +249,8 @@ def files(pool: Pool, _store: ObjectStore, report: Report) -> None:
         made.file_id = log.state.file_id
         for _ in range(_FILES // 1000):
             write(log, *(made.file() for _ in range(1000)), term=log.state.term)
-        parcels = parcels_of(ArchiveSettings.model_validate(archive))
-        writer = uploader.Writer(log.directory, watermark, parcels, uploader.Moments(watermark), 0)
+        objects = open_archive(ArchiveSettings.model_validate(archive))
+        writer = uploader.Writer(log.directory, watermark, objects, uploader.Moments(watermark), 0)
         with mock.patch.object(uploader, "MAX_OBJECT_BYTES", 1), mock.patch.object(os, "fsync", id):
             while writer.step():
                 pass

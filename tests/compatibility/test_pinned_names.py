@@ -70,11 +70,13 @@ def test_dataclasses_that_become_json_keep_their_fields(kind, fields):
 
 def test_archive_object_keeps_its_stored_keys():
     file = FileInfo(id=1, name="a.1", source_name="b.1", start_index=2, end_pos=300, closed=True, left_out=4)
-    about = archive_format.About(5, 6, 7, 8, [(5, 1000)], {"a": 1}, [file], cancelled=True, number=9, offset=10)
+    about = archive_format.ObjectMetadata(
+        5, 6, 7, 8, [(5, 1000)], {"a": 1}, [file], cancelled=True, number=9, offset=10
+    )
     keys = archive_format.Keys()
     data = archive_format.pack(about, b"", keys, "name")
     layout = archive_format.layout_of(data, "name")
-    assert json.loads(archive_format.zstd.decompress(data[archive_format.HEAD_SIZE : layout.about_end])) == {
+    assert json.loads(archive_format.zstd.decompress(data[archive_format.HEAD_SIZE : layout.metadata_end])) == {
         "first": 5,
         "last": 6,
         "size": 7,
@@ -86,7 +88,7 @@ def test_archive_object_keeps_its_stored_keys():
         "number": 9,
         "offset": 10,
     }
-    assert archive_format.read_about(data, layout, keys, "name") == dataclasses.replace(about, length=len(data))
+    assert archive_format.read_metadata(data, layout, keys, "name") == dataclasses.replace(about, length=len(data))
 
 
 @pytest.mark.parametrize("module", ["kube.prestop", "cli.__main__"])

@@ -22,7 +22,7 @@ from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION
 from kingbus_node.demo.servers.releases import locked
 from kingbus_node.demo.servers.replication import Upstream, caught_up, executed, replicate, status
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.restore.select_archive import parcels_of
+from kingbus_node.restore.select_archive import open_archive
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +64,7 @@ def test_released_archive_lists_verifies_and_restores(pool: Pool, kind: str) -> 
         yaml.safe_dump([{"user": REPLICATION_USER, "password": REPLICATION_PASSWORD}])
     )
 
-    objects = list(walk(parcels_of(load_reading(config).archive), 1))
+    objects = list(walk(open_archive(load_reading(config).archive), 1))
     assert [problem for problem in objects if isinstance(problem, str)] == []
     assert len(objects) == expected.archive_objects[kind]
 

@@ -35,7 +35,7 @@ from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, connect
 from kingbus_node.demo.servers.replication import FilePosition, Upstream, executed, replicate, status
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.restore.select_archive import parcels_of
+from kingbus_node.restore.select_archive import open_archive
 
 CHECKSUMS = ["SET @source_binlog_checksum = 'CRC32'"]
 
@@ -118,7 +118,7 @@ def test_only_who_needs_the_store_waits_for_it(pool: Pool, store: ObjectStore, g
 def test_a_hole_raises_the_boundary_and_is_in_no_stream(pool: Pool, store: ObjectStore, where: str) -> None:
     archive = store.settings(url=f"s3://binlogs/hole-{where}", interval="100ms")
     chain = with_history(pool, Flavor.MYSQL, archive)
-    files, parcels = names(chain.node), parcels_of(ArchiveSettings.model_validate(archive))
+    files, parcels = names(chain.node), open_archive(ArchiveSettings.model_validate(archive))
     stored = list(parcels.all(1))
     ends = next(at for at, about in enumerate(stored) if files[1] in (file.name for file in about.files))
     for about in stored[0 if where == "oldest" else ends : ends + 1]:  # where the third file begins
@@ -159,7 +159,7 @@ def test_a_copy_of_a_cluster_writes_over_nothing_and_says_so(pool: Pool, store: 
         assert [one for one in gate.requests[asked:] if one.method == "PUT" and "/probe/" not in one.path] == []
         copy.stop()
         own["url"] = "s3://binlogs/copy"
-        old, new = (parcels_of(ArchiveSettings.model_validate(archive)), Bucket(ArchiveSettings.model_validate(own)))
+        old, new = (open_archive(ArchiveSettings.model_validate(archive)), Bucket(ArchiveSettings.model_validate(own)))
         for about in old.all(1):
             name = name_of(old.parts[-1].name, about.first)
             new.create(name, old.bucket.read(name, about.length))
@@ -175,7 +175,7 @@ def test_200_readers_of_an_old_file_have_each_object_fetched_once(pool: Pool, st
     archive = store.settings(gate.port, url="s3://binlogs/crowd")
     chain = with_history(pool, Flavor.MYSQL, archive)
     command = file_command(chain.source.binary_logs()[0])
-    stored = parcels_of(ArchiveSettings.model_validate(archive)).all(1)
+    stored = open_archive(ArchiveSettings.model_validate(archive)).all(1)
     lengths = {f"{about.first:020d}": about.length for about in stored}
     asked = len(gate.requests)
 
@@ -201,7 +201,7 @@ def test_what_the_disk_has_stays_when_the_bucket_loses_it(pool: Pool, store: Obj
         write()
         chain.wait_node()
         wait_stored(chain.node)
-    first, parcels = names(chain.node)[0], parcels_of(ArchiveSettings.model_validate(archive))
+    first, parcels = names(chain.node)[0], open_archive(ArchiveSettings.model_validate(archive))
     for about in list(parcels.all(1))[:-1]:
         parcels.bucket.delete(name_of(parcels.parts[-1].name, about.first))
     wait_verdict(chain.node, "is missing from the archive: run FLUSH BINARY LOGS")
@@ -300,7 +300,7 @@ def test_cold_objects_do_not_stop_a_restore_from_a_newer_backup(
     write(1)
     chain.workload.flush_logs()
     write(1)
-    parcels = parcels_of(ArchiveSettings.model_validate(archive))
+    parcels = open_archive(ArchiveSettings.model_validate(archive))
     warm = [about.first for about in parcels.all(1)]
     write(6)
     # The oldest object is cold, and so are most of those in the second file, where the server's search goes first.

@@ -19,10 +19,10 @@ PROBLEM = "application/problem+json"
 
 def keep_requests_out_of_the_log() -> None:
     """Suppress aiohttp's records of malformed requests: they could leak a token, or let any client fill the disk."""
-    logging.getLogger("aiohttp.server").addFilter(_is_about_us)
+    logging.getLogger("aiohttp.server").addFilter(_is_server_error)
 
 
-def _is_about_us(record: logging.LogRecord) -> bool:
+def _is_server_error(record: logging.LogRecord) -> bool:
     return record.exc_info is None or not isinstance(record.exc_info[1], HttpProcessingError)
 
 

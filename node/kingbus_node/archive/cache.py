@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Final
 
 from kingbus_node.archive.bucket import BucketError
-from kingbus_node.archive.catalog import Parcels
-from kingbus_node.archive.format import About, ParcelError
+from kingbus_node.archive.catalog import ArchiveCatalog
+from kingbus_node.archive.format import ObjectError, ObjectMetadata
 from kingbus_node.archive.uploader import MOST
 from kingbus_node.store.durable import FileHandle, write_at
 from kingbus_node.store.errors import CorruptLogError, LaterError, StoreError
@@ -38,10 +38,10 @@ _PART: Final = ".part"
 class Shelf:
     """The archive cache. It is this process's `Elsewhere`, and fills the directory for the others. Thread-safe."""
 
-    def __init__(self, directory: Path, parcels: Parcels, limit: int, least: int = 0) -> None:
+    def __init__(self, directory: Path, catalog: ArchiveCatalog, limit: int, least: int = 0) -> None:
         """`limit` and `least` are in bytes. Files from an earlier process are deleted: they may be of another log."""
         self.directory = directory
-        self.parcels = parcels
+        self.catalog = catalog
         self.missing: int | None = None  # the last requested entry that no object holds
         self._trouble = ""
         self._failed = (0, -_ERROR_PERIOD)  # the entry, and when
@@ -62,11 +62,11 @@ class Shelf:
     def fetch(self, index: int, seconds: float = 60.0) -> None:
         """Wait until the object that holds entry `index` is in the cache. Raises LaterError."""
         try:
-            about = self._fetch(index, seconds, read_ahead=True)
+            obj = self._fetch(index, seconds, read_ahead=True)
         except (StoreError, OSError) as error:
             self._failed = (index, time.monotonic())
             raise LaterError(f"cannot read binlogs from the archive: {self._note_failure(error)}") from error
-        self._note_success(about)
+        self._note_success(obj)
 
     def recheck(self, seconds: float = 25.0) -> None:
         """Try the last failed read again if that is due, so that `trouble` ends even if the reader has left."""
@@ -76,26 +76,26 @@ class Shelf:
             except (StoreError, OSError) as error:
                 self._note_failure(error)
 
-    def _fetch(self, index: int, seconds: float, *, read_ahead: bool) -> About:
+    def _fetch(self, index: int, seconds: float, *, read_ahead: bool) -> ObjectMetadata:
         ends = time.monotonic() + seconds
-        about = self._find(index, seconds)
-        coming = self._coming_with(about.first)
-        if read_ahead and index == about.first:  # otherwise this is a lookup, not a sequential read
-            for first in self.parcels.following(about, min(_AHEAD, self._limit // (4 * MOST))):
+        obj = self._find(index, seconds)
+        coming = self._coming_with(obj.first)
+        if read_ahead and index == obj.first:  # otherwise this is a lookup, not a sequential read
+            for first in self.catalog.following(obj, min(_AHEAD, self._limit // (4 * MOST))):
                 self._coming_with(first)
         coming.result(max(0.0, ends - time.monotonic()))
-        return about
+        return obj
 
     def _note_failure(self, error: Exception) -> str:
-        why = str(error) or f"{self.parcels.bucket.url} did not answer in time"
+        why = str(error) or f"{self.catalog.bucket.url} did not answer in time"
         if why != self._trouble:
             logger.warning("cannot read binlogs from the archive: %s", why)
         pause = _RECHECK if isinstance(error, BucketError | TimeoutError) else _RECHECK_CORRUPT
         self._trouble, self._recheck_at = why, time.monotonic() + pause
         return why
 
-    def _note_success(self, about: About) -> None:
-        if self._trouble and about.first <= self._failed[0] <= about.last:
+    def _note_success(self, obj: ObjectMetadata) -> None:
+        if self._trouble and obj.first <= self._failed[0] <= obj.last:
             logger.info("binlogs can be read from the archive again")
             self._trouble = ""
 
@@ -109,18 +109,18 @@ class Shelf:
         if firsts:
             self._remove(firsts[-1])
 
-    def _find(self, index: int, seconds: float) -> About:
+    def _find(self, index: int, seconds: float) -> ObjectMetadata:
         """Look up an object. Lookups are serialized, because concurrent readers usually want the same one."""
         if not self._finding.acquire(timeout=seconds):
             raise TimeoutError
         try:
-            about = self.parcels.about(index)
+            obj = self.catalog.lookup(index)
         finally:
             self._finding.release()
-        if about is None:  # only the log decides that an entry is permanently lost
+        if obj is None:  # only the log decides that an entry is permanently lost
             self.missing = index
-            raise ParcelError(f"no object holds entry {index}")
-        return about
+            raise ObjectError(f"no object holds entry {index}")
+        return obj
 
     def _coming_with(self, first: int) -> Future[None]:
         with self._lock:
@@ -133,9 +133,9 @@ class Shelf:
     def _bring(self, first: int) -> None:
         if log_path(self.directory, first).exists():
             return
-        found = self.parcels.entries(first)
+        found = self.catalog.entries(first)
         if found is None:
-            raise ParcelError(f"the object that held entry {first} was deleted")
+            raise ObjectError(f"the object that held entry {first} was deleted")
         if not self._free_space(2 * found[0].size):
             raise LaterError("not enough free disk space to download them")
         unpack(self.directory, *found)
@@ -169,24 +169,24 @@ class Shelf:
         index_path(self.directory, first).unlink(missing_ok=True)
 
 
-def unpack(directory: Path, about: About, entries: bytes) -> None:
+def unpack(directory: Path, obj: ObjectMetadata, entries: bytes) -> None:
     """Write an object as a segment, which readers see only once it is complete. Raises CorruptLogError, OSError."""
-    work = directory / f"{about.first}{_PART}"
+    work = directory / f"{obj.first}{_PART}"
     shutil.rmtree(work, ignore_errors=True)
     work.mkdir()
     try:
-        header = SegmentHeader(about.first, about.previous_term, about.snapshot).encode()
-        log = FileHandle(log_path(work, about.first), os.O_RDWR | os.O_CREAT)
+        header = SegmentHeader(obj.first, obj.previous_term, obj.snapshot).encode()
+        log = FileHandle(log_path(work, obj.first), os.O_RDWR | os.O_CREAT)
         size = write_at(log.fd, [header, entries], 0)
-        end, last, problem = verify_entries(log, len(header), about.first - 1, size, about.last)
-        if problem is not None or last != about.last:
-            raise CorruptLogError(log.path, end, f"{problem or 'the data ends'} after entry {last} of {about.last}")
+        end, last, problem = verify_entries(log, len(header), obj.first - 1, size, obj.last)
+        if problem is not None or last != obj.last:
+            raise CorruptLogError(log.path, end, f"{problem or 'the data ends'} after entry {last} of {obj.last}")
         os.ftruncate(log.fd, end)
-        index = FileHandle(index_path(work, about.first), os.O_RDWR | os.O_CREAT)
-        cancel = about.last if about.cancelled else None
-        records = derive_index(Segment(work, about.first), about.last, lambda _: cancel)
+        index = FileHandle(index_path(work, obj.first), os.O_RDWR | os.O_CREAT)
+        cancel = obj.last if obj.cancelled else None
+        records = derive_index(Segment(work, obj.first), obj.last, lambda _: cancel)
         write_at(index.fd, [records.tobytes()], 0)
         for path in (index_path, log_path):  # the index first: a reader that sees the segment needs it
-            path(work, about.first).rename(path(directory, about.first))
+            path(work, obj.first).rename(path(directory, obj.first))
     finally:
         shutil.rmtree(work, ignore_errors=True)

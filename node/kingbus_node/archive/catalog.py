@@ -19,13 +19,13 @@ from typing import Final, NamedTuple
 from kingbus_node.archive.bucket import Bucket, ColdObjectError, NoObjectError
 from kingbus_node.archive.format import (
     HEAD_SIZE,
-    About,
     Keys,
-    ParcelError,
+    ObjectError,
+    ObjectMetadata,
     layout_of,
     name_of,
-    read_about,
     read_entries,
+    read_metadata,
 )
 from kingbus_node.archive.listing import Names
 from kingbus_node.store.catalogue import CatalogueReader, FileInfo
@@ -54,12 +54,12 @@ class Part(NamedTuple):
 class Sizes:
     """The number of objects in an archive, and their total size in the store."""
 
-    parcels: int
+    objects: int
     bytes: int
 
 
-class Parcels:
-    """The objects of an archive. Thread-safe. Methods that contact the store raise BucketError and ParcelError."""
+class ArchiveCatalog:
+    """The objects of an archive. Thread-safe. Methods that contact the store raise BucketError and ObjectError."""
 
     def __init__(self, bucket: Bucket, keys: Keys, parts: Sequence[Part]) -> None:
         self.bucket = bucket
@@ -67,50 +67,50 @@ class Parcels:
         self.parts = list(parts)  # oldest first
         self._names = [Names(bucket, part.name) for part in parts]
         self._lock = threading.Lock()
-        self._known: OrderedDict[str, About] = OrderedDict()
+        self._known: OrderedDict[str, ObjectMetadata] = OrderedDict()
         self._origin: Sizes | None = None  # the correction to the newest object's running totals
 
-    def about(self, index: int) -> About | None:
+    def lookup(self, index: int) -> ObjectMetadata | None:
         """Return the metadata of the object that holds an entry; None if there is no such object, or not yet."""
         number = self._part_of(index)
         if number < 0:
             return None
         try:
-            about = self._cached(number, index)
-            if about is None or about.last < index:
+            obj = self._cached(number, index)
+            if obj is None or obj.last < index:
                 first = self._names[number].up_to(index)
-                about = None if first is None else self.read(name_of(self.parts[number].name, first))
+                obj = None if first is None else self.read(name_of(self.parts[number].name, first))
         except NoObjectError:
             self.forget()
             return None
-        if about is None or about.last < index:
+        if obj is None or obj.last < index:
             return None
         end = self._end_of(number)
-        return about if about.last < end else about.up_to(end - 1)
+        return obj if obj.last < end else obj.up_to(end - 1)
 
-    def entries(self, index: int) -> tuple[About, bytes] | None:
+    def entries(self, index: int) -> tuple[ObjectMetadata, bytes] | None:
         """Download the object that holds an entry, and return its metadata and its entries in segment format."""
-        about = self.about(index)
-        if about is None:
+        obj = self.lookup(index)
+        if obj is None:
             return None
-        name = name_of(self.parts[self._part_of(index)].name, about.first)
+        name = name_of(self.parts[self._part_of(index)].name, obj.first)
         try:
-            data = self.bucket.read(name, about.length)
-            return about, read_entries(data, about, layout_of(data, name), self.keys, name)
+            data = self.bucket.read(name, obj.length)
+            return obj, read_entries(data, obj, layout_of(data, name), self.keys, name)
         except NoObjectError:
             self.forget()
             return None
-        except ParcelError:
+        except ObjectError:
             self.forget()  # it may have been deleted and uploaded again
             raise
 
-    def following(self, about: About, count: int) -> list[int]:
+    def following(self, obj: ObjectMetadata, count: int) -> list[int]:
         """Return the first entries of up to `count` objects after this one, from cached listings only."""
-        number = self._part_of(about.first)
-        known = self._names[number].known_from(about.first)[1 : 1 + count]
+        number = self._part_of(obj.first)
+        known = self._names[number].known_from(obj.first)[1 : 1 + count]
         return [first for first in known if first < self._end_of(number)]
 
-    def newest(self) -> About | None:
+    def newest(self) -> ObjectMetadata | None:
         """Return the last object of the newest part."""
         first = self._names[-1].up_to(_NO_END)
         return None if first is None else self.read(name_of(self.parts[-1].name, first))
@@ -127,42 +127,42 @@ class Parcels:
         """Return the first stored entry from `index` on, bypassing the cache. None suggests a wrong location."""
         self.forget()
         try:
-            return index if self.about(index) is not None else self.first_behind(index)
+            return index if self.lookup(index) is not None else self.first_behind(index)
         except ColdObjectError:
             return index
 
-    def all(self, index: int) -> Iterator[About]:
+    def all(self, index: int) -> Iterator[ObjectMetadata]:
         """Yield the objects in order, from the one that holds entry `index` up to the first gap."""
-        while (about := self.about(index)) is not None:
-            yield about
-            index = about.last + 1
+        while (obj := self.lookup(index)) is not None:
+            yield obj
+            index = obj.last + 1
 
     def files_before(self, index: int, oldest: int) -> Iterator[FileInfo]:
         """Yield the binlog files before the one that starts at entry `index`, newest first, down to the id `oldest`."""
-        while (about := self.about(index)) is not None:
-            found = [file for file in about.files if file.start_index < index and file.id >= oldest]
+        while (obj := self.lookup(index)) is not None:
+            found = [file for file in obj.files if file.start_index < index and file.id >= oldest]
             yield from reversed(found)
             if not found:
                 return
             index = found[0].start_index
 
-    def sizes(self, newest: About) -> Sizes:
+    def sizes(self, newest: ObjectMetadata) -> Sizes:
         """Return the totals from the oldest existing object to `newest`, using the objects' running totals."""
         origin = self._origin
         if origin is None:
-            parcels = size = 0
+            count = size = 0
             for number, part in enumerate(self.parts):
                 end = self._end_of(number)
                 if (page := self._names[number].behind(0)) and page[0] < end:
                     first = None
                     with suppress(ColdObjectError):  # then objects that have expired before it are counted too
                         first = self.read(name_of(part.name, page[0]))
-                        parcels, size = parcels - first.number, size - first.offset
+                        count, size = count - first.number, size - first.offset
                     with suppress(ColdObjectError):
-                        if end < _NO_END and (last := self.about(end - 1) or first) is not None:
-                            parcels, size = parcels + last.number + 1, size + last.offset + last.length
-            origin = self._origin = Sizes(parcels, size)
-        return Sizes(origin.parcels + newest.number + 1, origin.bytes + newest.offset + newest.length)
+                        if end < _NO_END and (last := self.lookup(end - 1) or first) is not None:
+                            count, size = count + last.number + 1, size + last.offset + last.length
+            origin = self._origin = Sizes(count, size)
+        return Sizes(origin.objects + newest.number + 1, origin.bytes + newest.offset + newest.length)
 
     def forget(self) -> None:
         """Drop all cached listings and metadata, because objects may have been deleted."""
@@ -172,7 +172,7 @@ class Parcels:
             self._known.clear()
             self._origin = None
 
-    def read(self, name: str) -> About:
+    def read(self, name: str) -> ObjectMetadata:
         """Return the metadata of the named object. Raises NoObjectError."""
         with self._lock:
             known = self._known.get(name)
@@ -181,18 +181,18 @@ class Parcels:
                 return known
         data = self.bucket.read(name, _HEAD)
         layout = layout_of(data[:HEAD_SIZE], name)
-        if layout.about_end > len(data):
-            data = self.bucket.read(name, layout.about_end)
-        about = read_about(data, layout, self.keys, name)
-        if name_of(name.partition("/")[0], about.first) != name or about.last < about.first:
-            raise ParcelError(f"{name} has invalid metadata: it claims the entries {about.first} to {about.last}")
+        if layout.metadata_end > len(data):
+            data = self.bucket.read(name, layout.metadata_end)
+        obj = read_metadata(data, layout, self.keys, name)
+        if name_of(name.partition("/")[0], obj.first) != name or obj.last < obj.first:
+            raise ObjectError(f"{name} has invalid metadata: it claims the entries {obj.first} to {obj.last}")
         with self._lock:
-            self._known[name] = about
+            self._known[name] = obj
             while len(self._known) > _KEPT:
                 self._known.popitem(last=False)
-        return about
+        return obj
 
-    def _cached(self, number: int, index: int) -> About | None:
+    def _cached(self, number: int, index: int) -> ObjectMetadata | None:
         """Return a part's last object that starts at or before entry `index`, if no listing is needed to find it."""
         part = self.parts[number].name
         if firsts := self._names[number].known_from(index):
@@ -211,7 +211,7 @@ class Parcels:
 
 def unlisted(log: Path, state: LogState, before: Callable[[int, int], Iterable[FileInfo]]) -> list[FileInfo]:
     """Return the binlog files that the catalogue in `log` lacks, oldest first: a copied log lists only those that start
-    in the copy. `before` lists the older ones, like `Parcels.files_before`.
+    in the copy. `before` lists the older ones, like `ArchiveCatalog.files_before`.
     """
     known = CatalogueReader(log)
     if state.file is None or known.first_id <= state.oldest_file:

@@ -100,12 +100,12 @@ class Archive:
         self._request("forget", _PATIENCE, index)
 
     def oldest(self, index: int) -> int | None:
-        """Call `Parcels.oldest` in the archive process. Raises LaterError."""
+        """Call `ArchiveCatalog.oldest` in the archive process. Raises LaterError."""
         found = self._request("oldest", _PATIENCE, index).get("oldest")
         return found if isinstance(found, int) else None
 
     def files_before(self, index: int, oldest: int) -> Iterator[FileInfo]:
-        """Call `Parcels.files_before` in the archive process. Raises LaterError."""
+        """Call `ArchiveCatalog.files_before` in the archive process. Raises LaterError."""
         while (
             isinstance(rows := self._request("files", 10 * _PATIENCE, index, oldest=oldest).get("files"), list) and rows
         ):

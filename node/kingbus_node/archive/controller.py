@@ -202,7 +202,7 @@ class Archiving:
                 rpc.call_leader(self._cluster, _MISSING, missed, _PATIENCE)
 
     def _files_before(self, index: int, oldest: int) -> Iterable[FileInfo]:
-        """Return a batch of `Parcels.files_before`. Ask the leader first: it is faster and needs no object store."""
+        """Return a batch of `ArchiveCatalog.files_before`. Ask the leader first: it is faster and needs no object store."""
         if not self._cluster.is_leader:
             with contextlib.suppress(rpc.UnansweredError):
                 rows = rpc.call_leader(self._cluster, _LISTED, index, _PATIENCE)

@@ -46,11 +46,11 @@ _NONCE: Final = 12
 _OPTIONS: Final = {int(zstd.CompressionParameter.compression_level): 3, int(zstd.CompressionParameter.checksum_flag): 1}
 _KEY_BYTES: Final = 32
 _PLAIN: Final = "plain"
-_MAX_ABOUT: Final = 64 << 20
+_MAX_METADATA: Final = 64 << 20
 MAX_ENTRIES: Final = 256 << 20  # uncompressed bytes per object; a single entry can have about 128 MiB
 
 
-class ParcelError(StoreError):
+class ObjectError(StoreError):
     """An archive object is not in this format, is corrupt, or cannot be decrypted with the configured keys."""
 
     @property
@@ -59,7 +59,7 @@ class ParcelError(StoreError):
         return f"{self}. If it is corrupt, move it out of the bucket"
 
 
-class KeysError(ParcelError):
+class KeysError(ObjectError):
     """The keys are missing or do not fit. The object itself may be intact."""
 
     @property
@@ -69,7 +69,7 @@ class KeysError(ParcelError):
 
 
 @dataclass(frozen=True, slots=True)
-class About:
+class ObjectMetadata:
     """The metadata of an archive object."""
 
     first: int  # index of the first entry
@@ -84,7 +84,7 @@ class About:
     offset: int = 0  # their total size in the store
     length: int = 0  # its own size in the store, once it is uploaded
 
-    def up_to(self, last: int) -> About:
+    def up_to(self, last: int) -> ObjectMetadata:
         """Cut off after entry `last`, for a log that diverged there. A transaction open there counts as cancelled."""
         times = [(index, at) for index, at in self.times if index <= last]
         return replace(self, last=last, times=times, cancelled=True)
@@ -102,7 +102,7 @@ class Keys:
 
     @classmethod
     def read(cls, path: Path | None) -> Keys:
-        """Read a key file: one key per line as 64 hexadecimal digits, the newest last. Raises ParcelError."""
+        """Read a key file: one key per line as 64 hexadecimal digits, the newest last. Raises ObjectError."""
         if path is None:
             return cls()
         try:
@@ -118,12 +118,12 @@ class Keys:
             except ValueError:
                 key = b""
             if len(key) != _KEY_BYTES:
-                raise ParcelError(
+                raise ObjectError(
                     f"line {number} of {path} is not a key: expected 64 hexadecimal digits (openssl rand -hex 32)"
                 )
             keys.append(key)
         if not keys:
-            raise ParcelError(
+            raise ObjectError(
                 f"{path} contains no key: expected one per line, as 64 hexadecimal digits (openssl rand -hex 32)"
             )
         return cls(keys, plain=_PLAIN in lines)
@@ -136,7 +136,7 @@ class Keys:
         return nonce + self._keys[self.newest].encrypt(nonce, data, name.encode())
 
     def open(self, data: bytes, number: int, name: str, part: str) -> bytes:
-        """Decrypt data that is bound to ``name/part``, with the key whose id is `number`. Raises ParcelError."""
+        """Decrypt data that is bound to ``name/part``, with the key whose id is `number`. Raises ObjectError."""
         if not number and self._plain:
             return data
         if not number:
@@ -151,7 +151,7 @@ class Keys:
         try:
             return key.decrypt(data[:_NONCE], data[_NONCE:], f"{name}/{part}".encode())
         except (InvalidTag, ValueError):
-            raise ParcelError(f"cannot decrypt {name}: it was modified or renamed") from None
+            raise ObjectError(f"cannot decrypt {name}: it was modified or renamed") from None
 
 
 def _number_of(key: bytes) -> int:
@@ -162,18 +162,18 @@ def name_of(archive: str, first: int) -> str:
     return f"{archive}/{first:020d}"
 
 
-def pack(about: About, entries: bytes | bytearray, keys: Keys, name: str) -> bytes:
+def pack(obj: ObjectMetadata, entries: bytes | bytearray, keys: Keys, name: str) -> bytes:
     fields = {
-        "first": about.first,
-        "last": about.last,
-        "size": about.size,
-        "previous_term": about.previous_term,
-        "times": about.times,
-        "snapshot": about.snapshot,
-        "files": [one.to_row() for one in about.files],
-        "cancelled": about.cancelled,
-        "number": about.number,
-        "offset": about.offset,
+        "first": obj.first,
+        "last": obj.last,
+        "size": obj.size,
+        "previous_term": obj.previous_term,
+        "times": obj.times,
+        "snapshot": obj.snapshot,
+        "files": [one.to_row() for one in obj.files],
+        "cancelled": obj.cancelled,
+        "number": obj.number,
+        "offset": obj.offset,
     }
     parts = [
         keys.encrypt(zstd.compress(data, options=_OPTIONS), f"{name}/{part}")
@@ -188,30 +188,30 @@ class Layout:
     """The end offsets of an object's sections, and the id of the key that encrypted them."""
 
     key: int
-    about_end: int
+    metadata_end: int
     end: int
 
 
 def layout_of(data: bytes, name: str) -> Layout:
-    """Parse an object's header, its first `HEAD_SIZE` bytes. Raises ParcelError."""
+    """Parse an object's header, its first `HEAD_SIZE` bytes. Raises ObjectError."""
     if len(data) < HEAD_SIZE or not data.startswith(_MAGIC):
-        raise ParcelError(f"{name} is not a Kingbus archive object: it is corrupt, or another program wrote it")
-    _, version, _, key, about, entries, crc = _HEAD.unpack_from(data)
+        raise ObjectError(f"{name} is not a Kingbus archive object: it is corrupt, or another program wrote it")
+    _, version, _, key, metadata, entries, crc = _HEAD.unpack_from(data)
     if crc32(data[: HEAD_SIZE - 4]) != crc:
-        raise ParcelError(f"{name} is corrupt: its header does not match its checksum")
+        raise ObjectError(f"{name} is corrupt: its header does not match its checksum")
     if version != _VERSION:
-        raise ParcelError(f"{name} has format version {version}, this release reads version {_VERSION}")
-    if about > _MAX_ABOUT or entries > MAX_ENTRIES:
-        raise ParcelError(f"{name} declares {about + entries} bytes, which is more than an archive object can have")
-    return Layout(key, HEAD_SIZE + about, HEAD_SIZE + about + entries)
+        raise ObjectError(f"{name} has format version {version}, this release reads version {_VERSION}")
+    if metadata > _MAX_METADATA or entries > MAX_ENTRIES:
+        raise ObjectError(f"{name} declares {metadata + entries} bytes, which is more than an archive object can have")
+    return Layout(key, HEAD_SIZE + metadata, HEAD_SIZE + metadata + entries)
 
 
-def read_about(data: bytes, layout: Layout, keys: Keys, name: str) -> About:
-    """Parse an object's metadata. `data` must reach at least to its end. Raises ParcelError."""
-    text = _inflated(keys.open(data[HEAD_SIZE : layout.about_end], layout.key, name, "about"), _MAX_ABOUT, name)
+def read_metadata(data: bytes, layout: Layout, keys: Keys, name: str) -> ObjectMetadata:
+    """Parse an object's metadata. `data` must reach at least to its end. Raises ObjectError."""
+    text = _inflated(keys.open(data[HEAD_SIZE : layout.metadata_end], layout.key, name, "about"), _MAX_METADATA, name)
     try:
         fields = json.loads(text)
-        return About(
+        return ObjectMetadata(
             first=fields["first"],
             last=fields["last"],
             size=fields["size"],
@@ -225,16 +225,16 @@ def read_about(data: bytes, layout: Layout, keys: Keys, name: str) -> About:
             length=layout.end,
         )
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
-        raise ParcelError(f"{name} has invalid metadata: {error!r}") from error
+        raise ObjectError(f"{name} has invalid metadata: {error!r}") from error
 
 
-def read_entries(data: bytes, about: About, layout: Layout, keys: Keys, name: str) -> bytes:
-    """Return a whole object's entries in segment format, without verifying their checksums. Raises ParcelError."""
+def read_entries(data: bytes, obj: ObjectMetadata, layout: Layout, keys: Keys, name: str) -> bytes:
+    """Return a whole object's entries in segment format, without verifying their checksums. Raises ObjectError."""
     if len(data) != layout.end:
-        raise ParcelError(f"{name} has {len(data)} bytes, expected {layout.end}")
-    entries = _inflated(keys.open(data[layout.about_end :], layout.key, name, "entries"), MAX_ENTRIES, name)
-    if len(entries) != about.size:
-        raise ParcelError(f"{name} holds {len(entries)} bytes of entries, expected {about.size}")
+        raise ObjectError(f"{name} has {len(data)} bytes, expected {layout.end}")
+    entries = _inflated(keys.open(data[layout.metadata_end :], layout.key, name, "entries"), MAX_ENTRIES, name)
+    if len(entries) != obj.size:
+        raise ObjectError(f"{name} holds {len(entries)} bytes of entries, expected {obj.size}")
     return entries
 
 
@@ -243,7 +243,7 @@ def headers_in(entries: bytes) -> Iterator[Header]:
     while at < len(entries):
         header = parse_header(entries, at)
         if isinstance(header, str):
-            raise ParcelError(f"at byte {at} of the entries: {header}")
+            raise ObjectError(f"at byte {at} of the entries: {header}")
         yield header
         at += header.size
 
@@ -253,7 +253,7 @@ def _inflated(data: bytes, limit: int, name: str) -> bytes:
     try:
         found = inflater.decompress(data, limit)
     except zstd.ZstdError as error:
-        raise ParcelError(f"{name} is corrupt: {error}") from error
+        raise ObjectError(f"{name} is corrupt: {error}") from error
     if not inflater.eof:
-        raise ParcelError(f"{name} is corrupt: it is truncated, or expands to more than {limit} bytes")
+        raise ObjectError(f"{name} is corrupt: it is truncated, or expands to more than {limit} bytes")
     return found

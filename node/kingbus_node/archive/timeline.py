@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from kingbus_node.archive.bucket import ColdObjectError
-from kingbus_node.archive.catalog import Parcels
-from kingbus_node.archive.format import About, ParcelError, headers_in
+from kingbus_node.archive.catalog import ArchiveCatalog
+from kingbus_node.archive.format import ObjectError, ObjectMetadata, headers_in
 from kingbus_node.archive.verify import folded
 from kingbus_node.binlog.constants import HEADER_LENGTH
 from kingbus_node.binlog.event import EventHeader
@@ -22,19 +22,19 @@ class FileStart(NamedTuple):
     before: LogState  # the state at the end of the previous file
 
 
-def file_start(parcels: Parcels, index: int) -> FileStart | None:
+def file_start(catalog: ArchiveCatalog, index: int) -> FileStart | None:
     """Return the first file start from entry `index` on in its object; None if unreadable. Raises BucketError."""
     try:
-        found = parcels.entries(index)
-    except (ParcelError, ColdObjectError):
+        found = catalog.entries(index)
+    except (ObjectError, ColdObjectError):
         return None
     if found is None:
         return None
-    about, entries = found
+    obj, entries = found
     offset = 0
     for header in headers_in(entries):
-        if index <= header.index <= about.last and header.kind == Kind.DATA and header.flags & Flag.FILE_START:
-            before, _ = folded(about.up_to(header.index - 1), entries)
+        if index <= header.index <= obj.last and header.kind == Kind.DATA and header.flags & Flag.FILE_START:
+            before, _ = folded(obj.up_to(header.index - 1), entries)
             entry, _ = decode(entries, offset)
             if before is None or entry.meta.file is None:
                 return None
@@ -44,42 +44,42 @@ def file_start(parcels: Parcels, index: int) -> FileStart | None:
     return None
 
 
-def oldest_file_object(parcels: Parcels) -> tuple[int | None, bool]:
+def oldest_file_object(catalog: ArchiveCatalog) -> tuple[int | None, bool]:
     """Bisect the metadata for the first entry of the oldest readable object in which a file can start, which is where a
-    restore can begin. Also return whether an older object is in cold storage. Raises BucketError, ParcelError.
+    restore can begin. Also return whether an older object is in cold storage. Raises BucketError, ObjectError.
     """
-    first, newest = parcels.first_behind(1), parcels.newest()
+    first, newest = catalog.first_behind(1), catalog.newest()
     if first is None or newest is None:
         return None, False
     cold = False
 
-    def readable(index: int) -> About | None:
+    def readable(index: int) -> ObjectMetadata | None:
         nonlocal cold
         try:
-            return parcels.about(index)
+            return catalog.lookup(index)
         except ColdObjectError:
             cold = True
-        except ParcelError:
+        except ObjectError:
             pass
         return None
 
-    def first_where(wanted: Callable[[About], bool], low: int) -> About | None:
+    def first_where(wanted: Callable[[ObjectMetadata], bool], low: int) -> ObjectMetadata | None:
         found, high = None, newest.last
         while low <= high:
             middle = (low + high) // 2
-            about = readable(middle)
-            if about is not None and wanted(about):
-                found, high = about, about.first - 1
+            obj = readable(middle)
+            if obj is not None and wanted(obj):
+                found, high = obj, obj.first - 1
             else:
-                low = (middle if about is None else about.last) + 1
+                low = (middle if obj is None else obj.last) + 1
         return found
 
     oldest = readable(first) or first_where(lambda _: True, first) or newest
-    after = first_where(lambda about: _current_file_start(about) >= oldest.first, oldest.last + 1)
+    after = first_where(lambda obj: _current_file_start(obj) >= oldest.first, oldest.last + 1)
     holder = newest if after is None else readable(_current_file_start(after))
     return None if holder is None else holder.first, cold
 
 
-def _current_file_start(about: About) -> int:
-    file = LogState.from_json(about.snapshot).file
+def _current_file_start(obj: ObjectMetadata) -> int:
+    file = LogState.from_json(obj.snapshot).file
     return 0 if file is None else file.start_index

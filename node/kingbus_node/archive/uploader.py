@@ -17,8 +17,8 @@ from pathlib import Path
 from typing import Final
 
 from kingbus_node.archive.bucket import NoObjectError
-from kingbus_node.archive.catalog import Parcels
-from kingbus_node.archive.format import HEAD_SIZE, About, ParcelError, headers_in, layout_of, name_of, pack
+from kingbus_node.archive.catalog import ArchiveCatalog
+from kingbus_node.archive.format import HEAD_SIZE, ObjectError, ObjectMetadata, headers_in, layout_of, name_of, pack
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.durable import read_at
 from kingbus_node.store.entry import HEADER_SIZE, Flag, Header, Kind, Meta, parse_header
@@ -105,15 +105,17 @@ class _Bundle:
 class Writer:
     """The uploader of archive objects. One thread calls `step` in a loop while this node is the leader."""
 
-    def __init__(self, log: Path, watermark: Watermark, parcels: Parcels, moments: Moments, interval: float) -> None:
+    def __init__(
+        self, log: Path, watermark: Watermark, catalog: ArchiveCatalog, moments: Moments, interval: float
+    ) -> None:
         self._watermark = watermark
-        self._parcels = parcels
+        self._catalog = catalog
         self._moments = moments
         self._interval = interval
         self._segments = Segments(log, lambda: watermark.commit_index, lambda: watermark.changes)
         self._changes = watermark.changes
         self._state: LogState | None = None  # after the last archived entry; None if not known yet
-        self.newest: About | None = None  # the object that holds the last archived entry
+        self.newest: ObjectMetadata | None = None  # the object that holds the last archived entry
         self.skipped: int | None = None  # the first entry of the latest gap: purged before it was archived
         self._checked = time.monotonic()
         self._waits_since: float | None = None  # waiting for this log to catch up with the archive
@@ -138,22 +140,22 @@ class Writer:
         is_due = visible > state.index and self._is_due(state, visible)
         if (is_due or time.monotonic() - self._checked > CHECK * self._interval) and not self._is_as_left():
             self._state = None
-            self._parcels.forget()
+            self._catalog.forget()
             return True
         if not is_due:
             return False
         self._state = None  # mutated below; after a failure it is read from the archive again
-        about, entries = self._gather(state, visible)
-        name = name_of(self._parcels.parts[-1].name, about.first)
+        obj, entries = self._gather(state, visible)
+        name = name_of(self._catalog.parts[-1].name, obj.first)
         if self.newest is not None:
-            about = replace(about, number=self.newest.number + 1, offset=self.newest.offset + self.newest.length)
-            if about.first > self.newest.last + 1:
+            obj = replace(obj, number=self.newest.number + 1, offset=self.newest.offset + self.newest.length)
+            if obj.first > self.newest.last + 1:
                 self.skipped = self.newest.last + 1
-        data = pack(about, entries, self._parcels.keys, name)
-        if not self._parcels.bucket.create(name, data):
+        data = pack(obj, entries, self._catalog.keys, name)
+        if not self._catalog.bucket.create(name, data):
             self._state = self._find_end()
-            return (self.stored or 0) >= about.first  # otherwise two uploads conflicted, and neither succeeded
-        self._state, self.newest = state, replace(about, length=len(data))
+            return (self.stored or 0) >= obj.first  # otherwise two uploads conflicted, and neither succeeded
+        self._state, self.newest = state, replace(obj, length=len(data))
         return True
 
     def _is_as_left(self) -> bool:
@@ -163,9 +165,9 @@ class Writer:
         """
         if self.newest is None:
             return True
-        name = name_of(self._parcels.parts[-1].name, self.newest.first)
+        name = name_of(self._catalog.parts[-1].name, self.newest.first)
         try:
-            head = self._parcels.bucket.read(name, HEAD_SIZE)
+            head = self._catalog.bucket.read(name, HEAD_SIZE)
         except NoObjectError as error:
             self._state = None
             raise GapError(
@@ -186,34 +188,34 @@ class Writer:
     def _find_end(self) -> LogState | None:
         """Return the state after the last archived entry."""
         try:
-            newest = self._parcels.newest()
-            return self._state_before(self._parcels.parts[-1].first) if newest is None else self._beside(newest)
-        except ParcelError as error:
-            raise ParcelError(error.advised) from error
+            newest = self._catalog.newest()
+            return self._state_before(self._catalog.parts[-1].first) if newest is None else self._beside(newest)
+        except ObjectError as error:
+            raise ObjectError(error.advised) from error
 
-    def _beside(self, there: About) -> LogState | None:
+    def _beside(self, there: ObjectMetadata) -> LogState | None:
         """Check an existing object against this log, and return the state after it; None while this log is behind."""
         visible, now = self._watermark.visible_index, time.monotonic()
         if there.last > visible:
             self._waits_since = self._waits_since or now
             if now - self._waits_since > _PATIENCE:
                 raise GapError(
-                    f"{self._parcels.bucket.url} holds binlogs up to entry {there.last}, but this log ends at entry "
+                    f"{self._catalog.bucket.url} holds binlogs up to entry {there.last}, but this log ends at entry "
                     f"{visible}. If the cluster was restored to an earlier state, give it another archive.url"
                 )
             return None
         self._waits_since = None
         self._segments.refresh()
         if there.last >= self._segments.oldest and not self._is_same(there):
-            raise ForeignError(f"{self._parcels.bucket.url} holds binlogs that differ from this log")
+            raise ForeignError(f"{self._catalog.bucket.url} holds binlogs that differ from this log")
         self.newest = there
         return self._state_before(there.last + 1)
 
-    def _is_same(self, there: About) -> bool:
+    def _is_same(self, there: ObjectMetadata) -> bool:
         """Return whether an object matches this log, for the entries that are still on the disk."""
         first = max(there.first, self._segments.oldest)
         ours = [self._fingerprint(one.header) for one, _ in self._segments.entries(first, there.last)]
-        found = self._parcels.entries(there.first)  # download all of it: the local copies will be deleted
+        found = self._catalog.entries(there.first)  # download all of it: the local copies will be deleted
         if found is None:
             raise NoObjectError(f"the object that held entry {there.first} was just deleted")
         return [self._fingerprint(one) for one in headers_in(found[1])][first - there.first :] == ours
@@ -229,13 +231,13 @@ class Writer:
             index = max(index, self._segments.state_at(self._watermark.visible_index).first_index)
         if index < self._segments.oldest:
             raise GapError(
-                f"{self._parcels.bucket.url} has a gap from entry {index}, and the disk starts only at entry "
+                f"{self._catalog.bucket.url} has a gap from entry {index}, and the disk starts only at entry "
                 f"{self._segments.oldest}. Check archive.url: while the archive is being moved, keep the old one until "
                 "the copy is complete. If the archive is lost, run PURGE BINARY LOGS TO the oldest file on the disk"
             )
         return self._segments.state_at(index - 1)
 
-    def _gather(self, state: LogState, last: int) -> tuple[About, bytearray]:
+    def _gather(self, state: LogState, last: int) -> tuple[ObjectMetadata, bytearray]:
         """Collect the entries and metadata of the next object, and advance `state` past them."""
         first, term, snapshot = state.index + 1, state.term, state.to_json()
         bundle = _Bundle(bytearray(), [])
@@ -247,7 +249,7 @@ class Writer:
             cancelled = bool(record[0]["flags"] & Flag.CANCELLED)
         times = self._moments.within(first, state.index)
         size = len(bundle.data)
-        return About(first, state.index, size, term, times, snapshot, bundle.files, cancelled), bundle.data
+        return ObjectMetadata(first, state.index, size, term, times, snapshot, bundle.files, cancelled), bundle.data
 
     def _take(self, state: LogState, last: int, bundle: _Bundle) -> bool:
         """Add entries from one segment, up to entry `last`. Return False if the object is full."""

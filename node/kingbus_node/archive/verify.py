@@ -12,8 +12,8 @@ from datetime import datetime
 from typing import NamedTuple
 
 from kingbus_node.archive.bucket import ColdObjectError
-from kingbus_node.archive.catalog import Parcels
-from kingbus_node.archive.format import About, ParcelError, headers_in
+from kingbus_node.archive.catalog import ArchiveCatalog
+from kingbus_node.archive.format import ObjectError, ObjectMetadata, headers_in
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.store.entry import HEADER_SIZE, Flag, Kind, Meta, parse_header
@@ -22,23 +22,23 @@ from kingbus_node.store.state import KEY_ACCEPTED_PURGED, KEY_RESET, KEY_SETTING
 from kingbus_node.util.crc import crc32
 
 
-def walk(parcels: Parcels, index: int | None) -> Iterator[tuple[About, bytes] | str]:
+def walk(catalog: ArchiveCatalog, index: int | None) -> Iterator[tuple[ObjectMetadata, bytes] | str]:
     """Yield the objects from entry `index` on, and a message for each gap or unreadable one. Raises BucketError."""
     while index is not None:
         problem = ""
         try:
-            found = parcels.entries(index)
-        except ParcelError as error:
+            found = catalog.entries(index)
+        except ObjectError as error:
             found, problem = None, str(error)
         if found is not None:
             yield found
             index = found[0].last + 1
             continue
-        following = parcels.first_behind(index + bool(problem))
+        following = catalog.first_behind(index + bool(problem))
         if following == index:  # it was just uploaded, or is listed but deleted
-            if parcels.about(index) is not None:
+            if catalog.lookup(index) is not None:
                 continue
-            following = parcels.first_behind(index + 1)
+            following = catalog.first_behind(index + 1)
         if problem:
             yield problem
         elif following is not None:
@@ -60,12 +60,12 @@ class _ColdRun(NamedTuple):
         )
 
 
-def _walk_past_cold(parcels: Parcels) -> Iterator[tuple[About, bytes] | str | _ColdRun]:
+def _walk_past_cold(catalog: ArchiveCatalog) -> Iterator[tuple[ObjectMetadata, bytes] | str | _ColdRun]:
     """Walk the whole archive, and yield each run of cold objects in their place."""
-    index, run = parcels.first_behind(1), None
+    index, run = catalog.first_behind(1), None
     while index is not None:
         try:
-            for found in walk(parcels, index):
+            for found in walk(catalog, index):
                 if run is not None:
                     yield run
                     run = None
@@ -73,7 +73,7 @@ def _walk_past_cold(parcels: Parcels) -> Iterator[tuple[About, bytes] | str | _C
             index = None
         except ColdObjectError as cold:
             run = _ColdRun(cold, cold, 1) if run is None else _ColdRun(run.first, cold, run.objects + 1)
-            index = parcels.first_behind(max(index or 0, cold.first) + 1)
+            index = catalog.first_behind(max(index or 0, cold.first) + 1)
     if run is not None:
         yield run
 
@@ -134,12 +134,12 @@ class Check:
     last: int = 0  # the last entry verified
     problems: int = 0
 
-    def run(self, parcels: Parcels) -> Iterator[str]:
+    def run(self, catalog: ArchiveCatalog) -> Iterator[str]:
         """Yield the report's lines in order: restorable ranges, problems and gaps. Raises BucketError."""
         before: LogState | None = None  # None at the start and after a problem
         since: _Point | None = None
         until: _Point | None = None
-        for found in _walk_past_cold(parcels):
+        for found in _walk_past_cold(catalog):
             if isinstance(found, _ColdRun):
                 yield from _restorable(since, until)
                 yield str(found)
@@ -153,19 +153,19 @@ class Check:
                 self.problems += 1
                 before = since = None
                 continue
-            about, entries = found
+            obj, entries = found
             if before is None and until is not None:
-                yield _missing(until, _Point(LogState.from_json(about.snapshot).executed, noted(about, about.first)))
-            for index, breaks in _marks(about, entries):
+                yield _missing(until, _Point(LogState.from_json(obj.snapshot).executed, noted(obj, obj.first)))
+            for index, breaks in _marks(obj, entries):
                 if breaks:
-                    yield from _restorable(since, _before(about, entries, index))
-                    yield f"Break: at {when(noted(about, index))} {breaks}"
-                since = None if breaks else since or _before(about, entries, index)
-            events = [one.index for one in headers_in(entries) if one.kind == Kind.DATA and one.index <= about.last]
+                    yield from _restorable(since, _before(obj, entries, index))
+                    yield f"Break: at {when(noted(obj, index))} {breaks}"
+                since = None if breaks else since or _before(obj, entries, index)
+            events = [one.index for one in headers_in(entries) if one.kind == Kind.DATA and one.index <= obj.last]
             if events or before is None or until is None:
-                until = _Point(None, noted(about, max(events, default=about.first)))
+                until = _Point(None, noted(obj, max(events, default=obj.first)))
             before, until = state, until._replace(executed=state.executed)
-            self.read, self.last = self.read + about.size, about.last
+            self.read, self.last = self.read + obj.size, obj.last
         yield from _restorable(since, until)
         if before is None and until is not None:
             yield f"Missing: everything after {until}"
@@ -174,22 +174,22 @@ class Check:
             yield "Problem: cannot read the beginning of the newest binlog. Run FLUSH BINARY LOGS and take a new backup"
 
 
-def _following(before: LogState | None, about: About, entries: bytes) -> tuple[LogState | None, str]:
-    if before is not None and before.to_json() != about.snapshot:
-        return None, f"the object that starts at entry {about.first} does not continue the previous one"
-    return folded(about, entries)
+def _following(before: LogState | None, obj: ObjectMetadata, entries: bytes) -> tuple[LogState | None, str]:
+    if before is not None and before.to_json() != obj.snapshot:
+        return None, f"the object that starts at entry {obj.first} does not continue the previous one"
+    return folded(obj, entries)
 
 
-def noted(about: About, index: int) -> int:
+def noted(obj: ObjectMetadata, index: int) -> int:
     """Return the time by which the cluster had committed an entry, in Unix milliseconds; 0 if unknown."""
-    return next((at for last, at in about.times if last >= index and at), 0)
+    return next((at for last, at in obj.times if last >= index and at), 0)
 
 
-def _marks(about: About, entries: bytes) -> Iterator[tuple[int, str]]:
+def _marks(obj: ObjectMetadata, entries: bytes) -> Iterator[tuple[int, str]]:
     """Yield the entries that start a binlog file, where replay can begin, and the breaks with their descriptions."""
     at = HEADER_SIZE
     for header in headers_in(entries):
-        if header.index > about.last:
+        if header.index > obj.last:
             return
         if header.kind == Kind.DATA and header.flags & Flag.FILE_START:
             yield header.index, ""
@@ -198,9 +198,9 @@ def _marks(about: About, entries: bytes) -> Iterator[tuple[int, str]]:
         at += header.size
 
 
-def _before(about: About, entries: bytes, index: int) -> _Point:
-    state, _ = folded(about.up_to(index - 1), entries)
-    return _Point(None if state is None else state.executed, noted(about, index))
+def _before(obj: ObjectMetadata, entries: bytes, index: int) -> _Point:
+    state, _ = folded(obj.up_to(index - 1), entries)
+    return _Point(None if state is None else state.executed, noted(obj, index))
 
 
 def _restorable(since: _Point | None, until: _Point | None) -> Iterator[str]:
@@ -216,10 +216,10 @@ def _missing(begin: _Point, end: _Point) -> str:
     return f"Missing: everything after {begin}, up to {end}"
 
 
-def folded(about: About, entries: bytes) -> tuple[LogState | None, str]:
+def folded(obj: ObjectMetadata, entries: bytes) -> tuple[LogState | None, str]:
     """Apply an object's entries to its initial state. Return the final state, or None and the problem."""
-    state, view, at = LogState.from_json(about.snapshot), memoryview(entries), 0
-    while state.index < about.last:
+    state, view, at = LogState.from_json(obj.snapshot), memoryview(entries), 0
+    while state.index < obj.last:
         header = parse_header(view, at)
         if isinstance(header, str):
             return None, f"entry {state.index + 1}: {header}"

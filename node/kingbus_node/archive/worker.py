@@ -1,7 +1,7 @@
 """The archive process. All object store traffic runs here, so that it never delays a semi-sync acknowledgement.
 
 Started as ``python -m kingbus_node.archive.worker`` with `Task` as JSON on standard input. Its main thread serves the
-core process, and exits with it. Core to process: ``parts`` (see `Parcels`; ``writes`` is true on the leader) and
+core process, and exits with it. Core to process: ``parts`` (see `ArchiveCatalog`; ``writes`` is true on the leader) and
 ``ask`` (fetch, forget, oldest, files, start). Process to core: ``state`` and ``answer``.
 """
 
@@ -23,9 +23,9 @@ from typing import Final, Literal
 
 from kingbus_node.archive.bucket import Bucket, BucketError, ColdObjectError
 from kingbus_node.archive.cache import Shelf
-from kingbus_node.archive.catalog import Parcels, Part
+from kingbus_node.archive.catalog import ArchiveCatalog, Part
 from kingbus_node.archive.existing import archive_names
-from kingbus_node.archive.format import Keys, ParcelError
+from kingbus_node.archive.format import Keys, ObjectError
 from kingbus_node.archive.timeline import file_start, oldest_file_object
 from kingbus_node.archive.uploader import CHECK, ForeignError, GapError, Moments, Writer
 from kingbus_node.config.schema import ArchiveSettings
@@ -141,8 +141,8 @@ class Archivist:
                     raise LaterError("the archive is not recorded in the cluster metadata yet")
                 settings = self._task.settings
                 keys = Keys.read(settings.encryption.key_file)
-                parcels = Parcels(Bucket(settings), keys, self._parts)
-                self._shelf = Shelf(self._task.log / FOLDER, parcels, settings.cache, 2 * self._task.least)
+                catalog = ArchiveCatalog(Bucket(settings), keys, self._parts)
+                self._shelf = Shelf(self._task.log / FOLDER, catalog, settings.cache, 2 * self._task.least)
             return self._shelf
 
     # Requests
@@ -158,13 +158,13 @@ class Archivist:
                     self._opened().forget(index)
                 case "oldest":
                     shelf = self._opened()
-                    response["oldest"] = shelf.parcels.oldest(index)
+                    response["oldest"] = shelf.catalog.oldest(index)
                     if response["oldest"] == index == shelf.missing:
                         shelf.missing = None
                 case "files":
                     response["files"] = self._files(index, number_of(message, "oldest"))
                 case "start":
-                    if (start := file_start(self._opened().parcels, index)) is not None:
+                    if (start := file_start(self._opened().catalog, index)) is not None:
                         response["start"] = [start.name, start.time, start.before.to_json()]
         except (StoreError, OSError) as error:
             response = {"later": str(error)}
@@ -174,10 +174,10 @@ class Archivist:
         self._send({"op": "answer", "n": number_of(message, "n"), **response})
 
     def _files(self, index: int, oldest: int) -> list[Json]:
-        """Return a batch of `Parcels.files_before`, as far back as the objects are readable."""
+        """Return a batch of `ArchiveCatalog.files_before`, as far back as the objects are readable."""
         found: list[Json] = []
-        with contextlib.suppress(ParcelError, ColdObjectError):
-            for file in islice(self._opened().parcels.files_before(index, oldest), _FILES):
+        with contextlib.suppress(ObjectError, ColdObjectError):
+            for file in islice(self._opened().catalog.files_before(index, oldest), _FILES):
                 found.append([*file.to_row()])  # noqa: PERF401 - keeps the files found before an error
         return found
 
@@ -196,13 +196,13 @@ class Archivist:
         writer: Writer | None = None
         while turn is self._turn:
             try:
-                parcels = self._opened().parcels
+                catalog = self._opened().catalog
                 if writer is None:
-                    parcels.bucket.probe()
-                    _warn_of_second_archive(parcels)
-                    logger.info("archiving binlogs to %s, as archive %s", parcels.bucket.url, part)
+                    catalog.bucket.probe()
+                    _warn_of_second_archive(catalog)
+                    logger.info("archiving binlogs to %s, as archive %s", catalog.bucket.url, part)
                     interval = self._task.settings.interval
-                    writer = Writer(self._task.log, self._watermark, parcels, self._moments, interval)
+                    writer = Writer(self._task.log, self._watermark, catalog, self._moments, interval)
                 pause = 0.0 if writer.step() else _IDLE_PAUSE
                 turn.stored, turn.skipped = writer.stored, writer.skipped
                 if writer.stored is not None:
@@ -213,7 +213,7 @@ class Archivist:
                 if (newest := writer.newest) is not None:
                     turn.stored_at = max((at / 1000 for _, at in newest.times if at), default=None)
                     try:
-                        turn.parcels, turn.bytes = astuple(parcels.sizes(newest))
+                        turn.parcels, turn.bytes = astuple(catalog.sizes(newest))
                     except StoreError as error:
                         logger.debug("cannot determine the size of the archive: %s", error)
                         pause = pause and self._task.settings.interval
@@ -248,7 +248,7 @@ class Archivist:
                 if turn.stored is not None and not turn.trouble and time.monotonic() >= due:
                     interval = self._task.settings.interval
                     due = time.monotonic() + interval
-                    index = _note_earliest(turn, shelf.parcels, index)
+                    index = _note_earliest(turn, shelf.catalog, index)
                     if turn.earliest is not None:
                         due = time.monotonic() + CHECK * interval
             except (StoreError, OSError) as error:
@@ -273,7 +273,7 @@ class Archivist:
         shelf = self._shelf
         if shelf is not None:
             try:
-                shelf.parcels.keys, self._wrong_keys = Keys.read(self._task.settings.encryption.key_file), ""
+                shelf.catalog.keys, self._wrong_keys = Keys.read(self._task.settings.encryption.key_file), ""
             except (StoreError, OSError) as error:
                 self._wrong_keys = f"{error}; still using the previous keys"
 
@@ -297,26 +297,26 @@ class Archivist:
             logger.debug("cannot send %s: the core process has exited", message.get("op"))
 
 
-def _note_earliest(turn: _Turn, parcels: Parcels, known: int | None) -> int | None:
+def _note_earliest(turn: _Turn, catalog: ArchiveCatalog, known: int | None) -> int | None:
     """Record the oldest restorable file in `turn`, and return its object. `known` is the previous result."""
-    index, turn.cold = oldest_file_object(parcels)
+    index, turn.cold = oldest_file_object(catalog)
     if index != known:
-        start = None if index is None else file_start(parcels, index)
+        start = None if index is None else file_start(catalog, index)
         turn.earliest, turn.earliest_file = (None, "") if start is None else (start.time, start.name)
     return index
 
 
-def _warn_of_second_archive(parcels: Parcels) -> None:
+def _warn_of_second_archive(catalog: ArchiveCatalog) -> None:
     """Log a warning if this cluster is about to store its first object beside an unrelated archive."""
     try:
-        names = archive_names(parcels.bucket)
+        names = archive_names(catalog.bucket)
     except BucketError:
         return  # the writer reports it, if it is affected too
-    if names and not any(part.name in names for part in parcels.parts):
+    if names and not any(part.name in names for part in catalog.parts):
         logger.warning(
             "starting a second archive, %s, beside %s in %s. To continue a lost cluster instead, see "
             "docs/archive.md#when-all-nodes-are-lost",
-            *(parcels.parts[-1].name, ", ".join(names), parcels.bucket.url),
+            *(catalog.parts[-1].name, ", ".join(names), catalog.bucket.url),
         )
 
 

@@ -137,7 +137,7 @@ def _check_archive(archive: ArchiveSettings, findings: Findings) -> None:
         with findings.checking("archive.credentials_file", BucketError):
             read_credentials(archive.credentials_file)
     if archive.encryption.key_file is not None:
-        from kingbus_node.archive.format import Keys, ParcelError
+        from kingbus_node.archive.format import Keys, ObjectError
 
-        with findings.checking("archive.encryption.key_file", ParcelError, OSError):
+        with findings.checking("archive.encryption.key_file", ObjectError, OSError):
             Keys.read(archive.encryption.key_file)

@@ -70,7 +70,7 @@ def restore(
     cache_dir = cache_dir or old_dir
     with needs_node_extra():
         from kingbus_node.config.loader import ConfigError, load_reading
-        from kingbus_node.restore.select_archive import parcels_of
+        from kingbus_node.restore.select_archive import open_archive
         from kingbus_node.restore.server import Restore, start_serving
         from kingbus_node.restore.target import Until
         from kingbus_node.serve.tls import TlsError
@@ -103,7 +103,9 @@ def restore(
             tempfile.TemporaryDirectory(prefix="kingbus-restore-", dir=cache_dir) as place,
         ):
             click.echo(f"Searching for the stop position in {config.archive.url} …", err=True)
-            recovery = Restore(parcels_of(config.archive, archive), Path(place) / "binlogs", config.archive.cache, end)
+            recovery = Restore(
+                open_archive(config.archive, archive), Path(place) / "binlogs", config.archive.cache, end
+            )
             with ExitStack() as stack:
                 stack.callback(recovery.close)
                 statements = start_serving(recovery, config.serve, address, Path(place), once=sql is not None)

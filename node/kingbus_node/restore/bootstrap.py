@@ -28,14 +28,14 @@ from typing import Final
 from kingbus_node.admin.bodies import BootstrapRequest
 from kingbus_node.admin.views import BootstrapResult
 from kingbus_node.archive.cache import unpack
-from kingbus_node.archive.catalog import Parcels
-from kingbus_node.archive.format import About, ParcelError, headers_in
+from kingbus_node.archive.catalog import ArchiveCatalog
+from kingbus_node.archive.format import ObjectError, ObjectMetadata, headers_in
 from kingbus_node.cluster.bootstrap import CLAIM_SECONDS
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.config.schema import Config
 from kingbus_node.ingest.switch import PATIENCE, explained
 from kingbus_node.raft.configuration import Configuration, Member
-from kingbus_node.restore.select_archive import parcels_of
+from kingbus_node.restore.select_archive import open_archive
 from kingbus_node.source import settings
 from kingbus_node.store.entry import Entry, Flag, Json, Kind, Meta, parse, prepare
 from kingbus_node.store.errors import StoreError
@@ -117,12 +117,12 @@ class Bootstrap:
             return BootstrapResult(cluster.cluster_id, str(cluster.incarnation))
         cluster.check_new(request.cluster_id, None if request.disk is None else int(request.disk))
         cluster_id = request.cluster_id or str(uuid.uuid4())
-        parcels = parcels_of(config.archive, request.archive, latest=True)
-        newest = self._at_rest(parcels, None)
+        catalog = open_archive(config.archive, request.archive, latest=True)
+        newest = self._at_rest(catalog, None)
         watched = time.monotonic() + CLAIM_SECONDS + min(config.archive.interval, _WATCHED)
         only = Member(cluster.address, incarnation=cluster.incarnation, name=cluster.name)
-        first, entries = _parcel(parcels, _start(*_parcel(parcels, newest.first)))
-        logger.info("downloading entries %d to %d of archive %s", first.first, newest.last, parcels.parts[-1].name)
+        first, entries = _download(catalog, _start(*_download(catalog, newest.first)))
+        logger.info("downloading entries %d to %d of archive %s", first.first, newest.last, catalog.parts[-1].name)
 
         def report(last: int) -> None:
             percent = 100 * (last + 1 - first.first) // (newest.last + 1 - first.first)
@@ -131,31 +131,31 @@ class Bootstrap:
         self._folder.mkdir()
         unpack(self._folder, first, entries)
         with closing(Log.open(self._folder, segment_bytes=config.storage.segment_bytes)) as log:
-            end = _fill(log, parcels, newest.last, report)
+            end = _fill(log, catalog, newest.last, report)
             own = (
-                Entry(Kind.STATE, meta=Meta(json=_new_metadata(config, end, cluster_id, parcels))),
+                Entry(Kind.STATE, meta=Meta(json=_new_metadata(config, end, cluster_id, catalog))),
                 Entry(Kind.CONFIGURATION, meta=Meta(members=Configuration((only,), request.voters).encode())),
             )
             log.append(prepare(entry).at(index, end.term + 1) for index, entry in enumerate(own, end.index + 1))
             staged = stage(log)
-        warnings = _warnings(config, staged.state, _moment(parcels, end))
+        warnings = _warnings(config, staged.state, _moment(catalog, end))
         self.progress = f"checking for {max(0.0, watched - time.monotonic()):.0f} s that the old cluster has stopped"
         time.sleep(max(0.0, watched - time.monotonic()))
-        self._at_rest(parcels, newest)
+        self._at_rest(catalog, newest)
         # another node may have been bootstrapped from it meanwhile
-        parcels_of(config.archive, parcels.parts[-1].name, latest=True)
+        open_archive(config.archive, catalog.parts[-1].name, latest=True)
         self.progress = "claiming the archive and starting the cluster"
-        self._claim(parcels, end)
+        self._claim(catalog, end)
         created = cluster.begin_with(staged, cluster_id, time.monotonic() + PATIENCE)
         for warning in warnings:
             logger.warning("%s", warning)
         return BootstrapResult(created.cluster_id, str(created.disk), warnings=warnings)
 
-    def _at_rest(self, parcels: Parcels, before: About | None) -> About:
+    def _at_rest(self, catalog: ArchiveCatalog, before: ObjectMetadata | None) -> ObjectMetadata:
         """Return the newest object. Raises Declined if the archive has grown since `before`, or earlier (rule 3)."""
-        name, newest = parcels.parts[-1].name, parcels.newest()
+        name, newest = catalog.parts[-1].name, catalog.newest()
         if newest is None:
-            raise ParcelError(f"archive {name} is empty")
+            raise ObjectError(f"archive {name} is empty")
         if name in self._alive or before not in (None, newest):
             self._alive.add(name)
             raise Declined(
@@ -165,10 +165,10 @@ class Bootstrap:
             )
         return newest
 
-    def _claim(self, parcels: Parcels, end: LogState) -> None:
+    def _claim(self, catalog: ArchiveCatalog, end: LogState) -> None:
         """Claim the archive (rule 4). The same incarnation may claim it again, after a crash or a lost response."""
         position = 0 if end.file is None else end.file.end_pos
-        bucket, name = parcels.bucket, f"{parcels.parts[0].name}/claim-{end.file_id}-{position}"
+        bucket, name = catalog.bucket, f"{catalog.parts[0].name}/claim-{end.file_id}-{position}"
         owner = f"disk {self._cluster.incarnation} ".encode()
         bucket.create(name, owner + f"of {self._cluster.name}".encode())
         time.sleep(_SETTLED)
@@ -180,28 +180,28 @@ class Bootstrap:
             )
 
 
-def _parcel(parcels: Parcels, index: int) -> tuple[About, bytes]:
-    found = parcels.entries(index)
+def _download(catalog: ArchiveCatalog, index: int) -> tuple[ObjectMetadata, bytes]:
+    found = catalog.entries(index)
     if found is None:
-        raise ParcelError(f"the archive has a gap in its newest binlog, at entry {index}: run `kingbus archive verify`")
+        raise ObjectError(f"the archive has a gap in its newest binlog, at entry {index}: run `kingbus archive verify`")
     return found
 
 
-def _start(newest: About, entries: bytes) -> int:
+def _start(newest: ObjectMetadata, entries: bytes) -> int:
     """Return an entry of the object in which the last binlog file starts. Continuing a file needs all of it."""
     file = LogState.from_json(newest.snapshot).file
     begins = any(one.kind == Kind.DATA and one.flags & Flag.FILE_START for one in headers_in(entries))
     return newest.first if begins or file is None else file.start_index
 
 
-def _fill(log: Log, parcels: Parcels, last: int, report: Callable[[int], None]) -> LogState:
+def _fill(log: Log, catalog: ArchiveCatalog, last: int, report: Callable[[int], None]) -> LogState:
     """Append the complete transactions up to entry `last` and return the state after them. `report` gets progress."""
     while log.last_index < last:
         report(log.last_index)
-        about, entries = _parcel(parcels, log.last_index + 1)
+        obj, entries = _download(catalog, log.last_index + 1)
         view, at, wanted = memoryview(entries), 0, []
         for header in headers_in(entries):
-            if log.last_index < header.index <= about.last:
+            if log.last_index < header.index <= obj.last:
                 wanted.append(parse(view[at : at + header.size]))
             at += header.size
         log.append(wanted)
@@ -210,14 +210,14 @@ def _fill(log: Log, parcels: Parcels, last: int, report: Callable[[int], None]) 
     return log.tail_state
 
 
-def _new_metadata(config: Config, end: LogState, cluster: str, parcels: Parcels) -> dict[str, Json]:
+def _new_metadata(config: Config, end: LogState, cluster: str, catalog: ArchiveCatalog) -> dict[str, Json]:
     """Return the metadata that replaces the old cluster's.
 
     The old cluster acknowledged commits that this log lacks, so no server is protected. It may also have changed its
     source in its last seconds. Replicating from the old source would then acknowledge the commits that wait there, and
     make it writable. If that is possible, replication stays stopped until an administrator names the source.
     """
-    parts: list[Json] = [[*part] for part in parcels.parts if part.first <= end.index]
+    parts: list[Json] = [[*part] for part in catalog.parts if part.first <= end.index]
     metadata: dict[str, Json] = {
         KEY_ARCHIVE: {"cluster": cluster, "parts": [*parts, [secrets.token_hex(8), end.index + 1]]},
         KEY_CLUSTER_UUID: str(uuid.uuid4()),
@@ -230,12 +230,12 @@ def _new_metadata(config: Config, end: LogState, cluster: str, parcels: Parcels)
     return metadata
 
 
-def _moment(parcels: Parcels, end: LogState) -> float:
+def _moment(catalog: ArchiveCatalog, end: LogState) -> float:
     """Return the time (Unix seconds) up to which the source was archived. This is the last event's time, because the
     cluster may have been lagging or disconnected, but never later than the last entry's arrival.
     """
-    about = parcels.about(end.index)
-    noted = [] if about is None else [at for index, at in about.times if index <= end.index]
+    obj = catalog.lookup(end.index)
+    noted = [] if obj is None else [at for index, at in obj.times if index <= end.index]
     return min(filter(None, (max(noted, default=0) / 1000, end.timestamp)), default=0)
 
 

@@ -6,8 +6,8 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from kingbus_node.archive.bucket import Bucket, ColdObjectError
-from kingbus_node.archive.catalog import Parcels, Part
-from kingbus_node.archive.format import About, Keys, ParcelError
+from kingbus_node.archive.catalog import ArchiveCatalog, Part
+from kingbus_node.archive.format import Keys, ObjectError, ObjectMetadata
 from kingbus_node.archive.verify import folded, when
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
@@ -20,7 +20,7 @@ class _Archive(NamedTuple):
     """An archive, and the log's state at its end."""
 
     parts: list[Part]
-    newest: About
+    newest: ObjectMetadata
     end: LogState
 
     def takes_over(self, other: _Archive) -> bool:
@@ -35,7 +35,7 @@ class _Archive(NamedTuple):
         return isinstance(ours, GtidSet) and isinstance(theirs, GtidSet) and ours >= theirs
 
 
-def parcels_of(settings: ArchiveSettings, name: str | None = None, *, latest: bool = False) -> Parcels:
+def open_archive(settings: ArchiveSettings, name: str | None = None, *, latest: bool = False) -> ArchiveCatalog:
     """Open the archive called `name`, or else the only one at ``archive.url`` that is not superseded. With `latest`, a
     named archive must not be superseded either. Raises RestoreError, BucketError.
     """
@@ -46,11 +46,11 @@ def parcels_of(settings: ArchiveSettings, name: str | None = None, *, latest: bo
     cold: dict[str, ColdObjectError] = {}
     for folder in bucket.folders() if name is None or latest else [name]:
         try:
-            if (one := _inspect(Parcels(bucket, keys, [Part(folder, 1)]))) is not None:
+            if (one := _inspect(ArchiveCatalog(bucket, keys, [Part(folder, 1)]))) is not None:
                 found[folder] = one
         except ColdObjectError as error:
             cold[folder] = error
-        except ParcelError as error:
+        except ObjectError as error:
             if name in (None, folder):
                 raise RestoreError(error.advised + ". Use --archive to choose another archive" * bool(found)) from error
     continued = {part.name for one in found.values() for part in one.parts[:-1]}
@@ -65,20 +65,20 @@ def parcels_of(settings: ArchiveSettings, name: str | None = None, *, latest: bo
         wanted = "one archive" if name is None else f"an archive {name}" + " that is not superseded" * latest
         choice = ": choose with --archive" if names else ": check the prefix in archive.url"
         raise RestoreError(f"expected {wanted} in {bucket.url}, found {', '.join(ends) or 'none'}{choice}")
-    return Parcels(bucket, keys, found[name].parts)
+    return ArchiveCatalog(bucket, keys, found[name].parts)
 
 
-def _inspect(parcels: Parcels) -> _Archive | None:
-    name, newest = parcels.parts[0].name, parcels.newest()
+def _inspect(catalog: ArchiveCatalog) -> _Archive | None:
+    name, newest = catalog.parts[0].name, catalog.newest()
     if newest is None:
         return None
     end = None
-    with suppress(ParcelError):  # reported later, when the object is read
-        if (last := parcels.entries(newest.first)) is not None:
+    with suppress(ObjectError):  # reported later, when the object is read
+        if (last := catalog.entries(newest.first)) is not None:
             end, _ = folded(*last)
     end = end or LogState.from_json(newest.snapshot)
     value = end.metadata.get(KEY_ARCHIVE)
     parts = Part.all_of(value.get("parts")) if isinstance(value, dict) else []
     if not parts or parts[-1].name != name:
-        parts = [Part(name, parcels.first_behind(1) or 1)]
+        parts = [Part(name, catalog.first_behind(1) or 1)]
     return _Archive(parts, newest, end)

@@ -19,8 +19,8 @@ from typing import Final
 
 from kingbus_node.archive.bucket import ColdObjectError
 from kingbus_node.archive.cache import Shelf, unpack
-from kingbus_node.archive.catalog import Parcels, unlisted
-from kingbus_node.archive.format import About, ParcelError, headers_in
+from kingbus_node.archive.catalog import ArchiveCatalog, unlisted
+from kingbus_node.archive.format import ObjectError, ObjectMetadata, headers_in
 from kingbus_node.archive.verify import folded, history_of, noted, when
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
@@ -48,15 +48,15 @@ _BEHIND: Final = 10_000
 class Restore:
     """A log that ends at the restore target, and the processes that serve it. Call `close` once."""
 
-    def __init__(self, parcels: Parcels, folder: Path, cache: int, until: Until) -> None:
+    def __init__(self, catalog: ArchiveCatalog, folder: Path, cache: int, until: Until) -> None:
         """Cache up to `cache` bytes in `folder`, which is emptied first. Raises RestoreError, StoreError or OSError."""
-        self._parcels = parcels
+        self._catalog = catalog
         self._folder = folder
         shutil.rmtree(folder, ignore_errors=True)
         (folder / "log").mkdir(parents=True)
-        self._shelf = Shelf(folder / "log" / "archived", parcels, cache)
+        self._shelf = Shelf(folder / "log" / "archived", catalog, cache)
         self._supervisor: Supervisor | None = None
-        newest = parcels.newest()
+        newest = catalog.newest()
         if newest is None:
             raise RestoreError("the archive is empty")
         self.end: End | None = None  # the stop position; None means the end of the archive
@@ -83,8 +83,8 @@ class Restore:
 
     def reaches(self) -> str:
         """Return when the last entry arrived, preceded by its source time if it lagged. Raises StoreError."""
-        about = self._parcels.about(self.last)
-        came, written = 0 if about is None else noted(about, self.last), 1000 * self.state.timestamp
+        obj = self._catalog.lookup(self.last)
+        came, written = 0 if obj is None else noted(obj, self.last), 1000 * self.state.timestamp
         return when(came) if came - written < _BEHIND else f"{when(written)} (received by the cluster at {when(came)})"
 
     def readers(self) -> list[ReplicaReport]:
@@ -168,26 +168,26 @@ class Restore:
                 _append(self._log, self._log.purge_entry(file.id))
             raise PurgedError(str(error)) from error
 
-    def _ending(self, until: Until, newest: About) -> Log:
+    def _ending(self, until: Until, newest: ObjectMetadata) -> Log:
         """Build a log that ends at the target."""
         state = LogState.from_json(newest.snapshot)
         try:
             state = self._state_behind(newest)
-        except ParcelError:
+        except ObjectError:
             if until == Until() or state.flavor is None:
                 raise
         if state.flavor is None:
             raise RestoreError("the archive holds no binlog yet")
-        self.end = Finder(self._parcels, state.flavor, newest.last, history_of(state)).find(until)
+        self.end = Finder(self._catalog, state.flavor, newest.last, history_of(state)).find(until)
         index, rest = self.end or (state.visible_index + 1, None)
-        found = self._parcels.entries(index if rest is not None else index - 1)
+        found = self._catalog.entries(index if rest is not None else index - 1)
         if found is None:
             raise RestoreError(
                 "the binlogs just before the target are not in the archive: run `kingbus archive verify`"
             )
-        about, entries = _not_purged(*found)
+        obj, entries = _not_purged(*found)
         directory = self._folder / "log"
-        unpack(directory, about if about.last < index else about.up_to(index - 1), entries)
+        unpack(directory, obj if obj.last < index else obj.up_to(index - 1), entries)
         log = Log.open(directory)
         try:
             if rest is not None:
@@ -199,11 +199,11 @@ class Restore:
             raise
         return log
 
-    def _state_behind(self, about: About) -> LogState:
-        found = self._parcels.entries(about.first)
-        state, problem = (None, f"the object with entry {about.first} is gone") if found is None else folded(*found)
+    def _state_behind(self, obj: ObjectMetadata) -> LogState:
+        found = self._catalog.entries(obj.first)
+        state, problem = (None, f"the object with entry {obj.first} is gone") if found is None else folded(*found)
         if state is None:
-            raise ParcelError(problem)
+            raise ObjectError(problem)
         return state
 
     def _begin(self, log: Log) -> None:
@@ -214,10 +214,10 @@ class Restore:
 
         def before(index: int, _: int) -> Iterator[FileInfo]:
             try:
-                yield from self._parcels.files_before(index, first)
+                yield from self._catalog.files_before(index, first)
             except ColdObjectError as cold:
                 self.cold = cold
-            except ParcelError:
+            except ObjectError:
                 return
 
         log.add_files(unlisted(log.directory, state, before))
@@ -270,7 +270,7 @@ def start_serving(restore: Restore, serve: ServeSettings, address: Address, plac
 
 def _is_lost(error: LaterError) -> bool:
     """Return whether one object is missing or corrupt, while the store itself works."""
-    return isinstance(error.__cause__, ParcelError | CorruptLogError)
+    return isinstance(error.__cause__, ObjectError | CorruptLogError)
 
 
 def _is_unreadable(error: LaterError) -> bool:
@@ -278,7 +278,7 @@ def _is_unreadable(error: LaterError) -> bool:
     return _is_lost(error) or isinstance(error.__cause__, ColdObjectError)
 
 
-def _not_purged(about: About, entries: bytes) -> tuple[About, bytes]:
+def _not_purged(obj: ObjectMetadata, entries: bytes) -> tuple[ObjectMetadata, bytes]:
     """Return an archive object with its purges undone, so that `Restore._begin` can choose the start of the log."""
     kept, at = bytearray(), 0
     for header in headers_in(entries):
@@ -287,7 +287,7 @@ def _not_purged(about: About, entries: bytes) -> tuple[About, bytes]:
         else:
             kept += entries[at : at + header.size]
         at += header.size
-    return replace(about, snapshot={**about.snapshot, "oldest_file": 0, "first_index": 1}), bytes(kept)
+    return replace(obj, snapshot={**obj.snapshot, "oldest_file": 0, "first_index": 1}), bytes(kept)
 
 
 def _append(log: Log, entry: Entry) -> None:

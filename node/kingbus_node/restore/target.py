@@ -17,8 +17,8 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from kingbus_node.archive.bucket import ColdObjectError
-from kingbus_node.archive.catalog import Parcels
-from kingbus_node.archive.format import About, ParcelError
+from kingbus_node.archive.catalog import ArchiveCatalog
+from kingbus_node.archive.format import ObjectError, ObjectMetadata
 from kingbus_node.archive.verify import break_in, given_up_in, history_of, walk, when
 from kingbus_node.binlog.constants import GTID_EVENTS, ChecksumAlgorithm, EventType, Flavor
 from kingbus_node.binlog.errors import BinlogError
@@ -80,13 +80,13 @@ class _Begun(NamedTuple):
 
 
 class Finder:
-    """The resolver of restore targets. Not thread-safe. Raises BucketError, ParcelError and RestoreError."""
+    """The resolver of restore targets. Not thread-safe. Raises BucketError, ObjectError and RestoreError."""
 
-    def __init__(self, parcels: Parcels, flavor: Flavor, last: int, history: int = 0) -> None:
+    def __init__(self, catalog: ArchiveCatalog, flavor: Flavor, last: int, history: int = 0) -> None:
         """`last` is the archive's last entry, and `history` is `history_of` the state there."""
         self._history = history
         self._unnoted = (0, 0, 0)  # a range of entries without arrival times, and the next recorded time
-        self._parcels = parcels
+        self._catalog = catalog
         self._flavor = flavor
         self._archive_end = last
         self._first, self._last = 1, last  # the entries being searched: narrowed to avoid cold objects
@@ -116,12 +116,12 @@ class Finder:
             if not first <= error.first <= last:
                 raise
             cold = error
-        following = self._parcels.first_behind(cold.first + 1)
+        following = self._catalog.first_behind(cold.first + 1)
         if following is not None and following <= last:
             with suppress(_EarlierError):
                 return self._search(until, following, last)
         self._passed.append(cold)
-        if len(self._passed) > _COLD_DETOURS or self._parcels.first_behind(first) == cold.first:
+        if len(self._passed) > _COLD_DETOURS or self._catalog.first_behind(first) == cold.first:
             raise _EarlierError
         try:
             return self._search(until, first, cold.first - 1)
@@ -137,7 +137,7 @@ class Finder:
         last: _Begun | None = None
         reset: _Begun | None = None  # a reset after the target time; the new source's older commits follow it
         hole = ""
-        begin = self._parcels.first_behind(self._first) or 1 if near is None else max(self._first, _begins(near))
+        begin = self._catalog.first_behind(self._first) or 1 if near is None else max(self._first, _begins(near))
         for one in self._transactions(begin):
             if isinstance(one, str):
                 hole = hole or one
@@ -168,7 +168,7 @@ class Finder:
             )
         return None if reset is None else End(reset.entry.index, None)
 
-    def _near(self, moment: int) -> About | None:
+    def _near(self, moment: int) -> ObjectMetadata | None:
         """Return the last object before which everything was committed by `moment`. Arrival times give only a lower
         bound, because the cluster may have been behind its source. From there, commit times ascend only until the next
         source, which may start with old transactions of its own.
@@ -176,28 +176,28 @@ class Finder:
         surely = moment - _WRONG * (self._flavor is Flavor.MYSQL)
         changes = _NEVER  # the first entry of the object in which the source changes
 
-        def begins_before(about: About) -> bool:
-            starts = (one for one in self._transactions(about.first) if not isinstance(one, str) and one.gtid)
+        def begins_before(obj: ObjectMetadata) -> bool:
+            starts = (one for one in self._transactions(obj.first) if not isinstance(one, str) and one.gtid)
             return next((one.moment <= moment and one.last < changes for one in starts), False)
 
         found = self._last_where(
-            lambda about: 0 < max((at for _, at in about.times), default=0) * 1000 <= surely, self._first, self._last
+            lambda obj: 0 < max((at for _, at in obj.times), default=0) * 1000 <= surely, self._first, self._last
         )
         if found is not None and not begins_before(found):  # the cluster's clock may have been wrong
             found = None
         if self._flavor is Flavor.MYSQL:
             changes = self._next_source(found or self._from(self._first))
         low, step = (self._first, self._last) if found is None else (found.last + 1, found.last + 1 - found.first)
-        while (about := self._from(low + step)) is not None and begins_before(about):
-            found, low, step = about, about.last + 1, 2 * step
+        while (obj := self._from(low + step)) is not None and begins_before(obj):
+            found, low, step = obj, obj.last + 1, 2 * step
         return self._last_where(begins_before, low, min(low + step, self._last)) or found
 
-    def _next_source(self, about: About | None) -> int:
-        """Return the first entry of the earliest object, from `about` on, in which the source may change."""
-        if about is None:
+    def _next_source(self, obj: ObjectMetadata | None) -> int:
+        """Return the first entry of the earliest object, from `obj` on, in which the source may change."""
+        if obj is None:
             return _NEVER
-        source = _source_of(about)
-        return (self._last_where(lambda one: _source_of(one) == source, about.first, self._last) or about).first
+        source = _source_of(obj)
+        return (self._last_where(lambda one: _source_of(one) == source, obj.first, self._last) or obj).first
 
     def _of_gtid(self, text: str, *, before: bool) -> End:
         try:
@@ -205,21 +205,21 @@ class Finder:
         except BinlogError as error:
             raise RestoreError(str(error)) from error
 
-        def lacks(about: About) -> bool:
-            executed = LogState.from_json(about.snapshot).executed
+        def lacks(obj: ObjectMetadata) -> bool:
+            executed = LogState.from_json(obj.snapshot).executed
             return executed is None or not holds(executed)
 
-        places = {about.first: about for about in self._places(lacks) if about is not None}
+        places = {obj.first: obj for obj in self._places(lacks) if obj is not None}
         if not places and self._first > 1:
             raise _EarlierError
         if not places:
             raise RestoreError(f"{wanted} was executed before the archive begins")
         why, found = "if it is recent, retry after archive.interval. `kingbus archive verify` lists the GTIDs", []
-        for about in places.values():
-            for one in self._transactions(max(self._first, _begins(about))):
+        for obj in places.values():
+            for one in self._transactions(max(self._first, _begins(obj))):
                 if isinstance(one, str):
                     why = f"{one}. `kingbus archive verify` lists the gaps"
-                elif one.last > about.last:
+                elif one.last > obj.last:
                     break
                 elif one.gtid == wanted:
                     found.append(one)
@@ -237,12 +237,12 @@ class Finder:
             return self._cut(one, one.row)
         return self._cut(one, one.following) if one.following else End(one.last + 1, None)
 
-    def _places(self, lacks: Callable[[About], bool]) -> Iterator[About | None]:
+    def _places(self, lacks: Callable[[ObjectMetadata], bool]) -> Iterator[ObjectMetadata | None]:
         """Yield, for each history between resets, its first object and the last whose initial state lacks the GTID."""
         history, high = self._history, self._last
 
-        def is_older(about: About) -> bool:
-            return history_of(LogState.from_json(about.snapshot)) < history
+        def is_older(obj: ObjectMetadata) -> bool:
+            return history_of(LogState.from_json(obj.snapshot)) < history
 
         while history and (begins := self._last_where(is_older, self._first, high)) is not None:
             yield begins
@@ -250,73 +250,73 @@ class Finder:
             history, high = history_of(LogState.from_json(begins.snapshot)), begins.last
         yield self._last_where(lacks, self._first, high)
 
-    def _last_where(self, fits: Callable[[About], bool], low: int, high: int) -> About | None:
+    def _last_where(self, fits: Callable[[ObjectMetadata], bool], low: int, high: int) -> ObjectMetadata | None:
         """Bisect the entries `low` to `high` for the last object that fits. All objects before it must fit too."""
         found = None
         while low <= high:
             middle = (low + high) // 2
-            about = self._from(middle)
-            if about is not None and about.first <= high and fits(about):
-                found, low = about, about.last + 1
+            obj = self._from(middle)
+            if obj is not None and obj.first <= high and fits(obj):
+                found, low = obj, obj.last + 1
             else:
-                high = (middle if about is None else min(middle, about.first)) - 1
+                high = (middle if obj is None else min(middle, obj.first)) - 1
         return found
 
-    def _from(self, index: int | None) -> About | None:
+    def _from(self, index: int | None) -> ObjectMetadata | None:
         """Return the object that holds entry `index`, or the next readable one."""
         unreadable = 0
         while index is not None and index <= self._last:
             try:
-                if (about := self._parcels.about(index)) is not None:
-                    self._earliest = min([self._earliest, *(at * 1000 for _, at in about.times if at)])
-                    return about
-            except ParcelError:
+                if (obj := self._catalog.lookup(index)) is not None:
+                    self._earliest = min([self._earliest, *(at * 1000 for _, at in obj.times if at)])
+                    return obj
+            except ObjectError:
                 unreadable += 1
                 if unreadable > _UNREADABLE:
                     raise
-            index = self._parcels.first_behind(index + 1)
+            index = self._catalog.first_behind(index + 1)
         return None
 
     def _transactions(self, index: int) -> Iterator[_Begun | str]:
         """Yield the complete transactions that start at or after entry `index`, and `walk`'s messages for gaps."""
         opened: Entry | None = None
-        for found in walk(self._parcels, index):
+        for found in walk(self._catalog, index):
             if isinstance(found, str):
                 opened = None
                 yield found
                 continue
-            about, data = found
+            obj, data = found
             at = 0
-            for _ in range(about.first, about.last + 1):
+            for _ in range(obj.first, obj.last + 1):
                 entry, header = decode(data, at)
                 at += header.size
                 broken = break_in(entry.meta) if entry.index >= index else None
                 if broken == KEY_ACCEPTED_PURGED:
                     yield "a source switch skipped transactions that the new source had purged"
                 elif broken == KEY_RESET or (entry.index >= index and given_up_in(entry.meta)):
-                    yield _Begun(entry, 0, 0, entry.index, False, "", *self._moment_of(about, entry, 0))
+                    yield _Begun(entry, 0, 0, entry.index, False, "", *self._moment_of(obj, entry, 0))
                 elif entry.kind is Kind.DATA and entry.index >= index:
                     opened = entry if entry.flags & Flag.FIRST else opened
                     if entry.flags & Flag.LAST and opened is not None:
-                        yield from self._begun_in(opened, about, entry)
-            if about.last >= self._last:
+                        yield from self._begun_in(opened, obj, entry)
+            if obj.last >= self._last:
                 return
 
-    def _begun_in(self, entry: Entry, about: About, last: Entry) -> Iterator[_Begun]:
-        """Yield the transactions that start in `entry` and end in `last`, which is in the object `about`."""
+    def _begun_in(self, entry: Entry, obj: ObjectMetadata, last: Entry) -> Iterator[_Begun]:
+        """Yield the transactions that start in `entry` and end in `last`, which is in the object `obj`."""
         events = Events.gather(entry.payload, entry.packets)
         for row, following in pairwise([*np.flatnonzero(np.isin(events.type, GTID_EVENTS)).tolist(), 0]):
             event = event_of(memoryview(entry.payload), int(entry.packets[int(events.packet[row])]))
             checksum = crc32(event[:-4]) == int.from_bytes(event[-4:], "little")  # the file's header may be unavailable
             logged = 0 if event[4] == EventType.MARIADB_GTID else Gtid.parse(event, checksum).immediate_commit_timestamp
-            gtid, moment = gtid_in(event, checksum) or "", self._moment_of(about, last, logged)
+            gtid, moment = gtid_in(event, checksum) or "", self._moment_of(obj, last, logged)
             yield _Begun(entry, row, following, last.index, checksum, gtid, *moment)
 
-    def _moment_of(self, about: About, entry: Entry, logged: int) -> tuple[int, str]:
+    def _moment_of(self, obj: ObjectMetadata, entry: Entry, logged: int) -> tuple[int, str]:
         """Return a transaction's commit time, and why it is uncertain. `logged` is MySQL's commit timestamp. MariaDB logs
         the statement's start or ``SET TIMESTAMP``, so its arrival time is used, or else the next recorded one.
         """
-        came = next((at * 1000 for index, at in about.times if index >= entry.index), 0)
+        came = next((at * 1000 for index, at in obj.times if index >= entry.index), 0)
         if logged:
             return logged, "the clocks of source and cluster were more than a minute apart" * (
                 0 < came < logged - _WRONG
@@ -324,7 +324,7 @@ class Finder:
         if came:
             return came, ""
         if not self._unnoted[0] <= entry.index <= self._unnoted[1]:
-            following: About | None = about
+            following: ObjectMetadata | None = obj
             end = None
             while following is not None and end is None:
                 end = next(((index, at * 1000) for index, at in following.times if at and index >= entry.index), None)
@@ -358,12 +358,12 @@ class Finder:
         return End(entry.index, rest)
 
 
-def _source_of(about: About) -> object:
+def _source_of(obj: ObjectMetadata) -> object:
     """Identify the source at the start of an object, by the first binlog file that was read from it."""
-    value = LogState.from_json(about.snapshot).metadata.get(KEY_SOURCE)
+    value = LogState.from_json(obj.snapshot).metadata.get(KEY_SOURCE)
     return value.get("since_file") if isinstance(value, dict) else 1
 
 
-def _begins(about: About) -> int:
+def _begins(obj: ObjectMetadata) -> int:
     """Return the entry in which the first transaction that ends in this object starts."""
-    return LogState.from_json(about.snapshot).open_index or about.first
+    return LogState.from_json(obj.snapshot).open_index or obj.first

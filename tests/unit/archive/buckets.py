@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from kingbus_node.archive.bucket import Bucket
-from kingbus_node.archive.catalog import Parcels, Part
+from kingbus_node.archive.catalog import ArchiveCatalog, Part
 from kingbus_node.archive.format import Keys
 from kingbus_node.archive.uploader import Moments, Writer
 from kingbus_node.config.schema import ArchiveSettings
@@ -14,20 +14,20 @@ from kingbus_node.store.watermark import Watermark
 KEY = bytes(range(32))
 
 
-def parcels_in(folder: Path, *parts: Part, keys: Keys | None = None) -> Parcels:
+def catalog_in(folder: Path, *parts: Part, keys: Keys | None = None) -> ArchiveCatalog:
     folder.mkdir(exist_ok=True)
     bucket = Bucket(ArchiveSettings(url=f"file://{folder}"))
-    return Parcels(bucket, keys or Keys([KEY]), parts or [Part("a", 1)])
+    return ArchiveCatalog(bucket, keys or Keys([KEY]), parts or [Part("a", 1)])
 
 
-def writer_of(directory: Path, parcels: Parcels) -> Writer:
+def writer_of(directory: Path, catalog: ArchiveCatalog) -> Writer:
     watermark = Watermark.open(directory)
-    return Writer(directory, watermark, parcels, Moments(watermark), 0)
+    return Writer(directory, watermark, catalog, Moments(watermark), 0)
 
 
-def stored(directory: Path, parcels: Parcels) -> int:
+def stored(directory: Path, catalog: ArchiveCatalog) -> int:
     """Archive a whole log and return its last entry."""
-    writer = writer_of(directory, parcels)
+    writer = writer_of(directory, catalog)
     while writer.step():
         pass
     assert writer.stored is not None

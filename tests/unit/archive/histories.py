@@ -15,7 +15,7 @@ import numpy as np
 from unit.store.samples import CANCEL, NOOP, write
 
 from kingbus_node.archive.bucket import Bucket
-from kingbus_node.archive.catalog import Parcels, Part
+from kingbus_node.archive.catalog import ArchiveCatalog, Part
 from kingbus_node.archive.format import Keys
 from kingbus_node.archive.uploader import Moments, Writer
 from kingbus_node.binlog.build import make_event, packetize
@@ -23,7 +23,7 @@ from kingbus_node.binlog.constants import EventType, Flavor
 from kingbus_node.binlog.scan import Events
 from kingbus_node.binlog.transactions import TransactionTracker
 from kingbus_node.config.schema import ArchiveSettings
-from kingbus_node.restore.select_archive import parcels_of
+from kingbus_node.restore.select_archive import open_archive
 from kingbus_node.restore.server import Restore
 from kingbus_node.restore.target import Until
 from kingbus_node.store.entry import WHOLE, Entry, Flag, Kind, Meta, SourceFile
@@ -128,7 +128,7 @@ def archived(flavor: Flavor, plan: list[str]) -> Iterator[tuple[ArchiveSettings,
     folder = Path(tempfile.mkdtemp())
     (folder / "bucket").mkdir()
     log, source = Log.open(folder / "log"), Source(flavor)
-    parcels = Parcels(Bucket(settings := ArchiveSettings(url=f"file://{folder}/bucket")), Keys(), [Part("a", 1)])
+    catalog = ArchiveCatalog(Bucket(settings := ArchiveSettings(url=f"file://{folder}/bucket")), Keys(), [Part("a", 1)])
     noted: list[tuple[int, int]] = []
     write(log, Entry(Kind.STATE, meta=Meta(json={"flavor": flavor.value})), source.file())
     watermark = Watermark.open(folder / "log")
@@ -185,10 +185,10 @@ def archived(flavor: Flavor, plan: list[str]) -> Iterator[tuple[ArchiveSettings,
             case "elected":  # long after the last transaction
                 noted.append((write(log, NOOP), source.now // 1000 + 10**7))
             case "store":
-                writer = Writer(folder / "log", watermark, parcels, _Known(watermark, noted), 0)
+                writer = Writer(folder / "log", watermark, catalog, _Known(watermark, noted), 0)
                 while writer.step():
                     pass
-    writer = Writer(folder / "log", watermark, parcels, _Known(watermark, noted), 0)
+    writer = Writer(folder / "log", watermark, catalog, _Known(watermark, noted), 0)
     while writer.step():
         pass
     log.close()
@@ -200,7 +200,7 @@ def archived(flavor: Flavor, plan: list[str]) -> Iterator[tuple[ArchiveSettings,
 
 def served(settings: ArchiveSettings, folder: Path, until: Until) -> str:
     """Return the transactions that a restored server ends up with."""
-    restore = Restore(parcels_of(settings), folder / "restore", 1 << 30, until)
+    restore = Restore(open_archive(settings), folder / "restore", 1 << 30, until)
     try:
         return str(restore.state.executed)
     finally:

@@ -14,15 +14,15 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from unit.archive.buckets import KEY, parcels_in, stored, writer_of
+from unit.archive.buckets import KEY, catalog_in, stored, writer_of
 from unit.store.samples import examples, executed, started, write
 from unit.store.stories import check_block, generated_log, plans, within
 
 from kingbus_node.archive import uploader
 from kingbus_node.archive.bucket import Bucket
 from kingbus_node.archive.cache import Shelf
-from kingbus_node.archive.catalog import Parcels, Part, Sizes
-from kingbus_node.archive.format import Keys, ParcelError
+from kingbus_node.archive.catalog import ArchiveCatalog, Part, Sizes
+from kingbus_node.archive.format import Keys, ObjectError
 from kingbus_node.archive.uploader import ForeignError, GapError, Moments, Writer
 from kingbus_node.archive.worker import Archivist, Task
 from kingbus_node.binlog.gtid import GtidSet
@@ -33,7 +33,7 @@ from kingbus_node.store.watermark import Watermark
 
 
 @contextmanager
-def shelved(directory: Path, parcels: Parcels) -> Iterator[Shelf]:
+def shelved(directory: Path, parcels: ArchiveCatalog) -> Iterator[Shelf]:
     shelf = Shelf(directory / "archived", parcels, 1 << 30)
     try:
         yield shelf
@@ -49,7 +49,7 @@ def test_what_is_in_the_archive_alone_is_read_as_if_it_were_here(
 ) -> None:
     with generated_log(plan, segment_bytes) as (directory, story), pytest.MonkeyPatch.context() as patch:
         patch.setattr(uploader, "MAX_OBJECT_BYTES", most)
-        parcels = parcels_in(directory / "bucket")
+        parcels = catalog_in(directory / "bucket")
         assert stored(directory, parcels) == story.log.visible_index
         story.log.drop_segments_before(data.draw(st.integers(1, story.log.last_index)))
         with shelved(directory, parcels) as shelf:
@@ -75,7 +75,7 @@ def test_what_is_in_the_archive_alone_is_read_as_if_it_were_here(
 
 def test_two_leaders_store_each_entry_once(tmp_path: Path) -> None:
     log, source = started(tmp_path / "log", transactions=3)
-    one, other = (writer_of(tmp_path / "log", parcels_in(tmp_path / "bucket")) for _ in range(2))
+    one, other = (writer_of(tmp_path / "log", catalog_in(tmp_path / "bucket")) for _ in range(2))
     assert one.step()
     assert other.step() is False
     assert other.stored == one.stored == log.last_index
@@ -85,14 +85,14 @@ def test_two_leaders_store_each_entry_once(tmp_path: Path) -> None:
     assert one.step()  # an object with fewer entries already exists
     assert one.stored == log.last_index - 2
     assert one.step()
-    found = list(parcels_in(tmp_path / "bucket").all(1))
+    found = list(catalog_in(tmp_path / "bucket").all(1))
     assert [(about.first, about.last) for about in found] == [(1, 5), (6, 6), (7, 8)]
     log.close()
 
 
 def test_a_log_that_went_another_way_stores_nothing_more(tmp_path: Path) -> None:
     logs = [started(tmp_path / name, transactions=2) for name in ("one", "clone")]
-    writers = [writer_of(tmp_path / name, parcels_in(tmp_path / "bucket")) for name in ("one", "clone")]
+    writers = [writer_of(tmp_path / name, catalog_in(tmp_path / "bucket")) for name in ("one", "clone")]
     assert all(writer.step() or writer.stored for writer in writers)
     for size, (log, source) in enumerate(logs, 50):
         write(log, source.transaction((79, size, 31)))
@@ -108,17 +108,17 @@ def test_what_was_neither_stored_nor_kept_is_told(tmp_path: Path) -> None:
     log, source = started(tmp_path / "log", segment_bytes=4096, transactions=50)
     log.drop_segments_before(log.last_index)
     with pytest.raises(GapError, match="PURGE BINARY LOGS TO"):
-        writer_of(tmp_path / "log", parcels_in(tmp_path / "bucket")).step()
+        writer_of(tmp_path / "log", catalog_in(tmp_path / "bucket")).step()
     write(log, source.end_of_file(), source.file(), source.transaction())
     write(log, log.purge_entry(2))
-    assert stored(tmp_path / "log", parcels_in(tmp_path / "bucket")) == log.last_index
+    assert stored(tmp_path / "log", catalog_in(tmp_path / "bucket")) == log.last_index
     log.close()
 
 
 def test_a_part_counts_up_to_the_next_one(tmp_path: Path) -> None:
     log, source = started(tmp_path / "log", segment_bytes=4096, transactions=40)
-    stored(tmp_path / "log", parcels_in(tmp_path / "bucket"))
-    own = parcels_in(tmp_path / "bucket", Part("a", 1), Part("b", 31))
+    stored(tmp_path / "log", catalog_in(tmp_path / "bucket"))
+    own = catalog_in(tmp_path / "bucket", Part("a", 1), Part("b", 31))
     write(log, source.transaction())
     assert stored(tmp_path / "log", own) == log.last_index
     assert [(about.first, about.last) for about in own.all(1)] == [(1, 30), (31, log.last_index)]
@@ -134,16 +134,16 @@ def test_a_part_counts_up_to_the_next_one(tmp_path: Path) -> None:
 
 def test_sealed_parcels_open_with_their_key_and_under_their_name(tmp_path: Path) -> None:
     log, _ = started(tmp_path / "log", transactions=3)
-    stored(tmp_path / "log", parcels_in(tmp_path / "bucket"))
+    stored(tmp_path / "log", catalog_in(tmp_path / "bucket"))
     log.close()
     both = Keys([KEY, bytes(32)])
-    assert parcels_in(tmp_path / "bucket", keys=both).about(1) is not None
-    with pytest.raises(ParcelError, match="a key that is not in"):
-        parcels_in(tmp_path / "bucket", keys=Keys([bytes(32)])).about(1)
+    assert catalog_in(tmp_path / "bucket", keys=both).lookup(1) is not None
+    with pytest.raises(ObjectError, match="a key that is not in"):
+        catalog_in(tmp_path / "bucket", keys=Keys([bytes(32)])).lookup(1)
     (stolen,) = (tmp_path / "bucket" / "a").iterdir()
     stolen.rename(stolen.with_name(f"{2:020d}"))
-    with pytest.raises(ParcelError, match="it was modified or renamed"):
-        parcels_in(tmp_path / "bucket").about(2)
+    with pytest.raises(ObjectError, match="it was modified or renamed"):
+        catalog_in(tmp_path / "bucket").lookup(2)
 
 
 def test_a_changed_file_of_credentials_counts_from_the_next_request_on(tmp_path: Path) -> None:
@@ -168,7 +168,7 @@ def test_a_further_key_seals_as_soon_as_it_is_in_the_file(tmp_path: Path) -> Non
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     process = Archivist(Task(log.directory, settings, 0, theirs.detach(), "info", "text"))
     process._take({"op": "parts", "parts": [["a", 1]], "writes": False})
-    parcels = process._opened().parcels
+    parcels = process._opened().catalog
     for text, newest in ((f"{KEY.hex()}\n{bytes(32).hex()}", bytes(32)), ("no key", bytes(32)), (KEY.hex(), KEY)):
         file.write_text(text)
         process._follow_keys()
@@ -180,7 +180,7 @@ def test_a_further_key_seals_as_soon_as_it_is_in_the_file(tmp_path: Path) -> Non
 
 def test_a_changed_byte_of_a_parcel_is_found_or_changes_nothing(tmp_path: Path) -> None:
     log, _ = started(tmp_path / "log", transactions=3)
-    plain = parcels_in(tmp_path / "bucket", keys=Keys())
+    plain = catalog_in(tmp_path / "bucket", keys=Keys())
     stored(tmp_path / "log", plain)
     log.close()
     (path,) = (tmp_path / "bucket" / "a").iterdir()
@@ -188,8 +188,8 @@ def test_a_changed_byte_of_a_parcel_is_found_or_changes_nothing(tmp_path: Path) 
     for at in range(len(whole)):
         path.write_bytes(whole[:at] + bytes([whole[at] ^ 0x10]) + whole[at + 1 :])
         try:
-            assert parcels_in(tmp_path / "bucket", keys=Keys()).entries(1) == told
-        except ParcelError:
+            assert catalog_in(tmp_path / "bucket", keys=Keys()).entries(1) == told
+        except ObjectError:
             found += 1
     assert found > 0.95 * len(whole)  # some bits of compressed data are unused
 
@@ -197,14 +197,14 @@ def test_a_changed_byte_of_a_parcel_is_found_or_changes_nothing(tmp_path: Path) 
 def test_what_is_nowhere_may_come_again(tmp_path: Path) -> None:
     log, _ = started(tmp_path / "log", segment_bytes=4096, transactions=50)
     log.drop_segments_before(log.last_index)
-    with shelved(tmp_path / "log", parcels_in(tmp_path / "bucket")) as shelf, pytest.raises(LaterError):
+    with shelved(tmp_path / "log", catalog_in(tmp_path / "bucket")) as shelf, pytest.raises(LaterError):
         LogReader(tmp_path / "log", elsewhere=shelf).cursor(1).read(65536)
     log.close()
 
 
 def test_a_search_skips_any_number_of_unreadable_objects_that_it_does_not_need(tmp_path: Path) -> None:
     log, source = started(tmp_path / "log", segment_bytes=4096, transactions=1)
-    parcels = parcels_in(tmp_path / "bucket")
+    parcels = catalog_in(tmp_path / "bucket")
     for _ in range(60):
         write(log, *(source.transaction() for _ in range(10)))
         stored(log.directory, parcels)
@@ -215,7 +215,7 @@ def test_a_search_skips_any_number_of_unreadable_objects_that_it_does_not_need(t
     write(log, *(source.transaction() for _ in range(25)))
     stored(log.directory, parcels)
     log.drop_segments_before(log.last_index)
-    with shelved(log.directory, parcels_in(tmp_path / "bucket")) as shelf:
+    with shelved(log.directory, catalog_in(tmp_path / "bucket")) as shelf:
         reader = LogReader(log.directory, elsewhere=shelf)
         assert reader.first_here > reader.file(2).start_index
         assert reader.newest_file_where(partial(within, GtidSet.parse(executed(601)))).id == 2
@@ -224,12 +224,12 @@ def test_a_search_skips_any_number_of_unreadable_objects_that_it_does_not_need(t
 
 def test_beside_keys_what_is_not_sealed_is_read_only_if_the_file_says_so(tmp_path: Path) -> None:
     log, _ = started(tmp_path / "log", transactions=3)
-    stored(tmp_path / "log", parcels_in(tmp_path / "bucket", keys=Keys()))
+    stored(tmp_path / "log", catalog_in(tmp_path / "bucket", keys=Keys()))
     log.close()
-    with pytest.raises(ParcelError, match="is not encrypted"):
-        parcels_in(tmp_path / "bucket").about(1)
+    with pytest.raises(ObjectError, match="is not encrypted"):
+        catalog_in(tmp_path / "bucket").lookup(1)
     (tmp_path / "keys").write_text(f"plain\n{KEY.hex()}\n")
-    assert parcels_in(tmp_path / "bucket", keys=Keys.read(tmp_path / "keys")).entries(1) is not None
+    assert catalog_in(tmp_path / "bucket", keys=Keys.read(tmp_path / "keys")).entries(1) is not None
 
 
 def test_the_size_is_that_of_what_is_left_of_all_parts(tmp_path: Path) -> None:
@@ -239,11 +239,11 @@ def test_the_size_is_that_of_what_is_left_of_all_parts(tmp_path: Path) -> None:
         parts.append(Part(name, log.last_index + 1 if parts else 1))
         for _ in range(3):
             write(log, source.transaction())
-            stored(tmp_path / "log", parcels_in(tmp_path / "bucket", *parts))
+            stored(tmp_path / "log", catalog_in(tmp_path / "bucket", *parts))
     log.close()
     files = sorted((tmp_path / "bucket").glob("*/*"))
     while files:
-        parcels = parcels_in(tmp_path / "bucket", *parts)
+        parcels = catalog_in(tmp_path / "bucket", *parts)
         newest = parcels.newest()
         assert newest is not None
         assert parcels.sizes(newest) == Sizes(len(files), sum(file.stat().st_size for file in files))
@@ -252,7 +252,7 @@ def test_the_size_is_that_of_what_is_left_of_all_parts(tmp_path: Path) -> None:
 
 def test_what_has_just_come_has_its_moment_and_waits_for_the_interval(tmp_path: Path) -> None:
     log, source = started(tmp_path / "log", transactions=3)
-    watermark, parcels = Watermark.open(log.directory), parcels_in(tmp_path / "bucket")
+    watermark, parcels = Watermark.open(log.directory), catalog_in(tmp_path / "bucket")
     patient, eager = (Writer(log.directory, watermark, parcels, Moments(watermark), seconds) for seconds in (3600, 0))
     assert patient.step()
     write(log, source.transaction())
@@ -267,7 +267,7 @@ def test_what_has_just_come_has_its_moment_and_waits_for_the_interval(tmp_path: 
 
 def test_who_was_left_behind_goes_on_at_the_end_at_once(tmp_path: Path) -> None:
     log, source = started(tmp_path / "log", transactions=3)
-    former, other = (writer_of(log.directory, parcels_in(tmp_path / "bucket")) for _ in range(2))
+    former, other = (writer_of(log.directory, catalog_in(tmp_path / "bucket")) for _ in range(2))
     assert former.step()
     for _ in range(5):
         write(log, source.transaction())
@@ -280,11 +280,11 @@ def test_who_was_left_behind_goes_on_at_the_end_at_once(tmp_path: Path) -> None:
 @pytest.mark.parametrize("left", [0, -10])
 def test_a_torn_object_does_not_count_as_stored(tmp_path: Path, left: int) -> None:
     log, _ = started(tmp_path / "log", transactions=3)
-    stored(log.directory, parcels_in(tmp_path / "bucket"))
+    stored(log.directory, catalog_in(tmp_path / "bucket"))
     (path,) = (tmp_path / "bucket" / "a").iterdir()
     path.write_bytes(path.read_bytes()[:left])
-    writer = writer_of(log.directory, parcels_in(tmp_path / "bucket"))
-    with pytest.raises(ParcelError, match=f"{path.name}.*move it out"):
+    writer = writer_of(log.directory, catalog_in(tmp_path / "bucket"))
+    with pytest.raises(ObjectError, match=f"{path.name}.*move it out"):
         writer.step()
     path.unlink()
     assert writer.step()
@@ -296,14 +296,14 @@ def test_a_torn_object_does_not_count_as_stored(tmp_path: Path, left: int) -> No
 
 def test_a_shorter_parcel_in_the_place_of_the_last_one_leaves_no_hole(tmp_path: Path) -> None:
     log, source = started(tmp_path / "log", transactions=3)
-    stored(log.directory, parcels_in(tmp_path / "theirs"))
+    stored(log.directory, catalog_in(tmp_path / "theirs"))
     write(log, source.transaction())
-    writer = writer_of(log.directory, parcels_in(tmp_path / "bucket"))
+    writer = writer_of(log.directory, catalog_in(tmp_path / "bucket"))
     assert writer.step()
     (shorter,) = (tmp_path / "theirs" / "a").iterdir()
     shorter.replace(tmp_path / "bucket" / "a" / shorter.name)
     write(log, source.transaction())
     while writer.step():
         pass
-    assert [(one.first, one.last) for one in parcels_in(tmp_path / "bucket").all(1)] == [(1, 5), (6, 7)]
+    assert [(one.first, one.last) for one in catalog_in(tmp_path / "bucket").all(1)] == [(1, 5), (6, 7)]
     log.close()

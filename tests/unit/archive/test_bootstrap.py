@@ -11,7 +11,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
-from unit.archive.buckets import parcels_in, stored, writer_of
+from unit.archive.buckets import catalog_in, stored, writer_of
 from unit.store.samples import NOOP, executed, started, write
 
 from kingbus_node.admin.bodies import BootstrapRequest
@@ -28,7 +28,7 @@ from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.configuration import Configuration, Member
 from kingbus_node.restore import bootstrap
 from kingbus_node.restore.bootstrap import Bootstrap
-from kingbus_node.restore.select_archive import parcels_of
+from kingbus_node.restore.select_archive import open_archive
 from kingbus_node.restore.target import RestoreError
 from kingbus_node.source.settings import is_stopped
 from kingbus_node.store.entry import Entry, Json, Kind, Meta
@@ -59,7 +59,7 @@ class Lost:
 
     def store(self, *entries: Entry) -> None:
         write(self.log, *entries, term=7)
-        stored(self.log.directory, parcels_in(self.bucket, keys=Keys()))
+        stored(self.log.directory, catalog_in(self.bucket, keys=Keys()))
 
     def note(self, facts: dict[str, Json]) -> None:
         self.store(Entry(Kind.STATE, meta=Meta(json=facts)))
@@ -104,9 +104,9 @@ def test_the_new_cluster_may_be_lost_after_its_first_parcel(lost: Lost, monkeypa
         fact = log.state.metadata["archive"]
         assert isinstance(fact, dict)
         parts = Part.all_of(fact["parts"])
-        stored(log.directory, parcels_in(lost.bucket, *parts, keys=Keys()))
-    assert parcels_of(lost.config.archive).parts == parts
-    first = parcels_of(lost.config.archive).about(parts[-1].first)
+        stored(log.directory, catalog_in(lost.bucket, *parts, keys=Keys()))
+    assert open_archive(lost.config.archive).parts == parts
+    first = open_archive(lost.config.archive).lookup(parts[-1].first)
     assert first is not None
     assert first.snapshot == lost.log.state.to_json(), "it goes on where the old one ends"
     with lost.node("third") as (node, log, _):
@@ -152,7 +152,7 @@ def test_none_begins_beside_one_that_was_seen_to_store(lost: Lost, monkeypatch: 
 
 
 def test_each_step_is_reported(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:
-    steps, download, go_on = [], bootstrap._parcel, threading.Event()
+    steps, download, go_on = [], bootstrap._download, threading.Event()
 
     def noting(*arguments):
         steps.append(node.progress)
@@ -213,7 +213,7 @@ def test_an_archive_is_taken_over_only_by_one_that_has_all_of_it(lost: Lost) -> 
         node.begin(ORDER)
         fact = log.state.metadata["archive"]
         assert isinstance(fact, dict)
-        stored(log.directory, parcels_in(lost.bucket, *Part.all_of(fact["parts"]), keys=Keys()))
+        stored(log.directory, catalog_in(lost.bucket, *Part.all_of(fact["parts"]), keys=Keys()))
     with lost.node("third") as (node, log, _):
         with pytest.raises(Declined, match="that is not superseded"):
             node.begin(BootstrapRequest(from_archive=True, archive="a"))
@@ -228,7 +228,7 @@ def test_a_cold_archive_that_was_taken_over_is_not_needed(lost: Lost, monkeypatc
     with lost.node() as (node, log, _):
         node.begin(ORDER)
         parts = Part.all_of(log.state.metadata["archive"]["parts"])
-        stored(log.directory, parcels_in(lost.bucket, *parts, keys=Keys()))
+        stored(log.directory, catalog_in(lost.bucket, *parts, keys=Keys()))
     read = Bucket.read
 
     def read_unless_old(bucket, name, end):
@@ -237,9 +237,9 @@ def test_a_cold_archive_that_was_taken_over_is_not_needed(lost: Lost, monkeypatc
         return read(bucket, name, end)
 
     monkeypatch.setattr(Bucket, "read", read_unless_old)
-    assert parcels_of(lost.config.archive).parts == parts
+    assert open_archive(lost.config.archive).parts == parts
     with pytest.raises(RestoreError, match=r"/a/\d+ is in cold storage"):
-        parcels_of(lost.config.archive, "a")
+        open_archive(lost.config.archive, "a")
 
 
 @pytest.mark.parametrize(
@@ -268,7 +268,7 @@ def test_none_begins_beside_one_that_has_begun_meanwhile(lost: Lost, monkeypatch
             node.begin(BootstrapRequest(from_archive=True))
             fact = log.state.metadata["archive"]
             assert isinstance(fact, dict)
-            stored(log.directory, parcels_in(lost.bucket, *Part.all_of(fact["parts"]), keys=Keys()))
+            stored(log.directory, catalog_in(lost.bucket, *Part.all_of(fact["parts"]), keys=Keys()))
         return stage(staged)
 
     monkeypatch.setattr(bootstrap, "stage", overtaken)
@@ -305,7 +305,7 @@ def test_a_claim_that_the_store_has_taken_and_then_replaced_does_not_count(
 
 
 def test_it_reaches_as_far_as_the_source_was_read_however_late_an_entry_came(lost: Lost) -> None:
-    writer = writer_of(lost.log.directory, parcels_in(lost.bucket, keys=Keys()))
+    writer = writer_of(lost.log.directory, catalog_in(lost.bucket, keys=Keys()))
     write(lost.log, lost.source.transaction(), NOOP, term=8)
     assert writer.step()
     with lost.node() as (node, _, _):

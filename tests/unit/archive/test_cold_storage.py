@@ -12,7 +12,7 @@ from kingbus_node.archive.timeline import file_start, oldest_file_object
 from kingbus_node.archive.verify import Check
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.restore.script import statements
-from kingbus_node.restore.select_archive import parcels_of
+from kingbus_node.restore.select_archive import open_archive
 from kingbus_node.restore.server import Restore
 from kingbus_node.restore.target import RestoreError, Until
 from kingbus_node.store.errors import StoreError
@@ -64,7 +64,7 @@ def test_a_restore_needs_only_the_objects_at_its_end(flavor, frozen, cold):
 def test_a_backup_that_is_too_old_is_told_what_to_thaw(cold):
     with archived(Flavor.MYSQL, PLAN) as (settings, source, folder):
         cold.add(name := objects(folder)[3])
-        with closing(Restore(parcels_of(settings), folder / "restore", 1 << 30, Until())) as found:
+        with closing(Restore(open_archive(settings), folder / "restore", 1 << 30, Until())) as found:
             assert (str(found.state.purged), found.cold.name) == (expected(source, 3), name)
             assert f"thaw {name} and older objects" in statements(found, "host", 3307, "user", "password")
 
@@ -86,7 +86,7 @@ def test_verify_lists_cold_objects_and_checks_the_rest(cold):
     with archived(Flavor.MYSQL, PLAN) as (settings, source, folder):
         names, check = objects(folder), Check()
         cold.update(names[number] for number in (1, 2, 3, 6))
-        run, middle, single, last = check.run(parcels_of(settings))
+        run, middle, single, last = check.run(open_archive(settings))
         assert run.startswith(f"Not checked: 3 objects are in cold storage, {settings.url}/{names[1]} to {names[3]}")
         assert f"with {expected(source, 3)} (" in middle
         assert f"up to {expected(source, 5)} (" in middle
@@ -98,9 +98,9 @@ def test_verify_lists_cold_objects_and_checks_the_rest(cold):
 def test_cold_objects_still_count_as_stored(cold):
     with archived(Flavor.MYSQL, PLAN) as (settings, _, folder):
         cold.add(objects(folder)[1])
-        parcels = parcels_of(settings)
+        parcels = open_archive(settings)
         assert parcels.oldest(1) == 1
-        assert parcels.sizes(parcels.newest()).parcels == OBJECTS
+        assert parcels.sizes(parcels.newest()).objects == OBJECTS
 
 
 @pytest.mark.parametrize(
@@ -113,7 +113,7 @@ def test_the_archive_reaches_back_to_its_oldest_readable_file_start(cold, expire
         for name in names[:expired]:
             (folder / "bucket" / name).unlink()
         cold.update(names[expired : expired + frozen])
-        parcels = parcels_of(settings)
+        parcels = open_archive(settings)
         index, any_cold = oldest_file_object(parcels)
         start = file_start(parcels, index)
         assert any_cold == bool(frozen)

@@ -10,10 +10,10 @@ from hypothesis import strategies as st
 from unit.archive.histories import BEGIN, MINUTE, WHO, archived, expected, served
 from unit.store.samples import examples
 
-from kingbus_node.archive.format import About
+from kingbus_node.archive.format import ObjectMetadata
 from kingbus_node.archive.verify import Check, when
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.restore.select_archive import parcels_of
+from kingbus_node.restore.select_archive import open_archive
 from kingbus_node.restore.server import Restore
 from kingbus_node.restore.target import Finder, RestoreError, Until
 from kingbus_node.source.settings import accepted_missing
@@ -88,7 +88,7 @@ def test_only_an_end_in_what_is_lost_is_refused(flavor: Flavor, left: int | None
         assert served(settings, folder, Until(gtid=source.commits[1][0])) == expected(source, 2)
         for number in (1, 4, 5):
             assert served(settings, folder, Until(moment=source.commits[number - 1][1])) == expected(source, number)
-        before, problem, missing, behind = Check().run(parcels_of(settings))
+        before, problem, missing, behind = Check().run(open_archive(settings))
         assert f"up to {expected(source, 2)} (2026-" in before
         assert problem.startswith("Problem")
         assert gtid in missing
@@ -99,10 +99,10 @@ def test_only_an_end_in_what_is_lost_is_refused(flavor: Flavor, left: int | None
 @pytest.mark.parametrize("flavor", Flavor)
 def test_whole_objects_are_read_near_the_end_alone(flavor: Flavor, monkeypatch: pytest.MonkeyPatch) -> None:
     with archived(flavor, ["one", "store"] * 40) as (settings, source, _):
-        parcels = parcels_of(settings)
+        parcels = open_archive(settings)
         entries, read = parcels.entries, []
 
-        def noted(index: int) -> tuple[About, bytes] | None:
+        def noted(index: int) -> tuple[ObjectMetadata, bytes] | None:
             read.append(index)
             return entries(index)
 
@@ -133,14 +133,14 @@ def test_two_histories_are_not_mixed(flavor: Flavor, apart: list[str]) -> None:
         assert served(settings, folder, Until(gtid=source.commits[0][0][:-1] + "4")) == expected(source, 4)
         with pytest.raises(RestoreError, match="used more than once"):
             served(settings, folder, Until(gtid=source.commits[2][0]))
-        assert [line.split()[0] for line in Check().run(parcels_of(settings))] == ["Can", "Break:", "Can"]
+        assert [line.split()[0] for line in Check().run(open_archive(settings))] == ["Can", "Break:", "Can"]
 
 
 def test_an_archive_without_the_beginning_of_its_binlog_has_a_problem() -> None:
     with archived(Flavor.MYSQL, ["one", "store"] * 3) as (settings, _, folder):
         min((folder / "bucket" / "a").iterdir()).unlink()
         check = Check()
-        assert "FLUSH BINARY LOGS" in "".join(check.run(parcels_of(settings)))
+        assert "FLUSH BINARY LOGS" in "".join(check.run(open_archive(settings)))
         assert check.problems == 1
 
 
@@ -165,7 +165,7 @@ def test_before_a_switch_by_force_nothing_is_given_up(flavor: Flavor, behind: li
     with archived(flavor, ["one", "one", "force", *behind]) as (settings, source, folder):
         lost, at = source.commits[1]
         for moment, given_up in ((at + MINUTE // 2, ""), (at + 10 * MINUTE, lost)):
-            with closing(Restore(parcels_of(settings), folder / "restore", 1 << 30, Until(moment=moment))) as found:
+            with closing(Restore(open_archive(settings), folder / "restore", 1 << 30, Until(moment=moment))) as found:
                 assert accepted_missing(found.state.metadata) == given_up
 
 
@@ -174,7 +174,7 @@ def test_before_a_switch_by_force_nothing_is_given_up(flavor: Flavor, behind: li
 def test_verify_shows_a_break_at_a_forced_switch(flavor: Flavor, apart: list[str]) -> None:
     with archived(flavor, ["one", "one", *apart, "force", *apart, "one"]) as (settings, source, _):
         check = Check()
-        before, switch, after = check.run(parcels_of(settings))
+        before, switch, after = check.run(open_archive(settings))
         assert f"any backup, up to {expected(source, 2)} (" in before
         assert switch.startswith("Break: at 2026-")
         assert f"a forced source switch gave up {source.commits[1][0]}," in switch
@@ -185,7 +185,7 @@ def test_verify_shows_a_break_at_a_forced_switch(flavor: Flavor, apart: list[str
 @pytest.mark.parametrize("came", [[], ["late"]])
 def test_the_archive_reaches_no_further_for_a_cluster_that_was_behind(came: list[str]) -> None:
     with archived(Flavor.MYSQL, ["one", *came]) as (settings, source, folder):
-        with closing(Restore(parcels_of(settings), folder / "restore", 1 << 30, Until())) as found:
+        with closing(Restore(open_archive(settings), folder / "restore", 1 << 30, Until())) as found:
             told = found.reaches()
         written = source.now // 1000  # the events of a batch have the time at which the next one begins
         assert told.startswith(when(written if came else source.commits[-1][1] // 1000))
@@ -194,5 +194,5 @@ def test_the_archive_reaches_no_further_for_a_cluster_that_was_behind(came: list
 @pytest.mark.parametrize("apart", [[], ["store"]])
 def test_a_range_ends_when_its_last_binlog_came_and_not_with_a_later_election(apart: list[str]) -> None:
     with archived(Flavor.MARIADB, ["one", *apart, "elected"]) as (settings, source, _):
-        (told,) = Check().run(parcels_of(settings))
+        (told,) = Check().run(open_archive(settings))
         assert told.endswith(f"up to 0-1-1 ({when(source.commits[0][1] // 1000)})")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kingbus_node.archive.bucket import BucketError, read_credentials
-from kingbus_node.archive.format import Keys, ParcelError
+from kingbus_node.archive.format import Keys, ObjectError
 
 KEY = bytes(range(32))
 saved_as = pytest.mark.parametrize(
@@ -40,7 +40,7 @@ def test_an_empty_or_continued_credential_is_refused_without_quoting_it(tmp_path
 @pytest.mark.parametrize(("content", "cause"), [(None, "No such file"), (b"\xff\x00", "not text in UTF-8")])
 @pytest.mark.parametrize(
     ("read", "error", "setting"),
-    [(read_credentials, BucketError, "credentials_file"), (Keys.read, ParcelError, "key_file")],
+    [(read_credentials, BucketError, "credentials_file"), (Keys.read, ObjectError, "key_file")],
 )
 def test_an_unreadable_file_names_its_setting(tmp_path, read, error, setting, content, cause):
     path = tmp_path / "file"
