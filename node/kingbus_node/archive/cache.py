@@ -35,7 +35,7 @@ _RECHECK_CORRUPT: Final = 30.0  # longer, because each retry downloads the corru
 _PART: Final = ".part"
 
 
-class Shelf:
+class ArchiveCache:
     """The archive cache. It is this process's `Elsewhere`, and fills the directory for the others. Thread-safe."""
 
     def __init__(self, directory: Path, catalog: ArchiveCatalog, limit: int, least: int = 0) -> None:

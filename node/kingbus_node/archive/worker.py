@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Final, Literal
 
 from kingbus_node.archive.bucket import Bucket, BucketError, ColdObjectError
-from kingbus_node.archive.cache import Shelf
+from kingbus_node.archive.cache import ArchiveCache
 from kingbus_node.archive.catalog import ArchiveCatalog, Part
 from kingbus_node.archive.existing import archive_names
 from kingbus_node.archive.format import Keys, ObjectError
@@ -96,7 +96,7 @@ class Archivist:
         self._changed = threading.Condition()
         self._parts: list[Part] = []
         self._writes = False
-        self._shelf: Shelf | None = None
+        self._cache: ArchiveCache | None = None
         self._turn = _Turn()
         self._wrong_keys = ""
 
@@ -122,9 +122,9 @@ class Archivist:
                 with self._changed:
                     if parts != self._parts:
                         self._parts = parts
-                        if self._shelf is not None:
-                            self._shelf.close()
-                        self._shelf = None
+                        if self._cache is not None:
+                            self._cache.close()
+                        self._cache = None
                     self._writes = message.get("writes") is True
                     self._turn = _Turn()
                     self._changed.notify_all()
@@ -133,17 +133,17 @@ class Archivist:
             case other:
                 raise AssertionError(f"the archive process received the unknown operation {other!r}")
 
-    def _opened(self) -> Shelf:
+    def _opened(self) -> ArchiveCache:
         """Return the cache, opening it on first use once the parts are known. Raises LaterError, BucketError."""
         with self._changed:
-            if self._shelf is None:
+            if self._cache is None:
                 if not self._parts:
                     raise LaterError("the archive is not recorded in the cluster metadata yet")
                 settings = self._task.settings
                 keys = Keys.read(settings.encryption.key_file)
                 catalog = ArchiveCatalog(Bucket(settings), keys, self._parts)
-                self._shelf = Shelf(self._task.log / FOLDER, catalog, settings.cache, 2 * self._task.least)
-            return self._shelf
+                self._cache = ArchiveCache(self._task.log / FOLDER, catalog, settings.cache, 2 * self._task.least)
+            return self._cache
 
     # Requests
 
@@ -157,10 +157,10 @@ class Archivist:
                 case "forget":
                     self._opened().forget(index)
                 case "oldest":
-                    shelf = self._opened()
-                    response["oldest"] = shelf.catalog.oldest(index)
-                    if response["oldest"] == index == shelf.missing:
-                        shelf.missing = None
+                    cache = self._opened()
+                    response["oldest"] = cache.catalog.oldest(index)
+                    if response["oldest"] == index == cache.missing:
+                        cache.missing = None
                 case "files":
                     response["files"] = self._files(index, number_of(message, "oldest"))
                 case "start":
@@ -238,23 +238,23 @@ class Archivist:
         surveyed, due, index = self._turn, 0.0, None
         while True:
             time.sleep(_REPORT_INTERVAL)
-            shelf, turn = self._shelf, self._turn
-            if shelf is None:
+            cache, turn = self._cache, self._turn
+            if cache is None:
                 continue
             try:
-                shelf.recheck()
+                cache.recheck()
                 if turn is not surveyed:
                     surveyed, due, index = turn, 0.0, None
                 if turn.stored is not None and not turn.trouble and time.monotonic() >= due:
                     interval = self._task.settings.interval
                     due = time.monotonic() + interval
-                    index = _note_earliest(turn, shelf.catalog, index)
+                    index = _note_earliest(turn, cache.catalog, index)
                     if turn.earliest is not None:
                         due = time.monotonic() + CHECK * interval
             except (StoreError, OSError) as error:
                 logger.debug("cannot tell how far back the archive reaches: %s", error)
             except Exception:
-                if shelf is self._shelf:  # else it was closed meanwhile
+                if cache is self._cache:  # else it was closed meanwhile
                     logger.exception("unexpected error while looking for the oldest archived binlog")
 
     # Reports to the core process
@@ -263,30 +263,30 @@ class Archivist:
         while True:
             time.sleep(_REPORT_INTERVAL)
             self._follow_keys()
-            if (shelf := self._shelf) is not None:
+            if (cache := self._cache) is not None:
                 with contextlib.suppress(OSError):
-                    shelf.give_way()
+                    cache.give_way()
             self._send(self._state())
 
     def _follow_keys(self) -> None:
         """Reload the key file. If it is missing or invalid, keep the current keys."""
-        shelf = self._shelf
-        if shelf is not None:
+        cache = self._cache
+        if cache is not None:
             try:
-                shelf.catalog.keys, self._wrong_keys = Keys.read(self._task.settings.encryption.key_file), ""
+                cache.catalog.keys, self._wrong_keys = Keys.read(self._task.settings.encryption.key_file), ""
             except (StoreError, OSError) as error:
                 self._wrong_keys = f"{error}; still using the previous keys"
 
     def _state(self) -> Message:
-        shelf, fields = self._shelf, asdict(self._turn)
+        cache, fields = self._cache, asdict(self._turn)
         stored, since = fields["stored"], self._moments.oldest or fields["stored_at"]
         if stored is not None and stored >= self._watermark.visible_index:
             since = time.time()
         return fields | {
             "op": "state",
             "recoverable": None if stored is None else since,
-            "missing": None if shelf is None else shelf.missing,
-            "unreadable": "" if shelf is None else self._wrong_keys or shelf.trouble(),
+            "missing": None if cache is None else cache.missing,
+            "unreadable": "" if cache is None else self._wrong_keys or cache.trouble(),
         }
 
     def _send(self, message: Message) -> None:

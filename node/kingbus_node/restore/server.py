@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from kingbus_node.archive.bucket import ColdObjectError
-from kingbus_node.archive.cache import Shelf, unpack
+from kingbus_node.archive.cache import ArchiveCache, unpack
 from kingbus_node.archive.catalog import ArchiveCatalog, unlisted
 from kingbus_node.archive.format import ObjectError, ObjectMetadata, headers_in
 from kingbus_node.archive.verify import folded, history_of, noted, when
@@ -54,7 +54,7 @@ class Restore:
         self._folder = folder
         shutil.rmtree(folder, ignore_errors=True)
         (folder / "log").mkdir(parents=True)
-        self._shelf = Shelf(folder / "log" / "archived", catalog, cache)
+        self._cache = ArchiveCache(folder / "log" / "archived", catalog, cache)
         self._supervisor: Supervisor | None = None
         newest = catalog.newest()
         if newest is None:
@@ -67,7 +67,7 @@ class Restore:
         try:
             self._log = self._ending(until, newest)
         except BaseException:
-            self._shelf.close(wait=True)
+            self._cache.close(wait=True)
             raise
         self.state: LogState = self._log.state  # the state at the end of the served log
         self.last = self._last_events()  # the index of the last entry with binlog events
@@ -75,7 +75,7 @@ class Restore:
     def serve(self, options: ServeOptions) -> Supervisor:
         """Start serving, with the address and users in `options`."""
         options = replace(
-            options, log_dir=self._log.directory, archived=self._shelf.directory, isolation=None, ends=True
+            options, log_dir=self._log.directory, archived=self._cache.directory, isolation=None, ends=True
         )
         self._supervisor = Supervisor(options, fetch=self._fetch)
         self._supervisor.start()
@@ -109,7 +109,7 @@ class Restore:
             return before if isinstance(before, MariadbState) and before.newest(last.domain) == last else None
 
         assert isinstance(self.state.executed, MariadbState)
-        with contextlib.closing(LogReader(self._log.directory, elsewhere=self._shelf)) as reader:
+        with contextlib.closing(LogReader(self._log.directory, elsewhere=self._cache)) as reader:
             files = [*reader.files()]
             for last in self.state.executed.position().values():
                 if newest := without(last, files[-1]):
@@ -124,7 +124,7 @@ class Restore:
 
         assert isinstance(self.state.executed, MariadbState)
         known = self.state.executed.position()
-        with contextlib.closing(LogReader(self._log.directory, elsewhere=self._shelf)) as reader:
+        with contextlib.closing(LogReader(self._log.directory, elsewhere=self._cache)) as reader:
             for domain in known if len(known) > 1 else ():
                 try:
                     index = reader.first_entry_where(partial(has, domain))
@@ -139,7 +139,7 @@ class Restore:
         if self._supervisor is not None:
             self._supervisor.stop()
         self._log.close()
-        self._shelf.close(wait=True)
+        self._cache.close(wait=True)
         shutil.rmtree(self._folder, ignore_errors=True)
 
     def _last_events(self) -> int:
@@ -153,7 +153,7 @@ class Restore:
         that a replica that needs it is refused instead of waiting forever, while other replicas are served.
         """
         try:
-            self._shelf.fetch(index, seconds)
+            self._cache.fetch(index, seconds)
         except LaterError as error:
             if not _is_lost(error):
                 self.trouble = f"{error}. Servers that need these binlogs wait and retry"
@@ -208,7 +208,7 @@ class Restore:
 
     def _begin(self, log: Log) -> None:
         """Start serving at the oldest source file of this history whose start can be read."""
-        log.set_remote(self._shelf)
+        log.set_remote(self._cache)
         state = log.state
         first = history_of(state) or 1
 
@@ -223,7 +223,7 @@ class Restore:
         log.add_files(unlisted(log.directory, state, before))
         for file in CatalogueReader(log.directory).range(first, state.file_id):
             try:
-                self._shelf.fetch(file.start_index)
+                self._cache.fetch(file.start_index)
             except LaterError as error:
                 if not _is_unreadable(error):
                     raise

@@ -20,7 +20,7 @@ from unit.store.stories import check_block, generated_log, plans, within
 
 from kingbus_node.archive import uploader
 from kingbus_node.archive.bucket import Bucket
-from kingbus_node.archive.cache import Shelf
+from kingbus_node.archive.cache import ArchiveCache
 from kingbus_node.archive.catalog import ArchiveCatalog, Part, Sizes
 from kingbus_node.archive.format import Keys, ObjectError
 from kingbus_node.archive.uploader import ForeignError, GapError, Moments, Writer
@@ -33,8 +33,8 @@ from kingbus_node.store.watermark import Watermark
 
 
 @contextmanager
-def shelved(directory: Path, parcels: ArchiveCatalog) -> Iterator[Shelf]:
-    shelf = Shelf(directory / "archived", parcels, 1 << 30)
+def shelved(directory: Path, parcels: ArchiveCatalog) -> Iterator[ArchiveCache]:
+    shelf = ArchiveCache(directory / "archived", parcels, 1 << 30)
     try:
         yield shelf
     finally:
