@@ -213,7 +213,7 @@ class Node:
             required_indexes=positions,
             purged=LeaderStart(cluster, self._log, has_archive=self._archive is not None),
             archived=self._archived,
-            on_hole=lambda text: logger.error(text) if self._archiving is None else self._archiving.note_hole(text),
+            on_gap=lambda text: logger.error(text) if self._archiving is None else self._archiving.record_gap(text),
             disconnected=known.resumable,
             fetch_disconnected=known.file.sync_from_peers,
             capacity=ClusterCapacity(cluster, self._log, config.storage.min_free_bytes),

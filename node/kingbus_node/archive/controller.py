@@ -113,7 +113,7 @@ class Archiving:
         return _foreign(url) if is_foreign else self._archive.state.trouble or silence
 
     @property
-    def hole(self) -> str:
+    def gap(self) -> str:
         """The description of a gap that appeared in the archive within the last day; empty if there is none."""
         match self._log.state.metadata.get(KEY_ARCHIVE_GAP):
             case [int(at), str(text)] if time.time() - at < _GAP_REPORT_PERIOD:
@@ -121,7 +121,7 @@ class Archiving:
             case _:
                 return ""
 
-    def note_hole(self, text: str) -> None:
+    def record_gap(self, text: str) -> None:
         """Log a gap and record it in the cluster metadata, so that later leaders report it. Raises ConsensusError."""
         logger.error("%s", text)
         value: dict[str, Json] = {KEY_ARCHIVE_GAP: [int(time.time()), text]}
@@ -157,7 +157,7 @@ class Archiving:
                 logger.error("%s", _foreign(url))
             self._archive.follow(parts, writes=writes)
         if leads and report.skipped not in (None, self._skipped):
-            self.note_hole(self.hole or "binlogs were purged before they were archived")
+            self.record_gap(self.gap or "binlogs were purged before they were archived")
             self._skipped = report.skipped
         if (corrupt := self._archive.state.damaged) is not None:
             self._cluster.repairer.report(corrupt)
@@ -222,8 +222,8 @@ class Archiving:
     def _check_current(self) -> None:
         """Report a gap if the bucket has expired the beginning of the active binlog, as with an idle source."""
         file = self._log.state.file
-        if file is not None and not self.hole and (self._archive.oldest(file.start_index) or 0) > file.start_index:
-            self.note_hole(
+        if file is not None and not self.gap and (self._archive.oldest(file.start_index) or 0) > file.start_index:
+            self.record_gap(
                 f"the beginning of {file.name} is missing from the archive: run FLUSH BINARY LOGS on the source"
             )
 
@@ -270,7 +270,7 @@ class Archiving:
         if found == behind[begins]:
             logger.info("purging the binlogs before %s, which have expired in the archive", file.name)
         else:
-            self.note_hole(f"objects were deleted from the middle of the archive: purging binlogs before {file.name}")
+            self.record_gap(f"objects were deleted from the middle of the archive: purging binlogs before {file.name}")
         self._purge(file.name)
 
     def _missing(self, metadata: Mapping[str, Json]) -> dict[str, Json]:

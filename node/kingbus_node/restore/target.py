@@ -136,16 +136,16 @@ class Finder:
             raise _EarlierError  # commit times alone prove nothing: a new source may begin with old transactions
         last: _Begun | None = None
         reset: _Begun | None = None  # a reset after the target time; the new source's older commits follow it
-        hole = ""
+        gap = ""
         begin = self._catalog.first_behind(self._first) or 1 if near is None else max(self._first, _begins(near))
         for one in self._transactions(begin):
             if isinstance(one, str):
-                hole = hole or one
+                gap = gap or one
             elif one.moment <= moment:
-                last, reset, hole = one, None, ""
+                last, reset, gap = one, None, ""
             elif not one.gtid:
                 reset = reset or one
-            elif hole or reset is not None:
+            elif gap or reset is not None:
                 break
             elif one.uncertainty:
                 raise RestoreError(
@@ -161,10 +161,10 @@ class Finder:
         else:
             if self._last < self._archive_end:
                 raise _LaterError
-        if hole:
+        if gap:
             way = "" if last is None else f"--until-gtid {last.gtid} stops earlier, at {when(last.moment // 1000)}. "
             raise RestoreError(
-                f"the archive has a gap around that time: {hole}. {way}`kingbus archive verify` lists the gaps"
+                f"the archive has a gap around that time: {gap}. {way}`kingbus archive verify` lists the gaps"
             )
         return None if reset is None else End(reset.entry.index, None)
 

@@ -76,7 +76,7 @@ class RetentionController:
         required_indexes: Callable[[], Iterable[int]] = tuple,
         purged: Callable[[], int] = lambda: 0,
         archived: Callable[[], int | None] = lambda: NO_ARCHIVE,
-        on_hole: Callable[[str], None] = logger.error,
+        on_gap: Callable[[str], None] = logger.error,
         disconnected: Callable[[], Sequence[disconnected_replicas.DisconnectedReader]] = tuple,
         fetch_disconnected: Callable[[], object] = tuple,
         capacity: Callable[[], int | None] = lambda: None,
@@ -88,7 +88,7 @@ class RetentionController:
         :param required_indexes: the oldest entry that each replica on any node still needs: the last one sent to it
         :param purged: on a follower, the leader's first entry if this node should keep nothing older; otherwise 0
         :param archived: the index up to which the archive is complete; None if unknown; or `NO_ARCHIVE`
-        :param on_hole: called with a message when a purge leaves a gap in the archive
+        :param on_gap: called with a message when a purge leaves a gap in the archive
         :param disconnected: the disconnected readers that this node knows of
         :param fetch_disconnected: fetches the other nodes' lists of disconnected readers
         :param capacity: asks the nodes how many bytes of log fit on a majority of the disks; None if unknown
@@ -101,7 +101,7 @@ class RetentionController:
         self._required = required_indexes
         self._purged = purged
         self._archived = archived
-        self._on_hole = on_hole
+        self._on_gap = on_gap
         self._disconnected = disconnected
         self._fetch_disconnected = fetch_disconnected
         self._capacity = capacity
@@ -202,7 +202,7 @@ class RetentionController:
         if cut > (archived or 0) + 1:
             plan = self._purger.plan_at(cut)
             self._carry_out(leader_term, plan, "the disk is low on space")
-            self._on_hole(f"disk full: binlogs before {plan.oldest.name} were purged before they were all archived")
+            self._on_gap(f"disk full: binlogs before {plan.oldest.name} were purged before they were all archived")
         return decision
 
     def give_up(self, name: str) -> None:

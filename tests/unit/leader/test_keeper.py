@@ -343,7 +343,7 @@ def test_nobody_is_waited_for_until_the_disk_is_full(node: Node, monkeypatch: py
         RetentionPolicy(max_bytes=1, min_free_bytes=100_000, keep_for_replicas_for=60.0),
         disconnected=lambda: [DisconnectedReader("x", "cdc", 2, 10.0)],
         archived=lambda: 2 if who == "archive" else keeper_module.NO_ARCHIVE,
-        on_hole=told.append,
+        on_gap=told.append,
     )
     monkeypatch.setattr(DiskSpace, "free_bytes", lambda _: 150_000)
     keeper.run_once()

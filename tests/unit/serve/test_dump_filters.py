@@ -22,8 +22,8 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.serve.dump.refusals import (
     diverged,
-    hole,
     not_in_binlog,
+    sequence_gap,
     state_not_found,
 )
 from kingbus_node.wire.commands import DumpFlag
@@ -216,7 +216,7 @@ def test_mariadb_groups_that_the_replica_has_are_left_out(
     if refused is None:
         assert answer.error is None
     else:
-        texts = {"hole": hole, "ahead": not_in_binlog, "diverged": diverged}
+        texts = {"hole": sequence_gap, "ahead": not_in_binlog, "diverged": diverged}
         error = state_not_found() if refused.gtid is None else texts[refused.why](refused.gtid)
         assert answer.message == error.message
     assert answer.sequences == [number % 256 for number in range(1, len(answer.sequences) + 1)]

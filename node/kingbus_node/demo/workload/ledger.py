@@ -93,8 +93,8 @@ class Ledger:
     def compared(known: Mapping[int, int], rows: Iterable[Sequence[int]]) -> list[str]:
         """Compare `known` with `rows` that were read later, each of which is (list, last entry, count)."""
         found = {one: (last, count) for one, last, count in rows}
-        holes = {one: last - count for one, (last, count) in found.items() if count < last}
-        wrong = [f"list {one} has a gap: {count} missing" for one, count in holes.items()]
+        gaps = {one: last - count for one, (last, count) in found.items() if count < last}
+        wrong = [f"list {one} has a gap: {count} missing" for one, count in gaps.items()]
         for one, confirmed in known.items():
             last, _ = found.get(one, (0, 0))
             if last < confirmed:

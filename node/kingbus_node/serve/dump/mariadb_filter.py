@@ -34,7 +34,7 @@ from kingbus_node.serve.dump.blockview import BlockView, Bools, Ints
 from kingbus_node.serve.dump.filters import Choice
 from kingbus_node.serve.dump.live_block import LiveBlock
 from kingbus_node.serve.dump.old_replicas import MariadbCapability, OldReplica
-from kingbus_node.serve.dump.refusals import IRREPLACEABLE_GTID, come_again, diverged, hole, not_in_binlog
+from kingbus_node.serve.dump.refusals import IRREPLACEABLE_GTID, come_again, diverged, not_in_binlog, sequence_gap
 from kingbus_node.wire.errors import MySQLError
 
 _OUTSIDE: Final = (
@@ -234,7 +234,7 @@ class MariadbFilter:
             groups.skip[mine[mine < first]] = True
             groups.skip[first] = exact
             if self._strict and not exact:
-                self._refuse(plan, groups.begin(first), hole(gtid))
+                self._refuse(plan, groups.begin(first), sequence_gap(gtid))
             out.append(_Due(first))
             del self._start.gtids[domain]
         return out

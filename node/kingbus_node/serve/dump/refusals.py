@@ -265,7 +265,7 @@ def diverged(gtid: MariadbGtid) -> MySQLError:
     )
 
 
-def hole(gtid: MariadbGtid) -> MySQLError:
+def sequence_gap(gtid: MariadbGtid) -> MySQLError:
     """Return the gtid_strict_mode error for a GTID that falls in a gap of the sequence numbers."""
     return fatal(
         f"The binlog on the master is missing the GTID {gtid} requested by the slave (even though both a prior and a "
