@@ -15,7 +15,7 @@ from kingbus_node.binlog.constants import MAX_PACKET, EventFlag, EventType
 _AGREES_ON_SEMI_SYNC = b"SET @rpl_semi_sync"
 
 
-class Moment(Enum):
+class Phase(Enum):
     """The protocol phase at which a fault starts. From then on the node receives only forged data."""
 
     GREETING = "greeting"
@@ -25,7 +25,7 @@ class Moment(Enum):
 
 _QUERY = 0x03
 _HEADS = EventType.ROTATE, EventType.FORMAT_DESCRIPTION, EventType.HEARTBEAT, EventType.HEARTBEAT_V2
-_MOMENTS = {_QUERY: Moment.RESULT, 0x12: Moment.DUMP, 0x1E: Moment.DUMP}
+_PHASES = {_QUERY: Phase.RESULT, 0x12: Phase.DUMP, 0x1E: Phase.DUMP}
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +39,7 @@ class Lie:
     name: str
     play: Callable[[Stage], None]
     noticed: str | None
-    moment: Moment = Moment.DUMP
+    phase: Phase = Phase.DUMP
 
 
 class Stage:
@@ -171,7 +171,7 @@ class Forger:
 
     def _speak(self, node: socket.socket, server: socket.socket, lie: Lie | None) -> None:
         """Forward packets in both directions until the fault's phase begins."""
-        if lie is not None and lie.moment is Moment.GREETING:
+        if lie is not None and lie.phase is Phase.GREETING:
             self._inject(lie, Stage(node, server, sequence=0, semi_sync=False, known=self._known))
         semi_sync = False
         while True:
@@ -179,13 +179,13 @@ class Forger:
                 head, payload = read_packet(ready)
                 command = payload[0] if ready is node and head[3] == 0 else None
                 semi_sync |= command == _QUERY and payload[1:].startswith(_AGREES_ON_SEMI_SYNC)
-                moment = None if command is None else _MOMENTS.get(command)
-                if moment is Moment.RESULT and not payload[1:].startswith(b"SELECT"):
-                    moment = None
-                if lie is None or moment is not lie.moment:
+                phase = None if command is None else _PHASES.get(command)
+                if phase is Phase.RESULT and not payload[1:].startswith(b"SELECT"):
+                    phase = None
+                if lie is None or phase is not lie.phase:
                     (server if ready is node else node).sendall(head + payload)
                     continue
-                if moment is Moment.DUMP:
+                if phase is Phase.DUMP:
                     server.sendall(head + payload)
                 self._inject(lie, Stage(node, server, sequence=1, semi_sync=semi_sync, known=self._known))
 

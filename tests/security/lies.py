@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from kingbus_node.binlog.build import heartbeat_event, rotate_event
 from kingbus_node.binlog.checksum import with_checksum
 from kingbus_node.binlog.constants import FIRST_POSITION, HEADER_LENGTH, MAX_PACKET, EventType
-from security.forger import Lie, Moment, Stage
+from security.forger import Lie, Phase, Stage
 
 _GTIDS = (EventType.GTID, EventType.GTID_TAGGED, EventType.MARIADB_GTID)
 _SIZE, _LOG_POS = slice(9, 13), slice(13, 17)
@@ -200,7 +200,7 @@ LIES = (
     Lie("acknowledgements wanted for everything", acknowledge_everything, None),
     Lie("silence", silence, "no data from the source"),
     Lie("a byte a second", one_by_one, "no data from the source"),
-    Lie("an answer without an end", endless_rows, _TOO_MUCH, Moment.RESULT),
-    Lie("an answer in packets without an end", endless_packet, _TOO_MUCH, Moment.RESULT),
-    Lie("a greeting in packets without an end", endless_packet, _TOO_MUCH, Moment.GREETING),
+    Lie("an answer without an end", endless_rows, _TOO_MUCH, Phase.RESULT),
+    Lie("an answer in packets without an end", endless_packet, _TOO_MUCH, Phase.RESULT),
+    Lie("a greeting in packets without an end", endless_packet, _TOO_MUCH, Phase.GREETING),
 )

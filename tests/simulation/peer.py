@@ -26,7 +26,7 @@ from pysyncobj.transport import Transport
 from .theatre import parse_story
 
 _TICK: Final = 0.02
-_MOMENT: Final = 1.0
+_STEP_SECONDS: Final = 1.0
 _NEVER: Final = 1e9
 _WRITTEN_BACK: Final = 30.0
 """Seconds after which Linux writes back dirty pages (``vm.dirty_expire_centisecs``)."""
@@ -159,7 +159,7 @@ class PeerTheatre:
                 self._run(float(seconds))
             case _:
                 return False
-        self._run(_MOMENT)
+        self._run(_STEP_SECONDS)
         return True
 
     def _start(self, name: str) -> None:
@@ -269,8 +269,8 @@ class PeerTheatre:
         for name in self._names:
             if not any(node._isLeader() for node in self._nodes.values()):
                 self._nodes[name].stand()
-                self._run(_MOMENT)
-        self._run(_MOMENT)
+                self._run(_STEP_SECONDS)
+        self._run(_STEP_SECONDS)
         for name, node in self._nodes.items():
             held = node.held()
             lost = [text for text in self._committed if text not in held]

@@ -44,7 +44,7 @@ from .plots import Stage
 from .world import Node, Rules, role_of
 
 STORIES = sorted((Path(__file__).parent / "stories").glob("*.txt"))
-_MOMENT = 0.5
+_STEP_SECONDS = 0.5
 """Seconds to run after each command, enough for all messages that it causes."""
 
 
@@ -93,7 +93,7 @@ class Theatre:
                 self.stage.on_refusal = self._refusals.append
                 if what == "cluster":
                     self._stand(names[0])
-                    self.stage.run(_MOMENT)
+                    self.stage.run(_STEP_SECONDS)
                     self._messages.clear()
             case ["begin", "cluster", "at", name]:
                 self.stage.begin_cluster(_address(name))
@@ -102,9 +102,9 @@ class Theatre:
                     if _address(name) not in self.stage.disks:
                         self.stage.add_machine(_address(name))
                         self.stage.start(_address(name))
-                        self.stage.run(_MOMENT)
+                        self.stage.run(_STEP_SECONDS)
                     self.stage.join(self._leader(), _address(name))
-                    self.stage.run(_MOMENT)
+                    self.stage.run(_STEP_SECONDS)
             case ["remove", name]:
                 self.stage.remove(self._leader(), _address(name))
             case ["write", *texts, "at", name]:
@@ -138,7 +138,7 @@ class Theatre:
                 self.stage.run(float(seconds))
             case _:
                 raise ValueError(f"unknown story command {' '.join(words)!r}: see {__name__}")
-        self.stage.run(_MOMENT)
+        self.stage.run(_STEP_SECONDS)
 
     def _leader(self) -> Node:
         leader = self.stage.leader()

@@ -214,10 +214,10 @@ class NodeBackend:
     def binlogs(self) -> Sequence[Binlog]:
         return self.binlog_index.listed()
 
-    def find(self, moment: int | None, gtid: str | None) -> BinlogPosition:
+    def find(self, timestamp: int | None, gtid: str | None) -> BinlogPosition:
         serve = self.config.serve
         return replace(
-            binlog_search.find(self.reader, moment, gtid),
+            binlog_search.find(self.reader, timestamp, gtid),
             mariadb=self.log.state.flavor is Flavor.MARIADB,
             port=serve.listen.port,
             user=replication_user(serve.users_file),

@@ -225,43 +225,43 @@ def _between(before: ExecutedSet | None, after: ExecutedSet | None) -> str | Non
     return ",".join(out)
 
 
-def find(reader: LogReader, moment: int | None, gtid: str | None) -> BinlogPosition:
+def find(reader: LogReader, when: int | None, gtid: str | None) -> BinlogPosition:
     try:
-        return _of_gtid(reader, gtid or "") if moment is None else _at_time(reader, min(moment, _END_OF_TIME))
+        return _of_gtid(reader, gtid or "") if when is None else _at_time(reader, min(when, _END_OF_TIME))
     except PurgedError as error:
         raise _not_here(f"binlogs were purged during the search, try again: {error}") from error
     except StoreError as error:
         raise Declined(HTTPStatus.SERVICE_UNAVAILABLE, f"cannot read the log: {error}") from error
 
 
-def _at_time(reader: LogReader, moment: int) -> BinlogPosition:
+def _at_time(reader: LogReader, when: int) -> BinlogPosition:
     files = list(reader.files())
     if not files:
         raise _not_here("there is no binlog file yet")
     state, oldest = reader.state(), _head(reader, files[0])
-    if oldest is not None and moment < oldest.time and str(state.purged or ""):
+    if oldest is not None and when < oldest.time and str(state.purged or ""):
         begun = f"{files[0].name} is the oldest file, from {_utc(oldest.time)}"
-        raise _not_here(f"{_utc(moment)} is before the oldest binlog: {begun}")
-    at = _last_begun(reader, files, moment)
-    while at + 1 < len(files) and _time_before(reader, files[at + 1]) < moment:
+        raise _not_here(f"{_utc(when)} is before the oldest binlog: {begun}")
+    at = _last_begun(reader, files, when)
+    while at + 1 < len(files) and _time_before(reader, files[at + 1]) < when:
         at += 1
     for records in reader.records(files[at].start_index, state.index):
         ends = (records["kind"] == Kind.DATA) & (records["flags"] & (Flag.LAST | Flag.CANCELLED) == Flag.LAST)
-        for record in records[ends & (records["timestamp"] >= moment)]:
-            found = _transaction(reader, int(record["index"]), lambda one: one.time >= moment)
+        for record in records[ends & (records["timestamp"] >= when)]:
+            found = _transaction(reader, int(record["index"]), lambda one: one.time >= when)
             if found is not None:
                 return found
     newest = f"the last event, in {files[-1].name}, is from {_utc(state.timestamp)}"
-    raise _not_here(f"there is no transaction from {_utc(moment)} or later: {newest}")
+    raise _not_here(f"there is no transaction from {_utc(when)} or later: {newest}")
 
 
-def _last_begun(reader: LogReader, files: Sequence[FileInfo], moment: int) -> int:
-    """Bisect the archive-only `files`, at a download per probe, for the last whose header is before `moment`."""
+def _last_begun(reader: LogReader, files: Sequence[FileInfo], when: int) -> int:
+    """Bisect the archive-only `files`, at a download per probe, for the last whose header is before `when`."""
     low, high = 0, sum(file.start_index < reader.first_here for file in files)
     while low < high:
         middle = (low + high) // 2
         head = _head(reader, files[middle])
-        if head is not None and head.time >= moment:
+        if head is not None and head.time >= when:
             high = middle
         else:
             low = middle + 1
@@ -313,5 +313,5 @@ def _not_here(why: str) -> Declined:
     return Declined(HTTPStatus.NOT_FOUND, why)
 
 
-def _utc(moment: float) -> str:
-    return f"{datetime.datetime.fromtimestamp(moment, datetime.UTC):%Y-%m-%dT%H:%M:%SZ}"
+def _utc(when: float) -> str:
+    return f"{datetime.datetime.fromtimestamp(when, datetime.UTC):%Y-%m-%dT%H:%M:%SZ}"

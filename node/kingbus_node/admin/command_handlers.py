@@ -48,12 +48,12 @@ class CommandHandlers:
     # Routes about this node
 
     async def find(self, request: web.Request) -> web.Response:
-        moment, gtid = request.query.get("time"), request.query.get("gtid")
-        if (moment is None) == (gtid is None):
+        when, gtid = request.query.get("time"), request.query.get("gtid")
+        if (when is None) == (gtid is None):
             return problem(HTTPStatus.BAD_REQUEST, "expected one of time and gtid")
-        if moment is not None and not (moment.isdecimal() and len(moment) <= 18):
-            return problem(HTTPStatus.BAD_REQUEST, f"time={moment}: expected seconds since 1970, a whole number")
-        place = await self._carry_out(request, lambda: self._node.find(None if moment is None else int(moment), gtid))
+        if when is not None and not (when.isdecimal() and len(when) <= 18):
+            return problem(HTTPStatus.BAD_REQUEST, f"time={when}: expected seconds since 1970, a whole number")
+        place = await self._carry_out(request, lambda: self._node.find(None if when is None else int(when), gtid))
         return json_response(BinlogPosition, place)
 
     async def init(self, request: web.Request) -> web.Response:

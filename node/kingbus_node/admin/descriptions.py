@@ -21,7 +21,7 @@ _PUBLISHED_NAMES: Final = {
     views.BinlogPosition.__name__: "Found",
     views.BootstrapResult.__name__: "Founded",
     views.RepairResult.__name__: "Mended",
-    views.Moment.__name__: "Moment",
+    views.HistorySample.__name__: "Moment",
     views.Purged.__name__: "Purged",
     views.Verdict.__name__: "Verdict",
     ReaderAtRisk.__name__: "Losing",

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from kingbus_node.admin.views import Counters, Moment, Status
+from kingbus_node.admin.views import Counters, HistorySample, Status
 
 STEP: Final = 10.0  # seconds between samples
 _LENGTH: Final = 3600.0
@@ -18,7 +18,7 @@ class History:
 
     def __init__(self, clock: Callable[[], float] = time.time) -> None:
         self._clock = clock
-        self._moments: deque[Moment] = deque(maxlen=int(_LENGTH / STEP))
+        self._samples: deque[HistorySample] = deque(maxlen=int(_LENGTH / STEP))
         self._before: tuple[float, Counters, int, float] | None = None
 
     def note(self, status: Status, counters: Counters, commits: tuple[int, float]) -> None:
@@ -31,8 +31,8 @@ class History:
         if before is None or now <= before[0]:
             return
         seconds, committed = now - before[0], commits[0] - before[2]
-        self._moments.append(
-            Moment(
+        self._samples.append(
+            HistorySample(
                 time=round(now),
                 node=status.node,
                 source_bytes=(counters.source_bytes - before[1].source_bytes) / seconds,
@@ -42,8 +42,8 @@ class History:
             )
         )
 
-    def moments(self) -> list[Moment]:
-        return list(self._moments)
+    def samples(self) -> list[HistorySample]:
+        return list(self._samples)
 
 
 def merged(responses: Iterable[object]) -> list[dict[str, object]]:
@@ -53,6 +53,6 @@ def merged(responses: Iterable[object]) -> list[dict[str, object]]:
     return sorted((one for one in found if now - _LENGTH < _time(one) < now + STEP), key=_time)
 
 
-def _time(moment: dict[str, object]) -> float:
-    at = moment.get("time")
+def _time(sample: dict[str, object]) -> float:
+    at = sample.get("time")
     return at if isinstance(at, int) else 0

@@ -20,7 +20,7 @@ from kingbus_node.admin.metrics import CONTENT_TYPE, Metrics
 from kingbus_node.admin.openapi import BINLOG
 from kingbus_node.admin.peers import HOP, Peers, put_together
 from kingbus_node.admin.problems import problem
-from kingbus_node.admin.views import Archived, Binlog, Moment, Node, Status
+from kingbus_node.admin.views import Archived, Binlog, HistorySample, Node, Status
 from kingbus_node.store.errors import LaterError
 from kingbus_node.util.adapters import adapter
 
@@ -84,7 +84,7 @@ class QueryHandlers:
         return web.json_response(await self._requested_status(request))
 
     async def history(self, request: web.Request) -> web.Response:
-        own: object = adapter(list[Moment]).dump_python(self._history.moments(), mode="json")
+        own: object = adapter(list[HistorySample]).dump_python(self._history.samples(), mode="json")
         if _is_local(request):
             return web.json_response(own)
         members = (await asyncio.to_thread(self._node.status)).members

@@ -264,7 +264,7 @@ class Counters:
 
 
 @dataclass(frozen=True, slots=True)
-class Moment:
+class HistorySample:
     """One sample of the leader's throughput and lag, covering the interval since the previous sample."""
 
     time: int
@@ -300,8 +300,8 @@ class Node(Protocol):
         the first chunk: 404 for an unknown file, 400 if no event starts at `position`.
         """
 
-    def find(self, moment: int | None, gtid: str | None) -> BinlogPosition:
-        """Return the first transaction at or after Unix time `moment`, or else with this GTID. Raises ``Declined``."""
+    def find(self, timestamp: int | None, gtid: str | None) -> BinlogPosition:
+        """Return the first transaction at or after Unix time `timestamp`, or else with this GTID. Raises ``Declined``."""
 
     @property
     def log_directory(self) -> Path:

@@ -47,7 +47,7 @@ class GapError(StoreError):
     """The archive and the local log do not join up, so archiving cannot continue."""
 
 
-class Moments:
+class CommitTimes:
     """Samples of the commit index over time, kept until they are archived. Their precision is the sampling interval."""
 
     def __init__(self, watermark: Watermark) -> None:
@@ -106,11 +106,11 @@ class Writer:
     """The uploader of archive objects. One thread calls `step` in a loop while this node is the leader."""
 
     def __init__(
-        self, log: Path, watermark: Watermark, catalog: ArchiveCatalog, moments: Moments, interval: float
+        self, log: Path, watermark: Watermark, catalog: ArchiveCatalog, times: CommitTimes, interval: float
     ) -> None:
         self._watermark = watermark
         self._catalog = catalog
-        self._moments = moments
+        self._times = times
         self._interval = interval
         self._segments = Segments(log, lambda: watermark.commit_index, lambda: watermark.changes)
         self._changes = watermark.changes
@@ -135,8 +135,8 @@ class Writer:
         if state is None:
             return False
         self._state = state
-        self._moments.forget(state.index)
-        visible = self._moments.sample()
+        self._times.forget(state.index)
+        visible = self._times.sample()
         is_due = visible > state.index and self._is_due(state, visible)
         if (is_due or time.monotonic() - self._checked > CHECK * self._interval) and not self._is_as_left():
             self._state = None
@@ -178,7 +178,7 @@ class Writer:
         return layout_of(head, name).end == self.newest.length
 
     def _is_due(self, state: LogState, visible: int) -> bool:
-        since = self._moments.oldest
+        since = self._times.oldest
         if since is None or abs(time.time() - since) >= self._interval:
             return True
         segment, first = self._segments.record(state.index + 1)
@@ -247,7 +247,7 @@ class Writer:
         if state.open_index is not None:
             _, record = self._segments.record(state.index)
             cancelled = bool(record[0]["flags"] & Flag.CANCELLED)
-        times = self._moments.within(first, state.index)
+        times = self._times.within(first, state.index)
         size = len(bundle.data)
         return ObjectMetadata(first, state.index, size, term, times, snapshot, bundle.files, cancelled), bundle.data
 

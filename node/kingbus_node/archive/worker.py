@@ -27,7 +27,7 @@ from kingbus_node.archive.catalog import ArchiveCatalog, Part
 from kingbus_node.archive.existing import archive_names
 from kingbus_node.archive.format import Keys, ObjectError
 from kingbus_node.archive.timeline import file_start, oldest_file_object
-from kingbus_node.archive.uploader import CHECK, ForeignError, GapError, Moments, Writer
+from kingbus_node.archive.uploader import CHECK, CommitTimes, ForeignError, GapError, Writer
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import CorruptLogError, LaterError, StoreError
@@ -92,7 +92,7 @@ class Archivist:
         self._control = ControlSocket(socket.socket(fileno=task.control_fd))
         self._sending = threading.Lock()
         self._watermark = Watermark.open(task.log)
-        self._moments = Moments(self._watermark)
+        self._times = CommitTimes(self._watermark)
         self._changed = threading.Condition()
         self._parts: list[Part] = []
         self._writes = False
@@ -103,7 +103,7 @@ class Archivist:
     def run(self) -> int:
         for number in (signal.SIGINT, signal.SIGTERM):  # the core gets them too, and then closes the control socket
             signal.signal(number, signal.SIG_IGN)
-        threading.Thread(target=self._moments.sample_forever, name="moments", daemon=True).start()
+        threading.Thread(target=self._times.sample_forever, name="moments", daemon=True).start()
         threading.Thread(target=self._write_always, name="write", daemon=True).start()
         threading.Thread(target=self._report_loop, name="tell", daemon=True).start()
         threading.Thread(target=self._survey_always, name="survey", daemon=True).start()
@@ -202,7 +202,7 @@ class Archivist:
                     _warn_of_second_archive(catalog)
                     logger.info("archiving binlogs to %s, as archive %s", catalog.bucket.url, part)
                     interval = self._task.settings.interval
-                    writer = Writer(self._task.log, self._watermark, catalog, self._moments, interval)
+                    writer = Writer(self._task.log, self._watermark, catalog, self._times, interval)
                 pause = 0.0 if writer.step() else _IDLE_PAUSE
                 turn.stored, turn.skipped = writer.stored, writer.skipped
                 if writer.stored is not None:
@@ -279,7 +279,7 @@ class Archivist:
 
     def _state(self) -> Message:
         cache, fields = self._cache, asdict(self._turn)
-        stored, since = fields["stored"], self._moments.oldest or fields["stored_at"]
+        stored, since = fields["stored"], self._times.oldest or fields["stored_at"]
         if stored is not None and stored >= self._watermark.visible_index:
             since = time.time()
         return fields | {

@@ -51,8 +51,8 @@ def _earliest(archived: object) -> str:
     return f"{_local(since)}, {age} ago ({text(field(archived, 'earliest_file'))}){cold}"
 
 
-def _local(moment: float) -> str:
-    return time.strftime("%Y-%m-%d %H:%M:%S %Z", time.localtime(moment))
+def _local(timestamp: float) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S %Z", time.localtime(timestamp))
 
 
 def recoverable(archived: object) -> str:

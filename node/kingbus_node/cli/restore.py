@@ -15,7 +15,7 @@ import click
 
 from kingbus_node.cli.config_option import config_option
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.times import moment
+from kingbus_node.cli.times import parse_time
 
 if TYPE_CHECKING:
     from kingbus_node.restore.server import Restore
@@ -83,13 +83,13 @@ def restore(
         raise click.UsageError("expected a GTID")
     if sql is not None and os.path.lexists(sql):
         raise click.UsageError(f"{sql} already exists: --sql needs the name of a new file")
-    wanted = None if until is None else moment(until, "--until")
+    wanted = None if until is None else parse_time(until, "--until")
     if wanted is not None:
         local = datetime.fromtimestamp(wanted).astimezone()
         in_utc = f" ({local.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC)" if local.utcoffset() else ""
         click.echo(f"Target time: {local.isoformat(' ')}{in_utc}", err=True)
     end = Until(
-        moment=None if wanted is None else round(wanted * 1_000_000),
+        timestamp=None if wanted is None else round(wanted * 1_000_000),
         gtid=until_gtid or before_gtid or "",
         before=before_gtid is not None,
     )

@@ -58,7 +58,7 @@ class _UnclearError(Exception):
     """The time could mean several things, or probably not what its author meant. The message says what to write."""
 
 
-def moment(given: str, option: str, after: float | None = None) -> float:
+def parse_time(given: str, option: str, after: float | None = None) -> float:
     """Return the Unix time of a date and time, a time of day, or an age. docs/configuration.md lists the forms.
 
     `after` marks the end of a range that begins then: a time without a day is the first one after it. Otherwise, a

@@ -39,7 +39,7 @@ from kingbus_node.demo.servers.replication import (
     status,
     wait_caught_up,
 )
-from kingbus_node.demo.view import Moment, Party, View
+from kingbus_node.demo.view import Party, Snapshot, View
 from kingbus_node.demo.waiting import Timeout, wait_until
 from kingbus_node.demo.workload.writer import Workload
 
@@ -176,10 +176,10 @@ class _Demo:
         while (elapsed := self._workload.elapsed) < until and not stop_when():
             self._workload.check()
             self._cluster.check()
-            self._view.show(self._moment(elapsed))
+            self._view.show(self._snapshot(elapsed))
             time.sleep(_REFRESH_SECONDS)
 
-    def _moment(self, elapsed: float) -> Moment:
+    def _snapshot(self, elapsed: float) -> Snapshot:
         behind = None
         replica = Party("replica", self._replica.port, "", "")
         if self._replicating:
@@ -196,7 +196,7 @@ class _Demo:
             else Party(node.name, node.port, state.role, state.executed)
             for node in self._cluster.nodes
         ]
-        return Moment(
+        return Snapshot(
             elapsed=elapsed,
             seconds=self._seconds,
             rows=self._workload.rows,

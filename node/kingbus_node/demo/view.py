@@ -14,7 +14,7 @@ from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
-__all__ = ["Moment", "Party", "View"]
+__all__ = ["Party", "Snapshot", "View"]
 
 _LINE_SECONDS = 2.0
 _UUID = re.compile(r"([0-9a-f]{4})[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
@@ -31,7 +31,7 @@ class Party:
 
 
 @dataclass(frozen=True, slots=True)
-class Moment:
+class Snapshot:
     elapsed: float
     seconds: float
     rows: int
@@ -66,37 +66,37 @@ class View:
     def event(self, text: str, style: str = "bold") -> None:
         self._console.print(Text(text, style=style), soft_wrap=True)
 
-    def show(self, moment: Moment) -> None:
+    def show(self, state: Snapshot) -> None:
         if self._live is not None:
-            self._live.update(self._table(moment), refresh=True)
+            self._live.update(self._table(state), refresh=True)
         elif time.monotonic() - self._printed >= _LINE_SECONDS:
             self._printed = time.monotonic()
-            self._console.print(Text(_line(moment)), soft_wrap=True)
+            self._console.print(Text(_line(state)), soft_wrap=True)
 
-    def _table(self, moment: Moment) -> RenderableType:
+    def _table(self, state: Snapshot) -> RenderableType:
         table = Table(box=ROUNDED)
         table.add_column("")
         table.add_column("port")
         table.add_column("role", min_width=9)
         table.add_column("executed GTIDs", min_width=40, overflow="fold")
-        for party in (moment.source, *moment.nodes, moment.replica):
+        for party in (state.source, *state.nodes, state.replica):
             gtids = party.executed
             shown = Text("not responding", style="bold red") if gtids is None else Text(_short(gtids))
-            style = "red" if gtids is None else "green" if gtids == moment.source.executed else "yellow"
+            style = "red" if gtids is None else "green" if gtids == state.source.executed else "yellow"
             role = Text(party.role, style="bold" if party.role == "leader" else "")
             table.add_row(Text(party.name, style=style), str(party.port), role, shown)
         summary = (
-            f"{moment.elapsed:5.1f} of {moment.seconds:g} s   {moment.rows} rows in {moment.transactions} transactions"
-            f"   {moment.rows_per_second:.0f} rows/s   {_behind(moment.behind)}"
+            f"{state.elapsed:5.1f} of {state.seconds:g} s   {state.rows} rows in {state.transactions} transactions"
+            f"   {state.rows_per_second:.0f} rows/s   {_behind(state.behind)}"
         )
         return Group(Text(self._title, style="bold"), table, Text(summary))
 
 
-def _line(moment: Moment) -> str:
-    nodes = "  ".join(f"{party.name}{'*' if party.role == 'leader' else ''} {_held(party)}" for party in moment.nodes)
+def _line(state: Snapshot) -> str:
+    nodes = "  ".join(f"{party.name}{'*' if party.role == 'leader' else ''} {_held(party)}" for party in state.nodes)
     return (
-        f"{moment.elapsed:5.1f} s  {moment.rows} rows, {moment.rows_per_second:.0f}/s  source {_held(moment.source)}"
-        f"  {nodes}  replica {_held(moment.replica)}  {_behind(moment.behind)}"
+        f"{state.elapsed:5.1f} s  {state.rows} rows, {state.rows_per_second:.0f}/s  source {_held(state.source)}"
+        f"  {nodes}  replica {_held(state.replica)}  {_behind(state.behind)}"
     )
 
 

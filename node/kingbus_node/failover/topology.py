@@ -285,9 +285,9 @@ class Servers:
             marks = marks[1:]
         self._marks = marks
 
-    def held_before(self, moment: float) -> ExecutedSet | None:
+    def held_before(self, timestamp: float) -> ExecutedSet | None:
         """Return the log's GTIDs shortly before a `time.monotonic` value; None if there is no such sample."""
-        return next((executed for at, executed in reversed(self._marks) if at < moment), None)
+        return next((executed for at, executed in reversed(self._marks) if at < timestamp), None)
 
     def until(self) -> float:
         """Return the deadline for changes of access mode: the earliest time at which a new leader could make any."""

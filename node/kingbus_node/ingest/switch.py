@@ -47,7 +47,7 @@ PATIENCE: Final = 60.0
 CATCH_UP: Final = 30.0
 STUCK: Final = 3.0
 """Seconds without progress after which the wait for the new source ends."""
-MOMENT: Final = 2.0
+MAX_QUEUE_TIME: Final = 2.0
 """Seconds that a source command may run before other commands are rejected instead of queued."""
 _POLL_INTERVAL: Final = 0.5
 
@@ -55,7 +55,7 @@ _POLL_INTERVAL: Final = 0.5
 class Turn:
     """A lock that serializes source commands, since each depends on the result of the previous one.
 
-    A command waits for a short one. Once the holder has run for `MOMENT`, further commands are rejected at once,
+    A command waits for a short one. Once the holder has run for `MAX_QUEUE_TIME`, further commands are rejected at once,
     because waiting ones would soon occupy every command thread.
     """
 
@@ -70,12 +70,12 @@ class Turn:
             while self._under_way is not None:
                 other, begun = self._under_way
                 lasts = time.monotonic() - begun
-                if lasts >= MOMENT:
+                if lasts >= MAX_QUEUE_TIME:
                     raise Declined(
                         HTTPStatus.SERVICE_UNAVAILABLE,
                         f"{other} (for {lasts:.0f} s so far): try again when it has finished",
                     )
-                self._changed.wait(MOMENT - lasts)
+                self._changed.wait(MAX_QUEUE_TIME - lasts)
             self._under_way = what, time.monotonic()
         try:
             yield
@@ -114,7 +114,7 @@ class Switching:
         with self.turn.take("the source is being switched"):
             if self._cluster.awaited_voters:
                 raise ConsensusError(f"replication has not started yet: {self._cluster.waiting_for}")
-            self._work.ask_source("untold", MOMENT)  # the last chance to query the old source
+            self._work.ask_source("untold", MAX_QUEUE_TIME)  # the last chance to query the old source
             with self.left(leader_term):
                 self.take(leader_term, changes, force=force, accept_purged=accept_purged, reset_log=reset_log)
 

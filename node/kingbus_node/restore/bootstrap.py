@@ -138,7 +138,7 @@ class Bootstrap:
             )
             log.append(prepare(entry).at(index, end.term + 1) for index, entry in enumerate(own, end.index + 1))
             staged = stage(log)
-        warnings = _warnings(config, staged.state, _moment(catalog, end))
+        warnings = _warnings(config, staged.state, _end_time(catalog, end))
         self.progress = f"checking for {max(0.0, watched - time.monotonic()):.0f} s that the old cluster has stopped"
         time.sleep(max(0.0, watched - time.monotonic()))
         self._at_rest(catalog, newest)
@@ -230,7 +230,7 @@ def _new_metadata(config: Config, end: LogState, cluster: str, catalog: ArchiveC
     return metadata
 
 
-def _moment(catalog: ArchiveCatalog, end: LogState) -> float:
+def _end_time(catalog: ArchiveCatalog, end: LogState) -> float:
     """Return the time (Unix seconds) up to which the source was archived. This is the last event's time, because the
     cluster may have been lagging or disconnected, but never later than the last entry's arrival.
     """
@@ -239,10 +239,10 @@ def _moment(catalog: ArchiveCatalog, end: LogState) -> float:
     return min(filter(None, (max(noted, default=0) / 1000, end.timestamp)), default=0)
 
 
-def _warnings(config: Config, state: LogState, moment: float) -> list[str]:
-    when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(moment))
+def _warnings(config: Config, state: LogState, timestamp: float) -> list[str]:
+    when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(timestamp))
     reaches = (
-        f"the archive ends at {when}, {max(0.0, time.time() - moment):.0f} s ago. Later transactions must come "
+        f"the archive ends at {when}, {max(0.0, time.time() - timestamp):.0f} s ago. Later transactions must come "
         f"from {settings.first_endpoint(config, state.metadata)}; if that server is lost too, they may be lost even if "
         "they were acknowledged"
     )

@@ -54,7 +54,7 @@ class _LaterError(Exception):
 class Until:
     """The target of a point-in-time recovery. With neither a time nor a GTID, it is the end of the archive."""
 
-    moment: int | None = None  # stop after everything committed by this time, in Unix microseconds
+    timestamp: int | None = None  # stop after everything committed by this time, in Unix microseconds
     gtid: str = ""  # stop after this transaction
     before: bool = False  # stop before it instead
 
@@ -75,7 +75,7 @@ class _Begun(NamedTuple):
     last: int  # the index of the entry in which it ends
     checksum: bool
     gtid: str
-    moment: int  # its commit time, in Unix microseconds
+    time: int  # its commit time, in Unix microseconds
     uncertainty: str  # why that time is uncertain
 
 
@@ -95,7 +95,7 @@ class Finder:
 
     def find(self, until: Until) -> End | None:
         """Return the stop position for a target; None for the end of the archive."""
-        if until.moment is None and not until.gtid:
+        if until.timestamp is None and not until.gtid:
             return None
         try:
             return self._search(until, 1, self._archive_end)
@@ -109,8 +109,8 @@ class Finder:
         """Search the entries `first` to `last`. At a cold object, search after it and then before it."""
         self._first, self._last, self._earliest, self._unnoted = first, last, _NEVER, (0, 0, 0)
         try:
-            if until.moment is not None:
-                return self._of_moment(until.moment)
+            if until.timestamp is not None:
+                return self._find_time(until.timestamp)
             return self._of_gtid(until.gtid, before=until.before)
         except ColdObjectError as error:
             if not first <= error.first <= last:
@@ -130,9 +130,9 @@ class Finder:
                 self._passed = [cold]
             raise
 
-    def _of_moment(self, moment: int) -> End | None:
-        near = self._near(moment)
-        if self._first > 1 and self._earliest > moment:
+    def _find_time(self, timestamp: int) -> End | None:
+        near = self._near(timestamp)
+        if self._first > 1 and self._earliest > timestamp:
             raise _EarlierError  # commit times alone prove nothing: a new source may begin with old transactions
         last: _Begun | None = None
         reset: _Begun | None = None  # a reset after the target time; the new source's older commits follow it
@@ -141,7 +141,7 @@ class Finder:
         for one in self._transactions(begin):
             if isinstance(one, str):
                 gap = gap or one
-            elif one.moment <= moment:
+            elif one.time <= timestamp:
                 last, reset, gap = one, None, ""
             elif not one.gtid:
                 reset = reset or one
@@ -155,30 +155,30 @@ class Finder:
             elif near is None and last is None:
                 if self._first > 1:
                     raise _EarlierError
-                raise RestoreError(f"the archive begins after that time, with {one.gtid} at {when(one.moment // 1000)}")
+                raise RestoreError(f"the archive begins after that time, with {one.gtid} at {when(one.time // 1000)}")
             else:
                 return self._cut(one, one.row)
         else:
             if self._last < self._archive_end:
                 raise _LaterError
         if gap:
-            way = "" if last is None else f"--until-gtid {last.gtid} stops earlier, at {when(last.moment // 1000)}. "
+            way = "" if last is None else f"--until-gtid {last.gtid} stops earlier, at {when(last.time // 1000)}. "
             raise RestoreError(
                 f"the archive has a gap around that time: {gap}. {way}`kingbus archive verify` lists the gaps"
             )
         return None if reset is None else End(reset.entry.index, None)
 
-    def _near(self, moment: int) -> ObjectMetadata | None:
-        """Return the last object before which everything was committed by `moment`. Arrival times give only a lower
+    def _near(self, timestamp: int) -> ObjectMetadata | None:
+        """Return the last object before which everything was committed by `timestamp`. Arrival times give only a lower
         bound, because the cluster may have been behind its source. From there, commit times ascend only until the next
         source, which may start with old transactions of its own.
         """
-        surely = moment - _WRONG * (self._flavor is Flavor.MYSQL)
+        surely = timestamp - _WRONG * (self._flavor is Flavor.MYSQL)
         changes = _NEVER  # the first entry of the object in which the source changes
 
         def begins_before(obj: ObjectMetadata) -> bool:
             starts = (one for one in self._transactions(obj.first) if not isinstance(one, str) and one.gtid)
-            return next((one.moment <= moment and one.last < changes for one in starts), False)
+            return next((one.time <= timestamp and one.last < changes for one in starts), False)
 
         found = self._last_where(
             lambda obj: 0 < max((at for _, at in obj.times), default=0) * 1000 <= surely, self._first, self._last
@@ -230,7 +230,7 @@ class Finder:
         if not found:
             raise RestoreError(f"there is no transaction {wanted} in the archive: {why}")
         if len(found) > 1:
-            times = " and at ".join(when(0 if one.uncertainty else one.moment // 1000) for one in found)
+            times = " and at ".join(when(0 if one.uncertainty else one.time // 1000) for one in found)
             raise RestoreError(f"{wanted} was used more than once, at {times}: use --until instead")
         (one,) = found
         if before:
@@ -294,7 +294,7 @@ class Finder:
                 if broken == KEY_ACCEPTED_PURGED:
                     yield "a source switch skipped transactions that the new source had purged"
                 elif broken == KEY_RESET or (entry.index >= index and given_up_in(entry.meta)):
-                    yield _Begun(entry, 0, 0, entry.index, False, "", *self._moment_of(obj, entry, 0))
+                    yield _Begun(entry, 0, 0, entry.index, False, "", *self._commit_time(obj, entry, 0))
                 elif entry.kind is Kind.DATA and entry.index >= index:
                     opened = entry if entry.flags & Flag.FIRST else opened
                     if entry.flags & Flag.LAST and opened is not None:
@@ -309,10 +309,10 @@ class Finder:
             event = event_of(memoryview(entry.payload), int(entry.packets[int(events.packet[row])]))
             checksum = crc32(event[:-4]) == int.from_bytes(event[-4:], "little")  # the file's header may be unavailable
             logged = 0 if event[4] == EventType.MARIADB_GTID else Gtid.parse(event, checksum).immediate_commit_timestamp
-            gtid, moment = gtid_in(event, checksum) or "", self._moment_of(obj, last, logged)
-            yield _Begun(entry, row, following, last.index, checksum, gtid, *moment)
+            gtid, timestamp = gtid_in(event, checksum) or "", self._commit_time(obj, last, logged)
+            yield _Begun(entry, row, following, last.index, checksum, gtid, *timestamp)
 
-    def _moment_of(self, obj: ObjectMetadata, entry: Entry, logged: int) -> tuple[int, str]:
+    def _commit_time(self, obj: ObjectMetadata, entry: Entry, logged: int) -> tuple[int, str]:
         """Return a transaction's commit time, and why it is uncertain. `logged` is MySQL's commit timestamp. MariaDB logs
         the statement's start or ``SET TIMESTAMP``, so its arrival time is used, or else the next recorded one.
         """

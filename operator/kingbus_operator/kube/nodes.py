@@ -240,10 +240,10 @@ def _protected(status: object) -> tuple[str, str] | None:
 def _archive(status: object) -> ArchiveView | None:
     if not isinstance(status, Mapping):
         return None
-    until, moment = status.get("recoverable"), None
+    until, recoverable = status.get("recoverable"), None
     if isinstance(until, int | float) and 0 < until < _LAST_SECOND:
-        moment = datetime.fromtimestamp(int(until), UTC)
-    return ArchiveView(_text(status.get("url")), moment, _text(status.get("trouble")) or _text(status.get("hole")))
+        recoverable = datetime.fromtimestamp(int(until), UTC)
+    return ArchiveView(_text(status.get("url")), recoverable, _text(status.get("trouble")) or _text(status.get("hole")))
 
 
 def _member(member: Mapping[str, object], host: str) -> MemberView:

@@ -19,7 +19,7 @@ def test_a_leader_notes_how_fast_it_went() -> None:
     history.note(STATUS, Counters(source_bytes=3000, source_transactions=11), (9, 1.2))
     history.note(replace(STATUS, role="follower"), Counters(), (9, 1.2))
     history.note(STATUS, Counters(source_bytes=9000), (9, 1.2))
-    first, second = history.moments()
+    first, second = history.samples()
     assert (first.time, first.source_bytes, first.transactions) == (110, 200, 1)
     assert first.commit_seconds is not None
     assert round(first.commit_seconds, 3) == 0.05

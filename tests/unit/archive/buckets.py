@@ -7,7 +7,7 @@ from pathlib import Path
 from kingbus_node.archive.bucket import Bucket
 from kingbus_node.archive.catalog import ArchiveCatalog, Part
 from kingbus_node.archive.format import Keys
-from kingbus_node.archive.uploader import Moments, Writer
+from kingbus_node.archive.uploader import CommitTimes, Writer
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.store.watermark import Watermark
 
@@ -22,7 +22,7 @@ def catalog_in(folder: Path, *parts: Part, keys: Keys | None = None) -> ArchiveC
 
 def writer_of(directory: Path, catalog: ArchiveCatalog) -> Writer:
     watermark = Watermark.open(directory)
-    return Writer(directory, watermark, catalog, Moments(watermark), 0)
+    return Writer(directory, watermark, catalog, CommitTimes(watermark), 0)
 
 
 def stored(directory: Path, catalog: ArchiveCatalog) -> int:

@@ -17,7 +17,7 @@ from unit.store.samples import CANCEL, NOOP, write
 from kingbus_node.archive.bucket import Bucket
 from kingbus_node.archive.catalog import ArchiveCatalog, Part
 from kingbus_node.archive.format import Keys
-from kingbus_node.archive.uploader import Moments, Writer
+from kingbus_node.archive.uploader import CommitTimes, Writer
 from kingbus_node.binlog.build import make_event, packetize
 from kingbus_node.binlog.constants import EventType, Flavor
 from kingbus_node.binlog.scan import Events
@@ -114,7 +114,7 @@ class Source:
             yield self.entry([end], Flag.LAST, middle)
 
 
-class _Known(Moments):
+class _Known(CommitTimes):
     """The arrival times of a test's transactions."""
 
     def __init__(self, watermark: Watermark, noted: list[tuple[int, int]]) -> None:

@@ -23,7 +23,7 @@ from kingbus_node.archive.bucket import Bucket
 from kingbus_node.archive.cache import ArchiveCache
 from kingbus_node.archive.catalog import ArchiveCatalog, Part, Sizes
 from kingbus_node.archive.format import Keys, ObjectError
-from kingbus_node.archive.uploader import ForeignError, GapError, Moments, Writer
+from kingbus_node.archive.uploader import CommitTimes, ForeignError, GapError, Writer
 from kingbus_node.archive.worker import Archivist, Task
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.config.schema import ArchiveSettings, Encryption
@@ -253,7 +253,9 @@ def test_the_size_is_that_of_what_is_left_of_all_parts(tmp_path: Path) -> None:
 def test_what_has_just_come_has_its_moment_and_waits_for_the_interval(tmp_path: Path) -> None:
     log, source = started(tmp_path / "log", transactions=3)
     watermark, parcels = Watermark.open(log.directory), catalog_in(tmp_path / "bucket")
-    patient, eager = (Writer(log.directory, watermark, parcels, Moments(watermark), seconds) for seconds in (3600, 0))
+    patient, eager = (
+        Writer(log.directory, watermark, parcels, CommitTimes(watermark), seconds) for seconds in (3600, 0)
+    )
     assert patient.step()
     write(log, source.transaction())
     assert not patient.step()

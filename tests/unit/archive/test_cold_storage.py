@@ -50,7 +50,10 @@ def test_a_restore_needs_only_the_objects_at_its_end(flavor, frozen, cold):
         assert served(settings, folder, Until()) == expected(source, OBJECTS)
         for number, (gtid, at) in enumerate(source.commits, 1):
             # A time needs the next object too: only its first transaction proves that none is left out.
-            for until, needed in ((Until(gtid=gtid), {number}), (Until(moment=at + MINUTE // 2), {number, number + 1})):
+            for until, needed in (
+                (Until(gtid=gtid), {number}),
+                (Until(timestamp=at + MINUTE // 2), {number, number + 1}),
+            ):
                 if not needed & frozen:
                     assert served(settings, folder, until) == expected(source, number)
                     continue
@@ -79,7 +82,7 @@ def test_a_cold_start_of_the_only_file_is_named(cold):
 def test_old_transactions_of_a_new_source_do_not_move_the_end_past_a_cold_object(cold):
     with archived(Flavor.MYSQL, [*["one", "store"] * 3, "errant", "store", "one"]) as (settings, source, folder):
         cold.add(objects(folder)[3])
-        assert served(settings, folder, Until(moment=source.commits[0][1])) == expected(source, 1)
+        assert served(settings, folder, Until(timestamp=source.commits[0][1])) == expected(source, 1)
 
 
 def test_verify_lists_cold_objects_and_checks_the_rest(cold):

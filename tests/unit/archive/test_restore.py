@@ -34,7 +34,7 @@ def test_a_restore_ends_where_a_plain_look_says(flavor: Flavor, plan: list[str],
         gtid, at = source.commits[number - 1]
         assert served(settings, folder, Until(gtid=gtid)) == expected(source, number)
         assert served(settings, folder, Until(gtid=gtid, before=True)) == expected(source, number - 1)
-        assert served(settings, folder, Until(moment=at + MINUTE // 2)) == expected(source, number)
+        assert served(settings, folder, Until(timestamp=at + MINUTE // 2)) == expected(source, number)
         assert served(settings, folder, Until()) == expected(source, len(source.commits))
 
 
@@ -60,7 +60,7 @@ def test_what_the_oldest_objects_held_is_not_needed() -> None:
 
 def test_a_long_transaction_of_a_mariadb_counts_from_its_end() -> None:
     with archived(Flavor.MARIADB, ["one", "slow"]) as (settings, _, folder):
-        assert served(settings, folder, Until(moment=BEGIN + MINUTE // 2)) == "0-1-1"
+        assert served(settings, folder, Until(timestamp=BEGIN + MINUTE // 2)) == "0-1-1"
 
 
 @pytest.mark.parametrize("flavor", Flavor)
@@ -69,7 +69,7 @@ def test_a_moment_before_the_archive_is_refused(flavor: Flavor) -> None:
         archived(flavor, ["one"]) as (settings, _, folder),
         pytest.raises(RestoreError, match="begins after that time"),
     ):
-        served(settings, folder, Until(moment=BEGIN - 1))
+        served(settings, folder, Until(timestamp=BEGIN - 1))
 
 
 @pytest.mark.parametrize("left", [None, 0, 10, -10], ids=["missing", "empty", "head", "entries"])
@@ -82,12 +82,12 @@ def test_only_an_end_in_what_is_lost_is_refused(flavor: Flavor, left: int | None
         else:
             third.write_bytes(third.read_bytes()[:left])
         gtid, at = source.commits[2]
-        for until in (Until(gtid=gtid), Until(moment=at), Until(moment=at - 1)):
+        for until in (Until(gtid=gtid), Until(timestamp=at), Until(timestamp=at - 1)):
             with pytest.raises(RestoreError, match="lists the gaps"):
                 served(settings, folder, until)
         assert served(settings, folder, Until(gtid=source.commits[1][0])) == expected(source, 2)
         for number in (1, 4, 5):
-            assert served(settings, folder, Until(moment=source.commits[number - 1][1])) == expected(source, number)
+            assert served(settings, folder, Until(timestamp=source.commits[number - 1][1])) == expected(source, number)
         before, problem, missing, behind = Check().run(open_archive(settings))
         assert f"up to {expected(source, 2)} (2026-" in before
         assert problem.startswith("Problem")
@@ -108,7 +108,7 @@ def test_whole_objects_are_read_near_the_end_alone(flavor: Flavor, monkeypatch: 
 
         monkeypatch.setattr(parcels, "entries", noted)
         gtid, at = source.commits[8]
-        for until in (Until(gtid=gtid), Until(moment=at)):
+        for until in (Until(gtid=gtid), Until(timestamp=at)):
             assert Finder(parcels, flavor, 42).find(until) == (12, None)
         assert set(read) <= {10, 11, 12, 13}
 
@@ -119,17 +119,17 @@ def test_no_end_is_guessed(flavor: Flavor, doubt: str) -> None:
         with pytest.raises(
             RestoreError, match=f"cannot tell whether {source.commits[3][0]} was committed by that time"
         ):
-            served(settings, folder, Until(moment=source.commits[3][1] - 1))
+            served(settings, folder, Until(timestamp=source.commits[3][1] - 1))
         for number in (1, 2, 5, 7):
-            assert served(settings, folder, Until(moment=source.commits[number - 1][1])) == expected(source, number)
+            assert served(settings, folder, Until(timestamp=source.commits[number - 1][1])) == expected(source, number)
 
 
 @pytest.mark.parametrize("apart", [[], ["store"]])
 @pytest.mark.parametrize("flavor", Flavor)
 def test_two_histories_are_not_mixed(flavor: Flavor, apart: list[str]) -> None:
     with archived(flavor, [*["one", *apart] * 5, "anew", *[*apart, "one"] * 2]) as (settings, source, folder):
-        assert served(settings, folder, Until(moment=BEGIN + 4 * MINUTE + 1)) == expected(source, 5)
-        assert served(settings, folder, Until(moment=source.commits[1][1])) == expected(source, 2)
+        assert served(settings, folder, Until(timestamp=BEGIN + 4 * MINUTE + 1)) == expected(source, 5)
+        assert served(settings, folder, Until(timestamp=source.commits[1][1])) == expected(source, 2)
         assert served(settings, folder, Until(gtid=source.commits[0][0][:-1] + "4")) == expected(source, 4)
         with pytest.raises(RestoreError, match="used more than once"):
             served(settings, folder, Until(gtid=source.commits[2][0]))
@@ -146,17 +146,17 @@ def test_an_archive_without_the_beginning_of_its_binlog_has_a_problem() -> None:
 
 def test_a_moment_in_an_accepted_gap_is_refused_and_one_in_the_backlog_behind_it_is_found() -> None:
     with archived(Flavor.MYSQL, ["three", "gap", "three"]) as (settings, source, folder):
-        assert served(settings, folder, Until(moment=source.commits[4][1])) == expected(source, 5)
+        assert served(settings, folder, Until(timestamp=source.commits[4][1])) == expected(source, 5)
         with pytest.raises(RestoreError, match="transactions that the new source had purged"):
-            served(settings, folder, Until(moment=source.commits[3][1] - 1))
+            served(settings, folder, Until(timestamp=source.commits[3][1] - 1))
 
 
 @pytest.mark.parametrize("count", range(2, 7))
 def test_an_old_transaction_of_the_next_source_moves_no_end(count: int) -> None:
     with archived(Flavor.MYSQL, [*["one", "store"] * count, "errant", "store", "one"]) as (settings, source, folder):
         for number in range(1, count):
-            assert served(settings, folder, Until(moment=source.commits[number - 1][1])) == expected(source, number)
-        assert served(settings, folder, Until(moment=source.commits[-1][1])) == expected(source, count + 2)
+            assert served(settings, folder, Until(timestamp=source.commits[number - 1][1])) == expected(source, number)
+        assert served(settings, folder, Until(timestamp=source.commits[-1][1])) == expected(source, count + 2)
 
 
 @pytest.mark.parametrize("flavor", Flavor)
@@ -165,7 +165,9 @@ def test_before_a_switch_by_force_nothing_is_given_up(flavor: Flavor, behind: li
     with archived(flavor, ["one", "one", "force", *behind]) as (settings, source, folder):
         lost, at = source.commits[1]
         for moment, given_up in ((at + MINUTE // 2, ""), (at + 10 * MINUTE, lost)):
-            with closing(Restore(open_archive(settings), folder / "restore", 1 << 30, Until(moment=moment))) as found:
+            with closing(
+                Restore(open_archive(settings), folder / "restore", 1 << 30, Until(timestamp=moment))
+            ) as found:
                 assert accepted_missing(found.state.metadata) == given_up
 
 

@@ -44,25 +44,25 @@ def berlin(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     ],
 )
 def test_what_is_said_is_what_is_meant(said: str, meant: str) -> None:
-    assert utc(times.moment(said, "--time")) == meant
+    assert utc(times.parse_time(said, "--time")) == meant
 
 
 def test_the_end_of_a_span_is_of_the_day_of_its_begin() -> None:
-    begin = times.moment("Tuesday 23:58", "--time")
-    assert utc(times.moment("23:59", "--until", begin)) == "2026-12-22T22:59:00Z"
-    assert utc(times.moment("00:03", "--until", begin)) == "2026-12-22T23:03:00Z"
-    assert utc(times.moment("today 14:03", "--until", begin)) == "2026-12-23T13:03:00Z"
+    begin = times.parse_time("Tuesday 23:58", "--time")
+    assert utc(times.parse_time("23:59", "--until", begin)) == "2026-12-22T22:59:00Z"
+    assert utc(times.parse_time("00:03", "--until", begin)) == "2026-12-22T23:03:00Z"
+    assert utc(times.parse_time("today 14:03", "--until", begin)) == "2026-12-23T13:03:00Z"
 
 
 @pytest.mark.parametrize("said", ["", "soon", "25:00", "Someday 14:03", "2026-02-30", "9999-99-99", "1y", "٢h:"])
 def test_anything_else_is_refused_with_an_example(said: str) -> None:
     with pytest.raises(click.BadParameter, match="Tuesday 14:03"):
-        times.moment(said, "--time")
+        times.parse_time(said, "--time")
 
 
 def test_a_month_is_not_a_minute() -> None:
     with pytest.raises(click.BadParameter, match=r"minutes or months.*1min, or 30d"):
-        times.moment("1m", "--before")
+        times.parse_time("1m", "--before")
 
 
 @pytest.mark.parametrize(
@@ -105,11 +105,11 @@ def test_a_month_is_not_a_minute() -> None:
     ],
 )
 def test_times_are_read_as_tools_print_them(typed, meant):
-    assert utc(times.moment(typed, "--until")) == meant
+    assert utc(times.parse_time(typed, "--until")) == meant
 
 
 def test_fraction_of_a_second_is_kept():
-    assert times.moment("2026-12-23 16:19:59.25 UTC", "--until") == NOW - 0.75
+    assert times.parse_time("2026-12-23 16:19:59.25 UTC", "--until") == NOW - 0.75
 
 
 @pytest.mark.parametrize(
@@ -131,7 +131,7 @@ def test_fraction_of_a_second_is_kept():
 )
 def test_ambiguous_time_is_refused(typed, words):
     with pytest.raises(click.BadParameter, match=words):
-        times.moment(typed, "--until")
+        times.parse_time(typed, "--until")
 
 
 @pytest.fixture
@@ -151,6 +151,6 @@ def test_restore_refuses_a_future_time_without_zone(typed, tmp_path):
 
 @pytest.mark.usefixtures("los_angeles")
 def test_future_time_is_accepted_with_a_zone_or_as_the_end_of_a_range():
-    assert times.moment("2026-12-23 16:21:00 UTC", "--until") == NOW + 60
-    assert times.moment("Wed Dec 23 08:21:00 PST 2026", "--until") == NOW + 60
-    assert times.moment("2026-12-23 08:21", "--until", NOW - 60) == NOW + 60
+    assert times.parse_time("2026-12-23 16:21:00 UTC", "--until") == NOW + 60
+    assert times.parse_time("Wed Dec 23 08:21:00 PST 2026", "--until") == NOW + 60
+    assert times.parse_time("2026-12-23 08:21", "--until", NOW - 60) == NOW + 60

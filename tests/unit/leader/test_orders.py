@@ -373,7 +373,7 @@ def test_whoever_comes_while_the_source_is_being_switched_is_told_so(
             refusals.append(refused.value)
 
     bench.meanwhile = others_come
-    monkeypatch.setattr(module, "MOMENT", 0.0)
+    monkeypatch.setattr(module, "MAX_QUEUE_TIME", 0.0)
     bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=False)
     assert [refusal.status for refusal in refusals] == [503] * 3
     assert bench.settings["endpoints"] == ["db2:3306"]
@@ -383,7 +383,7 @@ def test_whoever_comes_while_the_source_is_being_switched_is_told_so(
 
 def test_of_two_orders_at_once_both_are_carried_out(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each command rewrites all settings, so the second must not read them before the first has written."""
-    monkeypatch.setattr(module, "MOMENT", 60.0)
+    monkeypatch.setattr(module, "MAX_QUEUE_TIME", 60.0)
     turn, propose, waits = bench.orders._switching.turn._changed, bench.cluster.propose, threading.Event()
     others: list[Future[None]] = []
 

@@ -27,7 +27,7 @@ from kingbus_node.cli.output import (
     utc,
 )
 from kingbus_node.cli.replicas import add_replicas
-from kingbus_node.cli.times import moment
+from kingbus_node.cli.times import parse_time
 
 _UUID = re.compile(r"\b([0-9a-f]{8})(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
@@ -233,7 +233,7 @@ def _purged(response: object) -> Report:
 
 
 def _time(given: str) -> float:
-    before = moment(given, "--before")
+    before = parse_time(given, "--before")
     if before > time.time():
         raise click.BadParameter(f"{given}: expected a time that has passed", param_hint="--before")
     return before

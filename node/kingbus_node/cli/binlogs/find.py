@@ -10,7 +10,7 @@ import click
 
 from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, asks_a_node
 from kingbus_node.cli.output import Format, Report, field, output_option, show, text, utc, visible
-from kingbus_node.cli.times import moment
+from kingbus_node.cli.times import parse_time
 
 _FIELDS = ("file", "position", "gtid", "time")
 
@@ -35,12 +35,12 @@ def find(client: AdminClient, form: Format, when: str | None, until: str | None,
     """
     if (when is None) == (gtid is None):
         raise click.UsageError("give one of --time and --gtid")
-    since = None if when is None else int(moment(when, "--time"))
+    since = None if when is None else int(parse_time(when, "--time"))
     end = None
     if until is not None:
         if since is None:
             raise click.UsageError("--until requires --time")
-        end = int(moment(until, "--until", since))
+        end = int(parse_time(until, "--until", since))
         if end <= since:
             raise click.BadParameter(f"{utc(end)} is not after {utc(since)}", param_hint="--until")
     query = f"gtid={quote(gtid or '', safe='')}" if since is None else f"time={since}"

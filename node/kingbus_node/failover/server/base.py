@@ -30,7 +30,7 @@ COMMITS: Final = 2
 LASTING: Final = 7 * 86_400_000
 """Shortest safe semi-sync timeout, in milliseconds. After the timeout, a partitioned source commits unacknowledged."""
 LOCKED: Final = 1205
-_MOMENT: Final = 0.2
+_RECHECK_DELAY: Final = 0.2
 _SYNTAX: Final = 1064
 _NO_EVENTS: Final = 1408
 """MariaDB cannot set event_scheduler, because its event table is corrupt."""
@@ -284,7 +284,7 @@ class ManagedServer(ABC):
             name for name, is_ours in self._registered() if not is_ours
         ]
         if not others and len(readers) > self._most_readers:
-            time.sleep(_MOMENT)  # one of them may be disconnecting
+            time.sleep(_RECHECK_DELAY)  # one of them may be disconnecting
             others = ["an unregistered reader"] if len(self._readers()) > self._most_readers else []
         if not others:
             return ()

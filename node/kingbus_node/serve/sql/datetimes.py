@@ -30,7 +30,7 @@ def time_zone(name: str) -> tzinfo | None:
         return None
 
 
-def moment(value: bytes | int | Decimal | None, interval: float = 0.0, zone: tzinfo = UTC) -> float | None:
+def to_unix_seconds(value: bytes | int | Decimal | None, interval: float = 0.0, zone: tzinfo = UTC) -> float | None:
     """Convert a DATE or DATETIME in `zone` to Unix seconds and add `interval` seconds. Return None if it is invalid.
     The value may be text or a number: see "Date and Time Literals" in the MySQL manual.
     """

@@ -12,7 +12,7 @@ from typing import Final
 
 from kingbus_node.serve.memory import in_turn
 from kingbus_node.serve.session_state import UserValue
-from kingbus_node.serve.sql.datetimes import moment
+from kingbus_node.serve.sql.datetimes import to_unix_seconds
 from kingbus_node.serve.sql.expressions import evaluate, select
 from kingbus_node.serve.sql.lexer import Dialect
 from kingbus_node.serve.sql.privileges import Privilege
@@ -132,7 +132,7 @@ class SqlSession(SessionState):
         self.check_privilege("PURGE")
         before: float | None = None
         if statement.before is not None:
-            before = moment(evaluate(self, statement.before), statement.interval, self.time_zone())
+            before = to_unix_seconds(evaluate(self, statement.before), statement.interval, self.time_zone())
             if before is None:
                 raise error(ErrorCode.WRONG_ARGUMENTS, "Incorrect arguments to PURGE LOGS BEFORE")
         done = self.neighbours.purge(statement.to_file, before)

@@ -13,7 +13,7 @@ from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.serve.memory import in_turn
 from kingbus_node.serve.session_state import UserValue
-from kingbus_node.serve.sql.datetimes import moment
+from kingbus_node.serve.sql.datetimes import to_unix_seconds
 from kingbus_node.serve.sql.session import COUNTS, SessionState
 from kingbus_node.serve.sql.statements import Call, Default, Expression, Literal, Select, SystemVariable, UserVariable
 from kingbus_node.serve.sql.variables import shown
@@ -252,7 +252,7 @@ def _coalesce(_session: SessionState, values: list[UserValue]) -> UserValue:
 
 def _timediff(_session: SessionState, values: list[UserValue]) -> UserValue:
     """Subtract two DATETIME values, to the second."""
-    end, start = map(moment, values)
+    end, start = map(to_unix_seconds, values)
     if end is None or start is None:
         return None
     minutes, seconds = divmod(min(int(abs(end - start)), _MAX_TIME), 60)

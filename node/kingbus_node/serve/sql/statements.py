@@ -574,16 +574,16 @@ class _Parser:
         if sign and self._tokens[self._at + 1].is_operator("("):
             self._next()
             self._expect_operator("(")
-            moment = self._expression()
+            when = self._expression()
             self._expect_operator(",")
             interval = sign * self._interval()
             self._expect_operator(")")
         else:
-            moment, interval = self._expression(), 0.0
+            when, interval = self._expression(), 0.0
         while self._token.is_operator("+", "-"):
             sign = -1 if self._next().value == "-" else 1
             interval += sign * self._interval()
-        return PurgeLogs(None, moment, interval)
+        return PurgeLogs(None, when, interval)
 
     def _interval(self) -> float:
         """``INTERVAL number unit``, in seconds."""
