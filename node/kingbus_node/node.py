@@ -309,7 +309,7 @@ class Node:
                 options,
                 on_sync=self._metrics.observe_fsync,
                 on_commit=self._metrics.observe_commit,
-                on_corruption=self._metrics.note_corruption,
+                on_corruption=self._metrics.count_corruption,
             )
         except PeerTlsError as error:
             raise FatalError(f"raft.tls: {error}") from error

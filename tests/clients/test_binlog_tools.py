@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from support.servers.chain import Chain
-from support.servers.compatibility import Limit, Note
+from support.servers.compatibility import Limit, Works
 from support.servers.raw import environment, remote
 
 from clients.conftest import Chains
@@ -116,7 +116,7 @@ def events(lines: list[str]) -> list[str]:
 
 
 @pytest.mark.parametrize(("release", "what"), CASES)
-def test_what_it_prints_is_the_same(release: str, what: str, chains: Chains, works: Note, limits: Limit) -> None:
+def test_what_it_prints_is_the_same(release: str, what: str, chains: Chains, works: Works, limits: Limit) -> None:
     """Or the tool fails at the source in the same way."""
     chain = chains(release)
     chain.workload.everything()
@@ -143,7 +143,7 @@ def test_what_it_prints_is_the_same(release: str, what: str, chains: Chains, wor
     + [(release, "--stop-never") for release in MARIADB_RELEASES],
 )
 def test_it_prints_what_comes_for_as_long_as_it_runs(
-    release: str, mode: str, chains: Chains, tmp_path: Path, works: Note
+    release: str, mode: str, chains: Chains, tmp_path: Path, works: Works
 ) -> None:
     """A row that is written later is printed, and so is one in a later file."""
     chain = chains(release)
@@ -186,7 +186,7 @@ def backup(chain: Chain, folder: Path, first: str) -> Iterator[None]:
 
 @pytest.mark.parametrize("release", [*MYSQL_RELEASES, *MARIADB_RELEASES])
 def test_a_raw_backup_that_never_stops_is_interrupted_and_goes_on(
-    release: str, chains: Chains, tmp_path: Path, works: Note
+    release: str, chains: Chains, tmp_path: Path, works: Works
 ) -> None:
     """It is started again with the last file that it had, as the manual says ("Using mysqlbinlog to Back Up Binary
     Log Files"), once after it was killed and once after the node was.

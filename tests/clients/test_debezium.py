@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from support.servers.cdc_workload import source_name, write
-from support.servers.compatibility import Note
+from support.servers.compatibility import Works
 
 from clients.conftest import Chains
 from clients.programs import ReaderSettings, debezium
@@ -45,7 +45,7 @@ def connector(folder: Path, port: int, until: str, **more: str) -> ReaderSetting
 
 @every_release
 def test_the_snapshot_is_from_the_source_and_the_changes_are_from_a_node(
-    release: str, chains: Chains, tmp_path: Path, works: Note
+    release: str, chains: Chains, tmp_path: Path, works: Works
 ) -> None:
     chain, program = chains(release), debezium()
     write(chain)
@@ -67,7 +67,7 @@ def test_the_snapshot_is_from_the_source_and_the_changes_are_from_a_node(
 
 @every_release
 def test_without_a_snapshot_it_learns_the_tables_from_the_log(
-    release: str, chains: Chains, tmp_path: Path, works: Note
+    release: str, chains: Chains, tmp_path: Path, works: Works
 ) -> None:
     """The log goes back to the making of the tables."""
     chain, program = chains(release), debezium()
@@ -80,7 +80,7 @@ def test_without_a_snapshot_it_learns_the_tables_from_the_log(
 
 
 @every_release
-def test_it_reads_over_tls(release: str, chains: Chains, tmp_path: Path, works: Note) -> None:
+def test_it_reads_over_tls(release: str, chains: Chains, tmp_path: Path, works: Works) -> None:
     chain, program = chains(release), debezium()
     write(chain)
     mark(chain.workload, "over TLS")

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 import pymysql
 import pytest
 from support.servers.chain import Chain
-from support.servers.compatibility import Note
+from support.servers.compatibility import Works
 from support.servers.compressed import CompressedClient
 from support.servers.fixtures import Pool
 from support.servers.processes import peak_memory
@@ -113,7 +113,7 @@ def _received(sock: socket.socket) -> bytes:
 @pytest.mark.thorough
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("release", ["mysql-8.4", "mariadb-10.11"])
-def test_two_hundred_replicas_get_everything(release: str, pool: Pool, works: Note) -> None:
+def test_two_hundred_replicas_get_everything(release: str, pool: Pool, works: Works) -> None:
     source = pool.server(release)
     chain = Chain(pool, Workload(source).create(), pool.node(source))
     chain.workload.everything()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 import pytest
-from support.servers.compatibility import Note
+from support.servers.compatibility import Works
 from support.servers.fixtures import Pool
 
 from clients.conftest import Chains
@@ -58,7 +58,7 @@ def name_of(server: Server) -> str:
 @pytest.mark.parametrize(
     "mode", [pytest.param(mode, id=mode.name, marks=() if mode.quick else pytest.mark.thorough) for mode in MODES]
 )
-def test_a_replica_converges(mode: Mode, release: str, chains: Chains, works: Note) -> None:
+def test_a_replica_converges(mode: Mode, release: str, chains: Chains, works: Works) -> None:
     """The source writes in several domains, and as several servers."""
     chain = chains(release)
     replica = chain.pool.server(release, mode.options)
@@ -88,7 +88,7 @@ def test_a_replica_converges(mode: Mode, release: str, chains: Chains, works: No
 @pytest.mark.parametrize("semi_sync", [False, True], ids=["asynchronous", "semi-sync"])
 @pytest.mark.parametrize("release", ["mariadb-10.11", "mariadb-11.8"])
 def test_a_mariadb_replica_of_a_mysql_source_by_file_and_position(
-    release: str, semi_sync: bool, pool: Pool, works: Note
+    release: str, semi_sync: bool, pool: Pool, works: Works
 ) -> None:
     """The source writes what MariaDB can read: no collations of MySQL's own in the context of statements."""
     source = pool.server("mysql-8.4", {"collation-server": "utf8mb4_general_ci"})

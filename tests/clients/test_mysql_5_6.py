@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from support.servers.compatibility import Note, Reads
+from support.servers.compatibility import Reads, Works
 from support.servers.fixtures import Pool
 from support.servers.mysql56 import VERSION, Mysql56
 
@@ -68,7 +68,7 @@ def readable_source(pool: Pool) -> Server:
 
 
 @pytest.mark.parametrize("gtid", [True, False], ids=["gtid", "file"])
-def test_a_5_6_replica_of_a_new_source(gtid: bool, pool: Pool, tmp_path: Path, works: Note) -> None:
+def test_a_5_6_replica_of_a_new_source(gtid: bool, pool: Pool, tmp_path: Path, works: Works) -> None:
     source = readable_source(pool)
     node = pool.node(source)
     with Mysql56(tmp_path / "replica", server_id=56) as replica:
@@ -83,7 +83,7 @@ def test_a_5_6_replica_of_a_new_source(gtid: bool, pool: Pool, tmp_path: Path, w
 
 
 @pytest.mark.parametrize("gtid", [True, False], ids=["gtid", "file"])
-def test_a_5_6_source_and_a_5_6_replica(gtid: bool, pool: Pool, tmp_path: Path, works: Note, reads: Reads) -> None:
+def test_a_5_6_source_and_a_5_6_replica(gtid: bool, pool: Pool, tmp_path: Path, works: Works, reads: Reads) -> None:
     with Mysql56(tmp_path / "source", server_id=57) as source:
         node = pool.node(source)
         with Mysql56(tmp_path / "replica", server_id=56) as replica:

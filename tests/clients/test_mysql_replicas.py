@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import yaml
 from support.servers.chain import Chain
-from support.servers.compatibility import OTHER_MYSQL, Note
+from support.servers.compatibility import OTHER_MYSQL, Works
 from support.servers.fixtures import Pool
 from support.servers.workload import Workload
 
@@ -109,7 +109,7 @@ def show(chain: Chain, replica: Server) -> list[dict[str, object]]:
     "mode", [pytest.param(mode, id=mode.name, marks=() if mode.quick else pytest.mark.thorough) for mode in MODES]
 )
 @pytest.mark.long(but="mysql-8.4-semi-sync")
-def test_a_replica_converges(mode: Mode, release: str, chain: Chain, works: Note) -> None:
+def test_a_replica_converges(mode: Mode, release: str, chain: Chain, works: Works) -> None:
     replica = chain.pool.server(release, mode.options)
     upstream = replace(mode.user or chain.upstream, port=chain.node.port)
     ca = chain.node.data / "keys" / "ca.pem"
@@ -138,7 +138,7 @@ def test_a_replica_converges(mode: Mode, release: str, chain: Chain, works: Note
 @pytest.mark.thorough
 @pytest.mark.parametrize("tls", [True, False], ids=["TLS", "RSA"])
 def test_a_stored_hash_needs_the_password_once(
-    tls: bool, release: str, chain: Chain, works: Note, tmp_path: Path
+    tls: bool, release: str, chain: Chain, works: Works, tmp_path: Path
 ) -> None:
     """caching_sha2_password: cold, the node knows only what a server stores, and needs the password itself, inside TLS
     or encrypted with its public key; warm, it does not: so the replica connects without TLS and without the key.
@@ -173,7 +173,7 @@ def test_a_stored_hash_needs_the_password_once(
 
 
 @pytest.mark.thorough
-def test_a_source_without_checksums_is_followed(release: str, pool: Pool, works: Note) -> None:
+def test_a_source_without_checksums_is_followed(release: str, pool: Pool, works: Works) -> None:
     source = pool.server(release, {"binlog-checksum": "NONE"})
     chain = Chain(pool, Workload(source).create(), pool.node(source))
     replica = chain.replica(release=release, options={"binlog-checksum": "CRC32"})
@@ -185,7 +185,7 @@ def test_a_source_without_checksums_is_followed(release: str, pool: Pool, works:
 
 
 @pytest.mark.thorough
-def test_replication_filters_work_on_the_replica(release: str, chain: Chain, works: Note) -> None:
+def test_replication_filters_work_on_the_replica(release: str, chain: Chain, works: Works) -> None:
     replica = chain.pool.server(release, {"replicate-wild-do-table": "w.%"})
     replicate(replica, chain.upstream)
     chain.source.sql(
@@ -201,7 +201,7 @@ def test_replication_filters_work_on_the_replica(release: str, chain: Chain, wor
 
 
 @pytest.mark.thorough
-def test_two_nodes_of_two_sources_feed_two_channels_of_one_replica(release: str, pool: Pool, works: Note) -> None:
+def test_two_nodes_of_two_sources_feed_two_channels_of_one_replica(release: str, pool: Pool, works: Works) -> None:
     sources = [pool.server(release) for _ in range(2)]
     nodes = [pool.node(source) for source in sources]
     replica = pool.server(release)
@@ -230,7 +230,7 @@ def test_two_nodes_of_two_sources_feed_two_channels_of_one_replica(release: str,
 
 
 @pytest.mark.thorough
-def test_a_replica_goes_to_another_node_by_itself(release: str, pool: Pool, works: Note) -> None:
+def test_a_replica_goes_to_another_node_by_itself(release: str, pool: Pool, works: Works) -> None:
     """SOURCE_CONNECTION_AUTO_FAILOVER, over nodes that read from the same source."""
     source = pool.server(release)
     chain = Chain(pool, Workload(source).create(), pool.node(source))
@@ -252,7 +252,7 @@ def test_a_replica_goes_to_another_node_by_itself(release: str, pool: Pool, work
     works(f"{name_of(replica)} replica", "SOURCE_CONNECTION_AUTO_FAILOVER", name_of(source))
 
 
-def test_a_replica_gets_a_wrong_password_told(release: str, chain: Chain, works: Note) -> None:
+def test_a_replica_gets_a_wrong_password_told(release: str, chain: Chain, works: Works) -> None:
     replica = chain.pool.server(release)
     replicate(replica, Upstream(chain.node.port, REPLICATION_USER, "wrong"))
 

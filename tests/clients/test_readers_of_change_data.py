@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from support.servers.cdc_workload import source_name, write
 from support.servers.chain import Chain
-from support.servers.compatibility import OTHER_MYSQL, Limit, Note
+from support.servers.compatibility import OTHER_MYSQL, Limit, Works
 from support.servers.fixtures import Pool
 from support.servers.workload import Workload
 
@@ -44,7 +44,7 @@ every_release = pytest.mark.parametrize(
 @every_reader
 @pytest.mark.long(but="python-mariadb-10.11")
 def test_it_reads_by_file_and_position_while_the_source_writes(
-    reader: str, release: str, chains: Chains, tmp_path: Path, works: Note
+    reader: str, release: str, chains: Chains, tmp_path: Path, works: Works
 ) -> None:
     chain, program = chains(release), READERS[reader]()
     marker = f"file {reader}"
@@ -58,7 +58,7 @@ def test_it_reads_by_file_and_position_while_the_source_writes(
 @every_release
 @every_reader
 def test_it_goes_on_by_gtid_where_it_was(
-    reader: str, release: str, chains: Chains, tmp_path: Path, works: Note
+    reader: str, release: str, chains: Chains, tmp_path: Path, works: Works
 ) -> None:
     """First up to a marker, then, after more was written, by the GTIDs that the source had then."""
     chain, program = chains(release), READERS[reader]()
@@ -86,7 +86,7 @@ def _knows_no_gtids(reader: str, chain: Chain) -> bool:
 
 @every_reader
 @pytest.mark.parametrize("release", RELEASES[:2])
-def test_it_reads_over_tls(reader: str, release: str, chains: Chains, tmp_path: Path, works: Note) -> None:
+def test_it_reads_over_tls(reader: str, release: str, chains: Chains, tmp_path: Path, works: Works) -> None:
     chain, program = chains(release), READERS[reader]()
     marker = f"tls {reader}"
     mark(chain.workload, marker)
@@ -108,7 +108,7 @@ def test_it_reads_over_tls(reader: str, release: str, chains: Chains, tmp_path: 
     ],
 )
 def test_it_reads_from_a_node_what_it_reads_from_the_source(
-    reader: str, release: str, kind: str, pool: Pool, tmp_path: Path, works: Note, limits: Limit
+    reader: str, release: str, kind: str, pool: Pool, tmp_path: Path, works: Works, limits: Limit
 ) -> None:
     """What a reader cannot read at all, it fails at with the same words."""
     source = pool.server(release, {"binlog-row-metadata": "FULL"})

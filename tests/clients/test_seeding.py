@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 
 import pytest
-from support.servers.compatibility import Note
+from support.servers.compatibility import Works
 
 from clients.conftest import Chains
 from kingbus_node.binlog.constants import Flavor
@@ -25,7 +25,7 @@ def run(server: Server, program: str, *arguments: str, stdin: bytes = b"") -> by
 
 @pytest.mark.parametrize("by_gtid", [True, False], ids=["gtid", "file"])
 @pytest.mark.parametrize("release", ["mysql-8.0", "mysql-8.4", "mysql-9.7", "mariadb-10.11", "mariadb-11.8"])
-def test_a_replica_is_seeded_from_the_source(release: str, by_gtid: bool, chains: Chains, works: Note) -> None:
+def test_a_replica_is_seeded_from_the_source(release: str, by_gtid: bool, chains: Chains, works: Works) -> None:
     """File names and positions are the source's own, so what the dump says holds for the node as well."""
     chain = chains(release)
     mysql = chain.source.flavor is Flavor.MYSQL

@@ -25,7 +25,7 @@ class Lease:
 
     notes: list[float] = field(default_factory=list)
 
-    def note_contact(self, nanoseconds: int) -> None:
+    def publish_contact(self, nanoseconds: int) -> None:
         self.notes.append(nanoseconds / 1e9)
 
 

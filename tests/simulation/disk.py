@@ -56,7 +56,7 @@ class Image:
     durable_writes: int
     hard_state: HardState
     identity: Identity
-    noted_commit: int
+    recorded_commit: int
 
     @property
     def last_index(self) -> int:
@@ -94,7 +94,7 @@ class Disk:
         self._durable_writes = 0
         self._hard_state = HardState()
         self._identity = Identity(self._dice.getrandbits(63) | 1)
-        self._noted_commit = 0
+        self._recorded_commit = 0
         self._commit_floor = 0
 
     # Faults and other events
@@ -106,7 +106,7 @@ class Disk:
             torn_at = durable if self.unlucky else self._dice.randint(durable, len(self._entries))
             self._cut(torn_at)
         self._durable_writes = self._writes  # opening the log syncs it
-        self._commit_floor = min(self._dice.choice([0, self._noted_commit, self._noted_commit]), self.last_index)
+        self._commit_floor = min(self._dice.choice([0, self._recorded_commit, self._recorded_commit]), self.last_index)
         self._commit_floor = max(self._commit_floor, self._base.index)
 
     def _cut(self, at: int) -> None:
@@ -122,7 +122,7 @@ class Disk:
             self._durable_writes,
             self._hard_state,
             self._identity,
-            self._noted_commit,
+            self._recorded_commit,
         )
 
     def replace(self, image: Image | None) -> None:
@@ -140,7 +140,7 @@ class Disk:
         self._writes = max([image.durable_writes, *(number for number, _ in self._entries)])
         self._durable_writes = image.durable_writes
         self._hard_state, self._identity = image.hard_state, image.identity
-        self._noted_commit = image.noted_commit
+        self._recorded_commit = image.recorded_commit
         self.crash(power=True)
 
     def sync_started(self) -> int:
@@ -151,9 +151,9 @@ class Disk:
         """Make durable what was written before the matching ``sync_started``."""
         self._durable_writes = max(self._durable_writes, ticket)
 
-    def note_commit(self, index: int) -> None:
+    def record_commit(self, index: int) -> None:
         """Record the published commit index, which is written but never synced."""
-        self._noted_commit = max(self._noted_commit, index)
+        self._recorded_commit = max(self._recorded_commit, index)
 
     def purge(self, upto: int) -> None:
         """Drop the committed entries up to `upto`, as retention does."""

@@ -59,7 +59,7 @@ class JournaledDisk(Disk):
         self._log._lock_file.close()
         self._open()
         self._commit_floor = self._journal.commit_floor
-        _agree("what was committed", self._commit_floor, self._noted_commit)
+        _agree("what was committed", self._commit_floor, self._recorded_commit)
         _agree("the last entry", self._journal.last_index, self.last_index)
         _agree("the term and the vote", self._journal.hard_state(), self._hard_state)
         _agree("the disk's identity", self._journal.identity(), self._identity)
@@ -71,7 +71,7 @@ class JournaledDisk(Disk):
             self._journal.save_hard_state(image.hard_state)
             self._journal.save_identity(image.identity)
             self._log.sync()
-            self._journal.commit(image.noted_commit)
+            self._journal.commit(image.recorded_commit)
             self._load(image)
 
     def purge(self, upto: int) -> None:  # noqa: ARG002
@@ -81,8 +81,8 @@ class JournaledDisk(Disk):
         super().sync_finished(ticket)
         self._log.sync()
 
-    def note_commit(self, index: int) -> None:
-        super().note_commit(index)
+    def record_commit(self, index: int) -> None:
+        super().record_commit(index)
         self._journal.commit(index)
 
     # Storage

@@ -246,16 +246,18 @@ class PeerTheatre:
                 if place == len(self._committed):
                     self._committed.append(text)
                 elif self._committed[place] != text:
-                    self._note(f"{name} has committed {text!r} where {self._committed[place]!r} was committed before")
+                    self._add_violation(
+                        f"{name} has committed {text!r} where {self._committed[place]!r} was committed before"
+                    )
             if node._isLeader() and self._leaders.setdefault(node._getTerm(), name) != name:
-                self._note(f"{self._leaders[node._getTerm()]} and {name} both lead in term {node._getTerm()}")
+                self._add_violation(f"{self._leaders[node._getTerm()]} and {name} both lead in term {node._getTerm()}")
         wanted = self._nodes.get(self._wanted)
         if wanted is None or wanted._isLeader():
             self._settled = wanted is not None
         elif self._settled and 2 * self._reached(self._wanted) > len(self._names):
-            self._note(f"{self._wanted} is deposed, although it is in touch with a majority")
+            self._add_violation(f"{self._wanted} is deposed, although it is in touch with a majority")
 
-    def _note(self, text: str) -> None:
+    def _add_violation(self, text: str) -> None:
         if text not in self.violations:
             self.violations.append(text)
 
@@ -275,7 +277,7 @@ class PeerTheatre:
             held = node.held()
             lost = [text for text in self._committed if text not in held]
             if node._isLeader() and lost:
-                self._note(f"{', '.join(lost)} was committed, and is gone: {name} leads without it")
+                self._add_violation(f"{', '.join(lost)} was committed, and is gone: {name} leads without it")
 
     def _news(self) -> list[str]:
         now = {name: self._state(name) for name in self._names}

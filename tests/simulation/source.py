@@ -123,7 +123,7 @@ class Reader:
         number, at = self._next
         parts = source.parts(number)
         if at > 1 and source.dice.random() < 0.15:
-            source.world.note(f"the source's connection is cut inside transaction {number}")
+            source.world.log(f"the source's connection is cut inside transaction {number}")
             if self._cancel():
                 self._next = number, 1
         elif self._write(part(number, at, parts, source.written())):

@@ -72,7 +72,7 @@ class Story:
     def run(self) -> None:
         """Inject faults, recover, and run the drills."""
         world = self.world
-        world.note(f"seed {self.seed}: {len(world.nodes)} nodes")
+        world.log(f"seed {self.seed}: {len(world.nodes)} nodes")
         try:
             if self._bootstraps:
                 self._begin()
@@ -110,7 +110,7 @@ class Story:
         first = self.dice.choice(sorted(self.world.disks))
         awaited = self.dice.choice([1, self._machines])
         self.world.run(self.dice.choice([0, 0.1, 3]))
-        self.world.note(f"a cluster is bootstrapped on {first}, expecting {awaited} voters")
+        self.world.log(f"a cluster is bootstrapped on {first}, expecting {awaited} voters")
         self.world.begin_cluster(first, awaited)
         self._first = first, self.world.disks[first].image()
         self._grow()
@@ -190,11 +190,11 @@ class Story:
         if blow in ("kill", "power"):
             self._stop(address, power=blow == "power", seconds=seconds)
         elif blow == "pause":
-            self.world.note(f"the new leader {address} is stopped for {seconds} s")
+            self.world.log(f"the new leader {address} is stopped for {seconds} s")
             self.world.pause(address, seconds)
         else:
             hit = [o for o in others if self.dice.random() < 0.7]
-            self.world.note(f"the new leader {address} is cut off ({blow}) from {', '.join(hit)} for {seconds} s")
+            self.world.log(f"the new leader {address} is cut off ({blow}) from {', '.join(hit)} for {seconds} s")
             for other in hit:
                 if blow in ("mute", "isolate"):
                     self.world.cut(address, other, seconds)
@@ -217,13 +217,13 @@ class Story:
 
     def _drop(self) -> None:
         if pair := self._pair():
-            self.world.note(f"the connection between {pair[0]} and {pair[1]} breaks")
+            self.world.log(f"the connection between {pair[0]} and {pair[1]} breaks")
             self.world.drop(*pair)
 
     def _one_way(self) -> None:
         if pair := self._pair():
             seconds = self.dice.choice([0.05, 0.5, 2, 6])
-            self.world.note(f"nothing arrives from {pair[0]} at {pair[1]} for {seconds} s")
+            self.world.log(f"nothing arrives from {pair[0]} at {pair[1]} for {seconds} s")
             self.world.cut(*pair, seconds)
 
     def _isolate(self) -> None:
@@ -236,7 +236,7 @@ class Story:
         self._divide(machines[: len(machines) // 2], self.dice.choice([0.5, 2, 6]))
 
     def _divide(self, side: list[str], seconds: float) -> None:
-        self.world.note(f"{', '.join(sorted(side))} cannot speak to the others for {seconds} s")
+        self.world.log(f"{', '.join(sorted(side))} cannot speak to the others for {seconds} s")
         for a in sorted(self.world.disks):
             for b in sorted(self.world.disks):
                 if a in side and b not in side:
@@ -258,7 +258,7 @@ class Story:
     def _stop(self, address: str, *, power: bool, seconds: float) -> None:
         if not self.world.losses.may_stop(address):
             return
-        self.world.note(f"{address} {'loses power' if power else 'is killed'}, back in {seconds} s")
+        self.world.log(f"{address} {'loses power' if power else 'is killed'}, back in {seconds} s")
         self.world.kill(address, power=power)
         self.world.after(seconds, lambda: self._restart(address))
 
@@ -266,13 +266,13 @@ class Story:
         if not self.world.losses.may_start(address):
             self.world.after(0.1, lambda: self._restart(address))
         elif address not in self.world.nodes:
-            self.world.note(f"{address} starts")
+            self.world.log(f"{address} starts")
             self.world.start(address)
 
     def _pause(self) -> None:
         if address := self._some():
             seconds = self.dice.choice([0.3, 1.5, 4])
-            self.world.note(f"{address} is stopped for {seconds} s")
+            self.world.log(f"{address} is stopped for {seconds} s")
             self.world.pause(address, seconds)
 
     def _jump(self) -> None:
@@ -282,14 +282,14 @@ class Story:
             return
         seconds = self.dice.choice([0.3, 1.5, 30])
         everybody = self.dice.random() < 0.3
-        self.world.note(f"the clock of {'everybody' if everybody else address} jumps by {seconds} s")
+        self.world.log(f"the clock of {'everybody' if everybody else address} jumps by {seconds} s")
         for jumping in sorted(self.world.nodes) if everybody else [address]:
             self.world.jump(jumping, seconds)
 
     def _transfer(self) -> None:
         if leader := self.world.leader():
             target = self.dice.choice([None, *leader.raft.configuration.voters])
-            self.world.note(f"{leader.address} is asked to transfer leadership to {target or 'any voter'}")
+            self.world.log(f"{leader.address} is asked to transfer leadership to {target or 'any voter'}")
             raft = leader.raft
             self.world.act(leader, lambda: raft.transfer(target, self.world.clock(leader)))
 
@@ -308,7 +308,7 @@ class Story:
         else:
             return
         role = self.dice.choice([MemberRole.JOINING, MemberRole.JOINING, MemberRole.LEARNER])
-        self.world.note(f"{leader.address} is asked to add {address} as {role.name}")
+        self.world.log(f"{leader.address} is asked to add {address} as {role.name}")
         self.world.join(leader, address, role)
 
     def _remove(self) -> None:
@@ -318,7 +318,7 @@ class Story:
         configuration = leader.raft.configuration
         address = self.dice.choice([m.address for m in configuration.members])
         if self.world.losses.has_majority(configuration.without(address)):
-            self.world.note(f"{leader.address} is asked to remove {address}")
+            self.world.log(f"{leader.address} is asked to remove {address}")
             self.world.remove(leader, address)
 
     def _purge(self) -> None:
@@ -326,13 +326,13 @@ class Story:
             first, last = node.disk.first_index, min(node.checked_commit, node.raft.readable_index)
             if last > first:
                 upto = self.dice.randint(first, last)
-                self.world.note(f"{address} purges up to entry {upto}")
+                self.world.log(f"{address} purges up to entry {upto}")
                 node.disk.purge(upto)
 
     def _fill(self) -> None:
         if (address := self._some()) and (node := self.world.nodes.get(address)) is not None:
             seconds = self.dice.choice([0.2, 2, 5])
-            self.world.note(f"the disk of {address} is full for {seconds} s")
+            self.world.log(f"the disk of {address} is full for {seconds} s")
             node.disk.low = True
             if seconds < 5:  # otherwise short entries still fit
                 node.disk.full = True
@@ -350,14 +350,14 @@ class Story:
         victim = self.dice.choice(sorted(self.world.disks))
         losses = self.world.losses
         if losses.are_bearable(victim) and losses.may_stop(victim):
-            self.world.note(f"{victim} loses its disk")
+            self.world.log(f"{victim} loses its disk")
             self._images.append((victim, self._take_disk(victim)))
             self.world.losses.put(victim)
             self._restart_soon(victim)
 
     def _copy_disk(self) -> None:
         if address := self._some():
-            self.world.note(f"a snapshot is taken of the disk of {address}")
+            self.world.log(f"a snapshot is taken of the disk of {address}")
             self._images.append((address, self.world.disks[address].image()))
 
     def _restore_disk(self) -> None:
@@ -367,7 +367,7 @@ class Story:
             return
         address, image = self.dice.choice(self._images)
         if losses.are_bearable(address) and losses.may_restore(address, image):
-            self.world.note(f"the disk of {address} is restored to entry {image.last_index}")
+            self.world.log(f"the disk of {address} is restored to entry {image.last_index}")
             self._take_disk(address)
             losses.put(address, image)
             self._restart_soon(address)
@@ -375,7 +375,7 @@ class Story:
     def _exchange_disks(self) -> None:
         losses = self.world.losses
         if (pair := self._pair()) and losses.unnoticed is None and losses.are_bearable(*pair):
-            self.world.note(f"{pair[0]} and {pair[1]} exchange their disks")
+            self.world.log(f"{pair[0]} and {pair[1]} exchange their disks")
             images = [self._take_disk(address) for address in pair]
             for address, image in zip(pair, reversed(images), strict=True):
                 losses.put(address, image)
@@ -390,7 +390,7 @@ class Story:
             return
         address, image = self._first
         seconds = 12
-        self.world.note(f"{address} has its first disk again, and reaches nobody for {seconds} s")
+        self.world.log(f"{address} has its first disk again, and reaches nobody for {seconds} s")
         self._take_disk(address)
         losses.put(address, image)
         self.world.disks[address].beside = True
@@ -434,7 +434,7 @@ class Story:
             network = self.world.network
             claimed = any(network.epoch(address, peer) == network.epoch(peer, address) for peer in members)
             if claimed or node.disk.identity().cluster:
-                self.world.note(f"{address} is asked to bootstrap another cluster")
+                self.world.log(f"{address} is asked to bootstrap another cluster")
                 self.world.begin_cluster(address)
 
     # Drills
@@ -486,7 +486,7 @@ class Story:
         assert leader is not None
         term = leader.raft.term
         isolated = self.dice.choice([v for v in voters if v != leader.address])
-        world.note(f"drill: {isolated} is cut off and comes back")
+        world.log(f"drill: {isolated} is cut off and comes back")
         for other in sorted(world.disks):
             if other != isolated:
                 world.cut(isolated, other, 5)
@@ -503,7 +503,7 @@ class Story:
         """Check that an isolated leader steps down within about one election timeout, and is replaced."""
         world, leader = self.world, self.world.leader()
         assert leader is not None
-        world.note(f"drill: the leader {leader.address} is cut off")
+        world.log(f"drill: the leader {leader.address} is cut off")
         for other in sorted(world.disks):
             if other != leader.address:
                 world.cut(leader.address, other, 6)
@@ -522,7 +522,7 @@ class Story:
         world, leader = self.world, self.world.leader()
         assert leader is not None
         target = self.dice.choice([v for v in leader.raft.configuration.voters if v != leader.address])
-        world.note(f"drill: {leader.address} hands over to {target}")
+        world.log(f"drill: {leader.address} hands over to {target}")
         world.act(leader, lambda: leader.raft.transfer(target, world.clock(leader)))
         if not world.run_until(lambda: (n := world.leader()) is not None and n.address == target, 0.1):
             raise ViolationError(f"liveness: {target} does not lead 0.1 s after it was asked to")

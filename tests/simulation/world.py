@@ -114,7 +114,7 @@ class Node:
     def known_commit_index(self) -> int:
         return self.raft.known_commit_index
 
-    def note_contact(self, nanoseconds: int) -> None:
+    def publish_contact(self, nanoseconds: int) -> None:
         """Do nothing: the read lease also keeps this in memory."""
 
 
@@ -221,7 +221,7 @@ class World:
         self.now = end
         return False
 
-    def note(self, text: str) -> None:
+    def log(self, text: str) -> None:
         """Add a line to the fault schedule that a failing seed prints."""
         self.schedule.append(f"{self.now:9.4f}  {text}")
         self.trace(text)
@@ -413,7 +413,7 @@ class World:
         """Treat a rolled-back disk as lost and restart with an empty one, as the real node does."""
         if not node.raft.data_dir.identity.outdated:  # otherwise this was checked when the node detected it
             self._check_forgotten(node.address, error)
-        self.note(f"{node.address} goes on with an empty disk: {error}")
+        self.log(f"{node.address} goes on with an empty disk: {error}")
         self.kill(node.address, power=False)
         self.losses.put(node.address)
         self.after(0.01, lambda: self._begins(node.address))
@@ -462,7 +462,7 @@ class World:
         self._committed_at += [self.now] * (self.ledger.length - len(self._committed_at))
         if new:
             self.on_leader(node)
-        node.disk.note_commit(raft.readable_index)
+        node.disk.record_commit(raft.readable_index)
         node.terms.committed(raft.readable_index)
         node.terms.refresh()
         node.terms.notify_listeners()
@@ -506,7 +506,7 @@ class World:
             try:
                 self._step(node, lambda: node.raft.step(sender, message, self.clock(node)))
             except ProtocolError as error:
-                self.note(f"{receiver} ends its connection to {sender}: {error}")
+                self.log(f"{receiver} ends its connection to {sender}: {error}")
                 self._break(node, sender)
 
     def _sync(self, node: Node) -> None:
@@ -613,7 +613,7 @@ class World:
 
     def heal(self) -> None:
         """End every fault and start every node."""
-        self.note("everything is repaired")
+        self.log("everything is repaired")
         self.network.heal()
         for address in sorted(self.disks):
             self.disks[address].full = self.disks[address].low = False

@@ -240,7 +240,7 @@ class NodeBackend:
 
     def report_corruption(self, corruptions: Corruptions) -> None:
         """Count and log corruption that a scrub or verification found, and repair it if another node has a copy."""
-        self.metrics.note_corruption(len(corruptions))
+        self.metrics.count_corruption(len(corruptions))
         for corruption in corruptions:
             logger.error(
                 "%s is corrupt at byte %s: %s", corruption["file"], corruption["offset"], corruption["problem"]

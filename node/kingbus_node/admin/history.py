@@ -21,7 +21,7 @@ class History:
         self._samples: deque[HistorySample] = deque(maxlen=int(_LENGTH / STEP))
         self._before: tuple[float, Counters, int, float] | None = None
 
-    def note(self, status: Status, counters: Counters, commits: tuple[int, float]) -> None:
+    def record(self, status: Status, counters: Counters, commits: tuple[int, float]) -> None:
         """Record a sample. `commits` is the number of commits since the node started, and their total seconds."""
         if status.role != "leader":
             self._before = None

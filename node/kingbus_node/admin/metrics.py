@@ -48,7 +48,7 @@ class Metrics:
         """Return the number of committed batches, and the total seconds that they took."""
         return sum(self._latencies.commit.counts), self._latencies.commit.seconds
 
-    def note_corruption(self, count: int = 1) -> None:
+    def count_corruption(self, count: int = 1) -> None:
         self._corruptions.inc(count)
 
     def attach(self, node: Node) -> None:

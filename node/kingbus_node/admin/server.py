@@ -155,7 +155,7 @@ class AdminServer:
         while True:
             try:
                 status, counters = await asyncio.to_thread(lambda: (self._node.status(), self._node.counters()))
-                self._history.note(status, counters, self._metrics.commits())
+                self._history.record(status, counters, self._metrics.commits())
             except (OSError, StoreError, ConsensusError, RuntimeError) as error:  # RuntimeError: out of threads
                 # Status requests report this error themselves. The plots just have a gap.
                 logger.debug("cannot record a history sample: %s", error)

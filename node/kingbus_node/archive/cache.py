@@ -65,16 +65,16 @@ class ArchiveCache:
             obj = self._fetch(index, seconds, read_ahead=True)
         except (StoreError, OSError) as error:
             self._failed = (index, time.monotonic())
-            raise LaterError(f"cannot read binlogs from the archive: {self._note_failure(error)}") from error
-        self._note_success(obj)
+            raise LaterError(f"cannot read binlogs from the archive: {self._record_failure(error)}") from error
+        self._record_success(obj)
 
     def recheck(self, seconds: float = 25.0) -> None:
         """Try the last failed read again if that is due, so that `trouble` ends even if the reader has left."""
         if self.trouble() and time.monotonic() >= self._recheck_at:
             try:
-                self._note_success(self._fetch(self._failed[0], seconds, read_ahead=False))
+                self._record_success(self._fetch(self._failed[0], seconds, read_ahead=False))
             except (StoreError, OSError) as error:
-                self._note_failure(error)
+                self._record_failure(error)
 
     def _fetch(self, index: int, seconds: float, *, read_ahead: bool) -> ObjectMetadata:
         ends = time.monotonic() + seconds
@@ -86,7 +86,7 @@ class ArchiveCache:
         coming.result(max(0.0, ends - time.monotonic()))
         return obj
 
-    def _note_failure(self, error: Exception) -> str:
+    def _record_failure(self, error: Exception) -> str:
         why = str(error) or f"{self.catalog.bucket.url} did not answer in time"
         if why != self._trouble:
             logger.warning("cannot read binlogs from the archive: %s", why)
@@ -94,7 +94,7 @@ class ArchiveCache:
         self._trouble, self._recheck_at = why, time.monotonic() + pause
         return why
 
-    def _note_success(self, obj: ObjectMetadata) -> None:
+    def _record_success(self, obj: ObjectMetadata) -> None:
         if self._trouble and obj.first <= self._failed[0] <= obj.last:
             logger.info("binlogs can be read from the archive again")
             self._trouble = ""

@@ -35,7 +35,7 @@ MOST: Final = 16 << 20  # the most bytes of entries in one object, unless a sing
 CHECK: Final = 60  # interval between checks for deleted objects, in multiples of ``archive.interval``
 _PATIENCE: Final = 30.0
 _SAMPLE_INTERVAL: Final = 0.05
-_NOTED: Final = 1 << 17
+_MAX_SAMPLES: Final = 1 << 17
 """The most samples to keep while nothing is uploaded, about two hours' worth. Then every other one is dropped."""
 
 
@@ -54,27 +54,27 @@ class CommitTimes:
         self._watermark = watermark
         self._seen = watermark.visible_index  # its commit time is unknown
         self._at = 0
-        self._noted: deque[tuple[int, int]] = deque([(self._seen, 0)])
+        self._samples: deque[tuple[int, int]] = deque([(self._seen, 0)])
         self._lock = threading.Lock()
 
     def within(self, first: int, last: int) -> list[tuple[int, int]]:
         """Return the (index, Unix milliseconds) samples for these entries, ascending. The time is 0 if unknown."""
         with self._lock:
-            found = [one for one in self._noted if first <= one[0]]
+            found = [one for one in self._samples if first <= one[0]]
         inside = [one for one in found if one[0] < last]
         following = found[len(inside) : len(inside) + 1]
         return inside + [(last, at) for _, at in following]
 
     def forget(self, index: int) -> None:
         with self._lock:
-            while self._noted and self._noted[0][0] <= index:
-                self._noted.popleft()
+            while self._samples and self._samples[0][0] <= index:
+                self._samples.popleft()
 
     @property
     def oldest(self) -> float | None:
         """The time of the oldest remaining sample, in Unix seconds; None if unknown."""
         with self._lock:
-            return self._noted[0][1] / 1000 if self._noted and self._noted[0][1] else None
+            return self._samples[0][1] / 1000 if self._samples and self._samples[0][1] else None
 
     def sample(self) -> int:
         """Take a sample, and return the last visible entry."""
@@ -83,9 +83,9 @@ class CommitTimes:
             if visible > self._seen:
                 before, self._at = self._at, time.time_ns() // 1_000_000 + 1  # never too early
                 self._seen = visible
-                self._noted.append((visible, self._at if self._at >= before else 0))  # unknown if the clock went back
-                if len(self._noted) > _NOTED:
-                    self._noted = deque(islice(self._noted, 0, None, 2))
+                self._samples.append((visible, self._at if self._at >= before else 0))  # unknown if the clock went back
+                if len(self._samples) > _MAX_SAMPLES:
+                    self._samples = deque(islice(self._samples, 0, None, 2))
             return visible
 
     def sample_forever(self) -> None:

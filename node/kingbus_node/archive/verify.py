@@ -155,15 +155,15 @@ class Check:
                 continue
             obj, entries = found
             if before is None and until is not None:
-                yield _missing(until, _Point(LogState.from_json(obj.snapshot).executed, noted(obj, obj.first)))
+                yield _missing(until, _Point(LogState.from_json(obj.snapshot).executed, arrival_time(obj, obj.first)))
             for index, breaks in _marks(obj, entries):
                 if breaks:
                     yield from _restorable(since, _before(obj, entries, index))
-                    yield f"Break: at {when(noted(obj, index))} {breaks}"
+                    yield f"Break: at {when(arrival_time(obj, index))} {breaks}"
                 since = None if breaks else since or _before(obj, entries, index)
             events = [one.index for one in headers_in(entries) if one.kind == Kind.DATA and one.index <= obj.last]
             if events or before is None or until is None:
-                until = _Point(None, noted(obj, max(events, default=obj.first)))
+                until = _Point(None, arrival_time(obj, max(events, default=obj.first)))
             before, until = state, until._replace(executed=state.executed)
             self.read, self.last = self.read + obj.size, obj.last
         yield from _restorable(since, until)
@@ -180,7 +180,7 @@ def _following(before: LogState | None, obj: ObjectMetadata, entries: bytes) -> 
     return folded(obj, entries)
 
 
-def noted(obj: ObjectMetadata, index: int) -> int:
+def arrival_time(obj: ObjectMetadata, index: int) -> int:
     """Return the time by which the cluster had committed an entry, in Unix milliseconds; 0 if unknown."""
     return next((at for last, at in obj.times if last >= index and at), 0)
 
@@ -200,7 +200,7 @@ def _marks(obj: ObjectMetadata, entries: bytes) -> Iterator[tuple[int, str]]:
 
 def _before(obj: ObjectMetadata, entries: bytes, index: int) -> _Point:
     state, _ = folded(obj.up_to(index - 1), entries)
-    return _Point(None if state is None else state.executed, noted(obj, index))
+    return _Point(None if state is None else state.executed, arrival_time(obj, index))
 
 
 def _restorable(since: _Point | None, until: _Point | None) -> Iterator[str]:

@@ -248,7 +248,7 @@ class Archivist:
                 if turn.stored is not None and not turn.trouble and time.monotonic() >= due:
                     interval = self._task.settings.interval
                     due = time.monotonic() + interval
-                    index = _note_earliest(turn, cache.catalog, index)
+                    index = _record_earliest(turn, cache.catalog, index)
                     if turn.earliest is not None:
                         due = time.monotonic() + CHECK * interval
             except (StoreError, OSError) as error:
@@ -297,7 +297,7 @@ class Archivist:
             logger.debug("cannot send %s: the core process has exited", message.get("op"))
 
 
-def _note_earliest(turn: _Turn, catalog: ArchiveCatalog, known: int | None) -> int | None:
+def _record_earliest(turn: _Turn, catalog: ArchiveCatalog, known: int | None) -> int | None:
     """Record the oldest restorable file in `turn`, and return its object. `known` is the previous result."""
     index, turn.cold = oldest_file_object(catalog)
     if index != known:

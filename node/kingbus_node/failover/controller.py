@@ -249,7 +249,7 @@ class Failover:
             except LateError as error:
                 raise Declined(HTTPStatus.SERVICE_UNAVAILABLE, f"{error}: try again") from error
             lack: list[Json] = [one for one in listed(self._servers.state, KEY_SKIPPED) if one != str(endpoint)]
-            self._servers.note(leader_term, {KEY_SKIPPED: lack or None})
+            self._servers.record(leader_term, {KEY_SKIPPED: lack or None})
 
     def _chosen(self, to: str | None, *, tries: bool = False) -> Address:
         if not (self._servers.manages or (tries and self._servers.is_polled)):
@@ -350,16 +350,16 @@ class Failover:
 
     def _due(self) -> Iterator[Callable[[LeaderTerm], None]]:
         if not self._servers.manages:
-            yield from (self._forget, self._reconciler.note_servers, self._reconciler.note_protection)
+            yield from (self._forget, self._reconciler.record_polls, self._reconciler.record_protection)
             return
-        yield self._reconciler.note_servers
+        yield self._reconciler.record_polls
         if Promotion.of(self._servers.state.metadata) is not None:
             yield self._carry_out
         else:
             yield from (
                 self._reconciler.reconcile_source,
                 self._reconciler.reconcile_replicas,
-                self._reconciler.note_protection,
+                self._reconciler.record_protection,
             )
         wanted = Promotion.of(self._servers.state.metadata)
         # the new source may fail before it is writable
@@ -370,7 +370,7 @@ class Failover:
     def _forget(self, leader_term: LeaderTerm) -> None:
         """Delete the metadata about access modes and promotions, because Kingbus no longer manages the servers."""
         known: dict[str, Json] = {KEY_WRITABLE: None, KEY_PROMOTION: None}
-        self._servers.note(leader_term, known if self._servers.is_polled else {**known, KEY_PROTECTED: None})
+        self._servers.record(leader_term, known if self._servers.is_polled else {**known, KEY_PROTECTED: None})
 
     def _carry_out(self, leader_term: LeaderTerm) -> None:
         wanted = Promotion.of(self._servers.state.metadata)

@@ -85,7 +85,7 @@ class Promoting:
             if self._servers.source() == target:
                 raise  # it is already the source, so making it writable will be retried
             logger.error("promotion failed, %s remains the source: %s", self._servers.source(), refusal)
-            self._servers.note(leader_term, {}, over=wanted)
+            self._servers.record(leader_term, {}, over=wanted)
             progress.refusal = refusal
         else:
             self._tidy(leader_term, progress)
@@ -164,7 +164,9 @@ class Promoting:
         if (now := former.poll()).access_mode is AccessMode.OPEN:  # otherwise it is already fenced or read-only
             if self._servers.reads(source):  # otherwise its commits hang until the promotion
                 _await_long_writes(source, former)
-            self._servers.note(leader_term, {KEY_WRITABLE: {"server": str(source), "closing": True}, **events_of(now)})
+            self._servers.record(
+                leader_term, {KEY_WRITABLE: {"server": str(source), "closing": True}, **events_of(now)}
+            )
         progress.closed = time.monotonic()
         try:
             with progress.step(f"make {source} read-only", str(source)):
@@ -178,7 +180,7 @@ class Promoting:
             final = former.poll()
         opened = self._servers.state.metadata.get(KEY_WRITABLE)
         if isinstance(opened, dict) and opened.get("closing"):
-            self._servers.note(leader_term, {KEY_WRITABLE: False})
+            self._servers.record(leader_term, {KEY_WRITABLE: False})
         with progress.step("wait for its last transactions to reach the cluster"):
             ends = time.monotonic() + _READY
             while (missing := self._servers.own(final)) and self._servers.reads(source) and time.monotonic() < ends:
@@ -205,7 +207,7 @@ class Promoting:
         stored: Json = None if upstream is None else [upstream.host, upstream.port, upstream.user, upstream.tls]
         protected = self._servers.protected_with(target)  # safe, because it has taken no writes yet
         named: list[Json] = [*dict.fromkeys([*listed(self._servers.state, KEY_NEXT_SOURCES), str(target)])]
-        self._servers.note(leader_term, {KEY_PROTECTED: protected, KEY_UPSTREAM: stored, KEY_NEXT_SOURCES: named})
+        self._servers.record(leader_term, {KEY_PROTECTED: protected, KEY_UPSTREAM: stored, KEY_NEXT_SOURCES: named})
         with progress.step(f"stop replication and enable semi-sync on {target}", str(target)):
             server.pause_replication(self._servers.until())
             server.demand_acknowledgements(self._servers.until())
@@ -229,11 +231,11 @@ class Promoting:
             with progress.step("wait for the cluster to connect with semi-sync"):
                 self._await_acknowledged(leader_term, target, server)
             safe = {} if status.readers else {KEY_PROTECTED: self._servers.protected_with(target)}
-            self._servers.note(leader_term, {**safe, **self._servers.known_by(status), KEY_NEXT_SOURCES: None})
+            self._servers.record(leader_term, {**safe, **self._servers.known_by(status), KEY_NEXT_SOURCES: None})
             with progress.step(f"make {target} writable", str(target)):
                 server.open(self._servers.until(), events=self._servers.state.metadata.get(KEY_EVENT_SCHEDULER) is True)
             progress.opened = time.monotonic()
-            self._servers.note(leader_term, {KEY_WRITABLE: {"server": str(target)}})
+            self._servers.record(leader_term, {KEY_WRITABLE: {"server": str(target)}})
             try:
                 events, errors = server.enable_events(listed(self._servers.state, KEY_DISABLED_EVENTS))
             except SourceError as error:
@@ -247,7 +249,7 @@ class Promoting:
             finished: dict[str, Json] = {}
             if wanted is not None:
                 finished[KEY_LAST_PROMOTION] = [wanted.number, wanted.to, wanted.former, int(time.time())]
-            self._servers.note(leader_term, finished, over=wanted)  # last: a new leader must enable events
+            self._servers.record(leader_term, finished, over=wanted)  # last: a new leader must enable events
 
     def _await_acknowledged(self, leader_term: LeaderTerm, target: Address, server: ManagedServer) -> None:
         ends, reconnected = time.monotonic() + _ACKNOWLEDGED, False

@@ -67,7 +67,7 @@ class TopologyReconciler:
         status = self._servers.status(source)
         if status is None:
             return
-        self._servers.note_beginning(leader_term, source, status)
+        self._servers.record_startup(leader_term, source, status)
         opened = self._servers.state.metadata.get(KEY_WRITABLE)
         if opened is False and is_stopped(self._servers.state.metadata):
             text = f"applications are not routed to {source} while replication from it is stopped"
@@ -75,7 +75,7 @@ class TopologyReconciler:
         is_known = opened == {"server": str(source)}  # and not marked as closing by a switchover
         if lost := self._lost_by(source, status):
             if status.access_mode is not AccessMode.CLOSED:
-                self._servers.note(leader_term, {KEY_WRITABLE: False})
+                self._servers.record(leader_term, {KEY_WRITABLE: False})
                 with self._servers.changing(source) as connection:
                     connection.shut(self._servers.until())
                     connection.stop_writes(self._servers.until())
@@ -83,12 +83,12 @@ class TopologyReconciler:
             raise Declined(HTTPStatus.CONFLICT, f"{text}. It is fenced: run `kingbus source promote`")
         if status.access_mode is AccessMode.OPEN:
             known: dict[str, Json] = {KEY_WRITABLE: {"server": str(source)}, **self._servers.known_by(status)}
-            self._servers.note(leader_term, known | events_of(status))
+            self._servers.record(leader_term, known | events_of(status))
             if not status.demands and self._work.status().state is SourceState.CONNECTED:
                 logger.info("enabling semi-sync on %s: its commits will wait for this cluster", source)
                 others: list[Json] = [one for one in self._servers.protected() if one != str(source)]
                 unprotected: dict[str, Json] = {KEY_PROTECTED: others or None}
-                self._servers.note(leader_term, unprotected)  # until the log has the earlier, unacknowledged commits
+                self._servers.record(leader_term, unprotected)  # until the log has the earlier, unacknowledged commits
                 with self._servers.changing(source) as connection:
                     connection.demand_acknowledgements(self._servers.until())
                 self._work.resume()  # reconnect as a semi-sync replica
@@ -129,7 +129,7 @@ class TopologyReconciler:
     def _fence_or_restore(self, leader_term: LeaderTerm, endpoint: Address) -> None:
         with self._servers.changing(endpoint) as server:
             status = server.poll()
-            self._servers.note_beginning(leader_term, endpoint, status)
+            self._servers.record_startup(leader_term, endpoint, status)
             time.sleep(_SENT)  # a replica may have a transaction that is about to commit here
             leader_term.check()
             if self._fits(endpoint, status):
@@ -171,7 +171,7 @@ class TopologyReconciler:
             return False
         return status.semi_sync or (not status.upstream.runs and str(endpoint) in self._servers.protected())
 
-    def note_servers(self, leader_term: LeaderTerm) -> None:
+    def record_polls(self, leader_term: LeaderTerm) -> None:
         """Save in the cluster metadata the observations that later polls could not repeat."""
         source, state = self._servers.source(), self._servers.state
         lack = listed(state, KEY_SKIPPED)
@@ -180,7 +180,7 @@ class TopologyReconciler:
             status = poll.present
             if status is None:
                 continue
-            self._servers.note_beginning(leader_term, endpoint, status)
+            self._servers.record_startup(leader_term, endpoint, status)
             if (
                 status.flavor is Flavor.MARIADB
                 and endpoint != source
@@ -190,10 +190,10 @@ class TopologyReconciler:
                 and str(endpoint) not in lack
             ):
                 lack.append(str(endpoint))
-        self._servers.note(leader_term, {KEY_SKIPPED: [*lack] or None})
-        self._servers.note_upstream(leader_term)
+        self._servers.record(leader_term, {KEY_SKIPPED: [*lack] or None})
+        self._servers.record_upstream(leader_term)
 
-    def note_protection(self, leader_term: LeaderTerm) -> None:
+    def record_protection(self, leader_term: LeaderTerm) -> None:
         source = self._servers.source()
         status = self._servers.status(source)
         known = self._servers.protected()
@@ -210,7 +210,7 @@ class TopologyReconciler:
             and (sure or (self._servers.reads(source) and not self._servers.own(status)))
         )
         kept = [one for one in known if one != str(source) and self._is_stopped(Address.parse(one))]
-        self._servers.note(leader_term, {KEY_PROTECTED: [*([str(source)] if safe else []), *kept] or None})
+        self._servers.record(leader_term, {KEY_PROTECTED: [*([str(source)] if safe else []), *kept] or None})
 
     def _is_stopped(self, endpoint: Address) -> bool:
         """Return whether a candidate's replication may still be stopped by an unfinished promotion."""

@@ -22,7 +22,7 @@ def rejoin(servers: Servers, leader_term: LeaderTerm, endpoint: Address, server:
     """
     leader_term.check()
     status = server.poll()
-    servers.note_beginning(leader_term, endpoint, status)
+    servers.record_startup(leader_term, endpoint, status)
     if status.identity == known_identity(servers.state):
         raise _refusal(f"{endpoint} is the source under another name, or has a copy of its data directory")
     if servers.needs_fencing(endpoint, status):

@@ -163,15 +163,15 @@ class Servers:
         known = self.state.metadata.get(KEY_SERVER_IDS)
         return isinstance(known, dict) and [status.identity, str(endpoint)] in known.values()
 
-    def note_beginning(self, leader_term: LeaderTerm, endpoint: Address, status: ServerStatus) -> None:
+    def record_startup(self, leader_term: LeaderTerm, endpoint: Address, status: ServerStatus) -> None:
         """Update `KEY_STARTS_FENCED`. Call this before changing the access mode, which hides the setting on MariaDB."""
         with self._noting:
             known = set(listed(self.state, KEY_STARTS_FENCED))
             if status.begins_closed not in (None, str(endpoint) in known):
-                self.note(leader_term, {KEY_STARTS_FENCED: [*sorted(known ^ {str(endpoint)})] or None})
-            self._note_boot(leader_term, endpoint, status)
+                self.record(leader_term, {KEY_STARTS_FENCED: [*sorted(known ^ {str(endpoint)})] or None})
+            self._record_boot(leader_term, endpoint, status)
 
-    def _note_boot(self, leader_term: LeaderTerm, endpoint: Address, status: ServerStatus) -> None:
+    def _record_boot(self, leader_term: LeaderTerm, endpoint: Address, status: ServerStatus) -> None:
         stored = self.state.metadata.get(KEY_BOOTS)
         boots = dict(stored) if isinstance(stored, dict) else {}
         known = boots.pop(str(endpoint), None)
@@ -181,7 +181,7 @@ class Servers:
             boots[str(endpoint)] = [status.unproven_boot, ignores_persisted_settings(endpoint, status, self.state)]
         elif known is None:
             return
-        self.note(leader_term, {KEY_BOOTS: boots or None})
+        self.record(leader_term, {KEY_BOOTS: boots or None})
 
     def warnings(self) -> list[str]:
         return [
@@ -201,13 +201,13 @@ class Servers:
     def replicates_here(self, status: ServerStatus) -> bool:
         return status.upstream is not None and self._is_here(status.upstream) and not status.upstream.trouble
 
-    def note_upstream(self, leader_term: LeaderTerm) -> None:
+    def record_upstream(self, leader_term: LeaderTerm) -> None:
         """Record how candidates reach this cluster, so that one that loses its replication settings can rejoin."""
         statuses = [poll.present for poll in self.polls.values()]
         working = [status.upstream for status in statuses if status is not None and self.replicates_here(status)]
         found: list[Json] = [[one.host, one.port, one.user, one.tls] for one in working if one is not None]
         if found and self.state.metadata.get(KEY_UPSTREAM) not in found:
-            self.note(leader_term, {KEY_UPSTREAM: found[0]})
+            self.record(leader_term, {KEY_UPSTREAM: found[0]})
 
     def known_by(self, status: ServerStatus) -> dict[str, Json]:
         """Return `KEY_SERVER_IDS` with the current source added. `status` is a poll of the source."""
@@ -293,7 +293,7 @@ class Servers:
         """Return the deadline for changes of access mode: the earliest time at which a new leader could make any."""
         return self._cluster.contact + self.config.raft.election_timeout
 
-    def note(self, leader_term: LeaderTerm, values: dict[str, Json], over: Promotion | None = None) -> None:
+    def record(self, leader_term: LeaderTerm, values: dict[str, Json], over: Promotion | None = None) -> None:
         """Update the cluster metadata and wait for the commit. Also clear the promotion `over` if it is current."""
         deadline = time.monotonic() + WRITTEN
 

@@ -255,13 +255,13 @@ class LeaderWork:
         if unlogged is None:
             return None
 
-        def note(metadata: Mapping[str, Json]) -> dict[str, Json]:
+        def change(metadata: Mapping[str, Json]) -> dict[str, Json]:
             return {} if metadata.get(KEY_UNLOGGED) == (unlogged or None) else {KEY_UNLOGGED: unlogged or None}
 
-        if not note(self._log.state.metadata):
+        if not change(self._log.state.metadata):
             return 0
         try:
-            return self.metadata.change(leader_term, note, deadline) or 0
+            return self.metadata.change(leader_term, change, deadline) or 0
         except ConsensusError as error:
             logger.debug("cannot record the source's unlogged GTIDs: %s", error)
             return None
@@ -381,7 +381,7 @@ class LeaderWork:
             self._log,
             leader_term,
             identity,
-            on_end=self._note_end,
+            on_end=self._on_reader_end,
             switch=switch,
             lend=None if self._lend is None else partial(self._lend, leader_term),
             on_ack=self._on_ack,
@@ -420,7 +420,7 @@ class LeaderWork:
         with self._changed:
             self._changed.wait_for(lambda: self._closing or leader_term.over or self._reader_ended or self._restart)
 
-    def _note_end(self) -> None:
+    def _on_reader_end(self) -> None:
         with self._changed:
             self._reader_ended = True
             self._changed.notify_all()

@@ -235,8 +235,8 @@ def _end_time(catalog: ArchiveCatalog, end: LogState) -> float:
     cluster may have been lagging or disconnected, but never later than the last entry's arrival.
     """
     obj = catalog.lookup(end.index)
-    noted = [] if obj is None else [at for index, at in obj.times if index <= end.index]
-    return min(filter(None, (max(noted, default=0) / 1000, end.timestamp)), default=0)
+    times = [] if obj is None else [at for index, at in obj.times if index <= end.index]
+    return min(filter(None, (max(times, default=0) / 1000, end.timestamp)), default=0)
 
 
 def _warnings(config: Config, state: LogState, timestamp: float) -> list[str]:

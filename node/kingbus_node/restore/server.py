@@ -21,7 +21,7 @@ from kingbus_node.archive.bucket import ColdObjectError
 from kingbus_node.archive.cache import ArchiveCache, unpack
 from kingbus_node.archive.catalog import ArchiveCatalog, unlisted
 from kingbus_node.archive.format import ObjectError, ObjectMetadata, headers_in
-from kingbus_node.archive.verify import folded, history_of, noted, when
+from kingbus_node.archive.verify import arrival_time, folded, history_of, when
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.config.schema import ServeSettings
@@ -84,7 +84,7 @@ class Restore:
     def reaches(self) -> str:
         """Return when the last entry arrived, preceded by its source time if it lagged. Raises StoreError."""
         obj = self._catalog.lookup(self.last)
-        came, written = 0 if obj is None else noted(obj, self.last), 1000 * self.state.timestamp
+        came, written = 0 if obj is None else arrival_time(obj, self.last), 1000 * self.state.timestamp
         return when(came) if came - written < _BEHIND else f"{when(written)} (received by the cluster at {when(came)})"
 
     def readers(self) -> list[ReplicaReport]:

@@ -163,7 +163,7 @@ class ConnectionTable:
         for connection in [one for one in self._connections.values() if one.worker == worker]:
             self._close(connection.id)
 
-    def note(self, worker: int, message: Message) -> None:
+    def apply_message(self, worker: int, message: Message) -> None:
         """Apply a worker's message about one of its connections."""
         number = number_of(message, "id")
         connection = self._connections.get(number)

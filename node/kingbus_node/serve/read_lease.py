@@ -53,7 +53,7 @@ class Contact(Protocol):
 class Lease(Protocol):
     """The part of `store.log.Log` that the lease needs."""
 
-    def note_contact(self, nanoseconds: int) -> None:
+    def publish_contact(self, nanoseconds: int) -> None:
         """Publish the start of the lease to the serve processes."""
 
 
@@ -130,7 +130,7 @@ class ReadLease:
                 caught_up_at = max(caught_up_at, contact)
         if caught_up_at > self._caught_up_at and self._barred() is None:
             self._caught_up_at = caught_up_at
-            self._lease.note_contact(int(caught_up_at * 1e9))
+            self._lease.publish_contact(int(caught_up_at * 1e9))
         reason = self.reason()
         if (reason is None) != self._open:
             self._open = reason is None

@@ -255,7 +255,7 @@ class Session:
         self._greeted = True
         self._agreed = response.capabilities & offered
         self._charset = (response.charset & 0xFF) or self._charset
-        self._note_client(response.attributes)
+        self._record_client_version(response.attributes)
         if self._server.require_tls and not self.info.tls:
             raise error(
                 ErrorCode.SECURE_TRANSPORT_REQUIRED,
@@ -293,7 +293,7 @@ class Session:
         if pass_through is not None:
             pass_through.close()
 
-    def _note_client(self, attributes: dict[str, str]) -> None:
+    def _record_client_version(self, attributes: dict[str, str]) -> None:
         self.info.client_version = attributes.get("_client_version", "")[: limits.KEPT_TEXT]
 
     def _agreed_compression(self, response: HandshakeResponse) -> Compression | None:
@@ -553,7 +553,7 @@ class Session:
         self._channel.set_deadline(None)
         self._reset()
         if request.attributes:
-            self._note_client(request.attributes)
+            self._record_client_version(request.attributes)
         self._server.on_login(self.info, self._sql.database)
         self._ok()
 

@@ -512,14 +512,14 @@ class Supervisor:
                 uuid, server_id = text_of(message, "uuid"), number_of(message, "server_id")
                 number = number_of(message, "id")
                 with self._lock:
-                    self._table.note(worker.slot, message)
+                    self._table.apply_message(worker.slot, message)
                     others = self._table.same_replica(uuid, server_id, number)
                 for slot in others - {worker.slot}:  # the worker has already evicted its own duplicates
                     evict: Message = {"op": "evict", "uuid": uuid, "server_id": server_id, "besides": number}
                     self._send(self._workers[slot], evict)
             case _:
                 with self._lock:
-                    self._table.note(worker.slot, message)
+                    self._table.apply_message(worker.slot, message)
 
     def _handle_blocking(self, worker: _Worker, what: str, message: Message) -> None:
         response = self._handle_request(what, message)

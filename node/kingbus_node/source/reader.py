@@ -255,7 +255,7 @@ class SourceReader:
         self._begun = 0.0
         self._unasked_since: float | None = None
         self._newest_whole = 0.0
-        self._counted = Tally()  # the tally as `_note_progress` saw it last
+        self._counted = Tally()  # the tally as `_record_progress` saw it last
         # Used only by the thread.
         self._failures: dict[Address, _Failure] = {}
         self._gone: tuple[str, int] | None = None
@@ -640,7 +640,7 @@ class SourceReader:
                     self._last_contact = time.monotonic()
                     unheard = 0
                 batcher.feed(frame)
-                self._note_progress()
+                self._record_progress()
                 if batcher.place[0]:
                     self._arrived(batcher)
                 if batcher.steady or (batcher.place[0] and not searching):
@@ -671,7 +671,7 @@ class SourceReader:
     def _silence(self) -> float:
         return time.monotonic() - (self._last_contact or 0.0)
 
-    def _note_progress(self) -> None:
+    def _record_progress(self) -> None:
         """Update what the status says about lag and semi-sync, after the batcher has taken events."""
         tally, counted = self._tally, self._counted
         if tally.transactions != counted.transactions:  # only the end of a transaction is ever acknowledged
@@ -707,7 +707,7 @@ class SourceReader:
         returned = self._returned
         returned.clear()
         live = LiveIngest(
-            link, framer, batcher, queue, acknowledge=acknowledge, on_batch=self._note_progress, returned=returned
+            link, framer, batcher, queue, acknowledge=acknowledge, on_batch=self._record_progress, returned=returned
         )
         self._all_here = True
         with lend(live):
@@ -720,7 +720,7 @@ class SourceReader:
         if len(frame.packets) or framer.waiting >= TRICKLE:
             self._last_contact = time.monotonic()
         batcher.feed(frame)
-        self._note_progress()
+        self._record_progress()
         framer.check_end()
         if live.error is not None:
             raise live.error

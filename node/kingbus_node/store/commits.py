@@ -50,12 +50,12 @@ class Commits:
     def fold(self, index: int, newest: Newest) -> None:
         """Apply the entries up to `index`, which are committed. Raises OSError."""
         self._snapshot, file_id = None, self.state.file_id
-        while self.state.index < index and (noted := newest.find(self.state.index + 1)) is not None:
-            header = noted.header
+        while self.state.index < index and (entry := newest.find(self.state.index + 1)) is not None:
+            header = entry.header
             if header.kind == _DATA and not header.flags & Flag.FILE_START:  # changes nothing but the state
-                self.state.fold(header, noted.meta)
+                self.state.fold(header, entry.meta)
             else:
-                self._fold(header, partial(self.state.fold, header, noted.meta))
+                self._fold(header, partial(self.state.fold, header, entry.meta))
         if self.state.index < index:
             for located, segment in self._segments.entries(self.state.index + 1, index):
                 self._fold(located.header, partial(fold_stored, self.state, located, segment))

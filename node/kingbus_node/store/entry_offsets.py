@@ -15,8 +15,8 @@ from kingbus_node.store.entry import Header, Meta
 from kingbus_node.store.index import end_of, entry_sizes
 from kingbus_node.store.segments import Segment, Segments
 
-_NOTED_ENTRIES = 1024  # size of the cache, in entries
-_NOTED_META = 4096  # entries with a larger meta (in bytes) are not cached
+_CAPACITY = 1024  # size of the cache, in entries
+_MAX_META = 4096  # entries with a larger meta (in bytes) are not cached
 
 
 class Place(NamedTuple):
@@ -29,7 +29,7 @@ class Place(NamedTuple):
     size: int
 
 
-class Noted(NamedTuple):
+class RecentEntry(NamedTuple):
     """A recently appended entry, with enough detail to commit and locate it without a read."""
 
     header: Header
@@ -42,35 +42,35 @@ class Newest:
     """A cache of the newest entries. Only the appending thread changes it; any thread may call `find` or `places`."""
 
     def __init__(self) -> None:
-        self._noted: list[Noted | None] = [None] * _NOTED_ENTRIES  # a ring, keyed by entry index
+        self._ring: list[RecentEntry | None] = [None] * _CAPACITY  # a ring, keyed by entry index
 
-    def remember(self, noted: Sequence[Noted]) -> None:
-        for entry in noted:
-            self._noted[entry.header.index % _NOTED_ENTRIES] = entry if entry.header.meta_len <= _NOTED_META else None
+    def remember(self, entries: Sequence[RecentEntry]) -> None:
+        for entry in entries:
+            self._ring[entry.header.index % _CAPACITY] = entry if entry.header.meta_len <= _MAX_META else None
 
     def forget_from(self, index: int) -> None:
         """Evict entry `index` and all later ones, before they are truncated."""
-        self._noted = [None if noted is None or noted.header.index >= index else noted for noted in self._noted]
+        self._ring = [None if entry is None or entry.header.index >= index else entry for entry in self._ring]
 
-    def find(self, index: int) -> Noted | None:
+    def find(self, index: int) -> RecentEntry | None:
         """Return the cached entry `index`, or None. A cached entry is always completely written."""
-        noted = self._noted[index % _NOTED_ENTRIES]
-        return noted if noted is not None and noted.header.index == index else None
+        entry = self._ring[index % _CAPACITY]
+        return entry if entry is not None and entry.header.index == index else None
 
     def places(self, first: int, last: int, max_bytes: int) -> tuple[int, list[Place]] | None:
         """Return the segment of entry `first` and locations as `recorded_places` does, or None on a cache miss."""
-        noted = self.find(first)
-        if noted is None:
+        entry = self.find(first)
+        if entry is None:
             return None
-        segment, left, places = noted.segment, max_bytes, list[Place]()
-        while noted is not None and noted.segment == segment and first <= last:
-            header = noted.header
+        segment, left, places = entry.segment, max_bytes, list[Place]()
+        while entry is not None and entry.segment == segment and first <= last:
+            header = entry.header
             left -= header.size
             if left < 0 and places:
                 break
-            places.append(Place(first, header.term, header.kind, noted.offset, header.size))
+            places.append(Place(first, header.term, header.kind, entry.offset, header.size))
             first += 1
-            noted = self.find(first)
+            entry = self.find(first)
         return segment, places
 
 

@@ -28,7 +28,7 @@ from kingbus_node.store.catalogue import Catalogue, CatalogueReader, FileInfo
 from kingbus_node.store.commits import Commits
 from kingbus_node.store.durable import FileHandle, FileSlice, HardState, fsync_directory
 from kingbus_node.store.entry import Encoded, Entry, Header, Kind, Meta
-from kingbus_node.store.entry_offsets import Newest, Noted, Place, recorded_places
+from kingbus_node.store.entry_offsets import Newest, Place, RecentEntry, recorded_places
 from kingbus_node.store.errors import (
     CorruptLogError,
     InvalidEntryError,
@@ -73,7 +73,7 @@ class _Pending:
         self.end = active.end
         self.buffers: list[Buffer] = []
         self.rows: list[tuple[int, ...]] = []
-        self.noted: list[Noted] = []
+        self.recent: list[RecentEntry] = []
         self.last_index = 0
 
 
@@ -114,8 +114,8 @@ class Log:
         self._commit_index = 0  # lags the state's index until the commit's derived writes are done
         self._segments = Segments(directory, lambda: self._commit_index)
         oldest = self._segments.oldest
-        noted = 0 if mark is None else min(tail.last_index, mark.commit_index)
-        self._commit_index = commit_index = max(oldest - 1, noted)
+        marked = 0 if mark is None else min(tail.last_index, mark.commit_index)
+        self._commit_index = commit_index = max(oldest - 1, marked)
         self.corrupt_segments = repair_indexes(self._segments, tail)
         """First indexes of the segments that were found truncated or corrupt when the log was opened."""
         self._active = ActiveSegment(directory, tail.first_index, tail.end)
@@ -369,7 +369,7 @@ class Log:
                     located = Located(pending.end, header, b"")
                     pending.rows.append(derive_record(located, self._tail))
                     pending.buffers += (header.encode(), *entry.body)
-                    pending.noted.append(Noted(header, entry.meta, self._active.first_index, pending.end))
+                    pending.recent.append(RecentEntry(header, entry.meta, self._active.first_index, pending.end))
                     pending.end = located.end
                     pending.last_index = index
                 self._flush(pending)
@@ -389,7 +389,7 @@ class Log:
         if pending.rows:
             self._active.write(pending.buffers, pending.rows, pending.end)
             self._last_index = pending.last_index
-            self._newest.remember(pending.noted)
+            self._newest.remember(pending.recent)
 
     def seal(self) -> None:
         """Finish the active segment before it is full. It must hold at least one entry. Raises OSError."""
@@ -432,7 +432,7 @@ class Log:
                             Mark(active.first_index, active.end, last, self._tail.term, self._commit_index)
                         )
                     else:
-                        self._note(self._write_mark)
+                        self._try_write_mark(self._write_mark)
             except OSError as error:
                 with self._append_lock, contextlib.suppress(OSError):
                     active.trim()  # the padding may be what did not fit
@@ -444,7 +444,7 @@ class Log:
         with self._commit_lock:
             self._check_usable()
             try:
-                self._note(lambda: self._marks.note_commit(self._commit_index))
+                self._try_write_mark(lambda: self._marks.record_commit(self._commit_index))
             except OSError as error:
                 raise self._failed(error, "writing the durability mark") from error
 
@@ -486,13 +486,13 @@ class Log:
         self._watermark.publish(state.visible_index, state.index)
         self._commit_index, self._visible_index = state.index, state.visible_index
         if not defer_mark or self._commits.purged:
-            self._note(lambda: self._marks.note_commit(state.index))
+            self._try_write_mark(lambda: self._marks.record_commit(state.index))
         if self._commits.purged:
             self._drop_before(state.first_index)
             self._commits.compact_catalogue()
             self._commits.purged = False
 
-    def note_contact(self, nanoseconds: int) -> None:
+    def publish_contact(self, nanoseconds: int) -> None:
         """Publish when this node was last caught up with a quorum (`time.monotonic_ns`), for the readers' lease."""
         with self._commit_lock:
             if not self._closed:
@@ -701,7 +701,7 @@ class Log:
         commit_index = min(index, self._commit_index)
         self._marks.write(Mark(active.first_index, offset, index, term, commit_index), durable=durably)
 
-    def _note(self, write: Callable[[], None]) -> None:
+    def _try_write_mark(self, write: Callable[[], None]) -> None:
         """Write the mark, tolerating a full disk: an older mark is still valid."""
         try:
             write()

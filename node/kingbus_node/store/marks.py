@@ -66,11 +66,11 @@ class MarkFile:
                 fdatasync(self._file.fd)
 
     def defer(self, mark: Mark) -> None:
-        """Keep `mark` in memory until the next `note_commit`, which then writes both at once."""
+        """Keep `mark` in memory until the next `record_commit`, which then writes both at once."""
         with self._lock:
             self._deferred = mark
 
-    def note_commit(self, index: int) -> None:
+    def record_commit(self, index: int) -> None:
         """Record that the entries up to `index` are committed, but no further than the durable index."""
         with self._lock:
             mark = self._deferred or self.mark

@@ -72,11 +72,11 @@ class Scrub:
     def _left(self) -> float:
         """Return the seconds until the next scrub. A new log counts from now; a time in the future means due now."""
         if self.last is None:
-            self._note()
+            self._record_time()
         last, now = self.last, time.time()
         return 0.0 if last is None or last > now + 1 or self._interval is None else last + self._interval - now
 
-    def _note(self) -> None:
+    def _record_time(self) -> None:
         try:
             (self._directory / FILE).write_text(f"{time.time():.0f}\n")
         except OSError as error:
@@ -103,6 +103,6 @@ class Scrub:
         report = json.loads(line)
         corruptions = report["damages"]
         logger.info("log scrub finished: verified %d bytes, found %d problem(s)", report["bytes"], len(corruptions))
-        self._note()
+        self._record_time()
         self._on_result(corruptions)
         return True

@@ -98,8 +98,8 @@ def volume_problems(desired: Desired, observed: Observed, view: Quorum | None) -
         if led or not any(goes_on(cluster, own) for cluster in others.values()):
             text += ": if their data is not needed, delete their PersistentVolumeClaims and pods, and they rejoin empty"
         else:
-            noted = [claim for claim in observed.claims if claim.cluster == own]
-            old = [claim.name for claim in noted if claim.name.removeprefix("data-") not in others]
+            marked = [claim for claim in observed.claims if claim.cluster == own]
+            old = [claim.name for claim in marked if claim.name.removeprefix("data-") not in others]
             text += (
                 ". It has no leader: to continue with those pods instead, delete its remaining claims "
                 f"({', '.join(old)})"

@@ -39,7 +39,7 @@ _SECONDS: Final = {"s": 1, "m": 60, "h": 3600}
 
 
 @dataclass(frozen=True, slots=True)
-class Note:
+class Event:
     type: str
     reason: str
     message: str
@@ -114,7 +114,7 @@ def failing(present: Json, generation: int, why: str, now: str) -> Json:
     }
 
 
-def notes(before: Json, after: Json) -> list[Note]:
+def events(before: Json, after: Json) -> list[Event]:
     result = []
     old = _by_type(before)
     for kind, condition in _by_type(after).items():
@@ -126,11 +126,11 @@ def notes(before: Json, after: Json) -> list[Note]:
             continue  # normal for a new cluster
         good = (condition["status"] == "True") == (kind in _GOOD or kind == "Progressing") or kind == "Progressing"
         reason = f"{kind}{condition['status']}" if condition["status"] != "Unknown" else f"{kind}Unknown"
-        result.append(Note("Normal" if good else "Warning", reason, f"{condition['reason']}: {condition['message']}"))
+        result.append(Event("Normal" if good else "Warning", reason, f"{condition['reason']}: {condition['message']}"))
     leader, former = after.get("leader"), before.get("leader")
     if leader and leader != former:
         text = f"pod {leader} is the leader in term {after.get('term')}" + (f", after {former}" if former else "")
-        result.append(Note("Normal", "LeaderElected", text))
+        result.append(Event("Normal", "LeaderElected", text))
     return result
 
 

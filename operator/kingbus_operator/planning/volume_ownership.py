@@ -33,7 +33,9 @@ def own_cluster(observed: Observed) -> str:
             cluster for cluster in found | {node.cluster for _, node in _up(observed)} if goes_on(cluster, written)
         }
         return heirs.pop() if len(heirs) == 1 and _remains(written, observed) is not None else written
-    found = found or {_noted_on(claim, observed) for claim in observed.claims if claim.ordinal not in ending} - {""}
+    found = found or {
+        _recorded_cluster(claim, observed) for claim in observed.claims if claim.ordinal not in ending
+    } - {""}
     found = {cluster for cluster in found if not any(goes_on(other, cluster) for other in found)}
     return found.pop() if len(found) == 1 else ""
 
@@ -50,7 +52,7 @@ def _planned(claim: ClaimView, observed: Observed) -> bool:
     return bool(claim.chosen) and claim.young and claim.cluster != observed.cluster_id
 
 
-def _noted_on(claim: ClaimView, observed: Observed) -> str:
+def _recorded_cluster(claim: ClaimView, observed: Observed) -> str:
     """Return the id on a claim. A planned id counts only while its incarnation responds; otherwise it can be redone."""
     node = _node_of(claim, observed)
     there = node is not None and node.incarnation == claim.chosen

@@ -40,7 +40,7 @@ from kingbus_operator.planning.actions import (
 )
 from kingbus_operator.planning.observed import dig
 from kingbus_operator.planning.plan import NOWHERE
-from kingbus_operator.planning.status import Note
+from kingbus_operator.planning.status import Event
 
 LEADER_MANAGER = "kingbus-leader"
 """The field manager of the leader Service's selector and term, for both nodes and the operator."""
@@ -58,7 +58,7 @@ class Actor:
         cluster: Cluster,
         targets: Mapping[str, Target],
         leader: str | None,
-        applied: Callable[[Json, Json], Note | None],
+        applied: Callable[[Json, Json], Event | None],
     ) -> None:
         self._api = api
         self._nodes = nodes
@@ -67,7 +67,7 @@ class Actor:
         self._leader = leader
         self._applied = applied
 
-    async def act(self, action: Action) -> Note | None:
+    async def act(self, action: Action) -> Event | None:
         """Execute an action, and return its Event, if any. Raises ApiError or NodeError."""
         namespace = self._cluster.namespace
         match action:
@@ -80,7 +80,7 @@ class Actor:
                 await self._api.merge_patch("Pod", namespace, pod, patch)
             case PointLeaderService(pod, term, version):
                 await self._point(pod, term, version)
-                return Note("Normal", "LeaderServiceRepaired", f"Service {self._cluster.name} now selects {pod}")
+                return Event("Normal", "LeaderServiceRepaired", f"Service {self._cluster.name} now selects {pod}")
             case MarkVolume(claim, uid, version, mark, incarnation, removed):
                 marked: Json = {"uid": uid, "resourceVersion": version, "labels": selector(self._cluster.name)}
                 annotations: Json = {CLUSTER_ANNOTATION: mark, INCARNATION_ANNOTATION: incarnation}
@@ -93,38 +93,38 @@ class Actor:
             case BeginCluster(pod, mark, incarnation, voters, archive):
                 warnings = await self._nodes.init(self._target(pod), mark, incarnation, voters, archive)
                 begun = f"bootstrapped cluster {mark} on pod {pod}; initial voters: {voters}"
-                return Note("Normal", "ClusterBegun", "; ".join([begun, *warnings]))
+                return Event("Normal", "ClusterBegun", "; ".join([begun, *warnings]))
             case AddMember(pod, address):
                 await self._nodes.add_member(self._target(), pod, address)
-                return Note(
+                return Event(
                     "Normal", "MemberAdded", f"added {pod} as a learner; it becomes a voter once it has caught up"
                 )
             case RemoveMember(pod):
                 await self._nodes.remove_member(self._target(), self._address(pod))
-                return Note("Normal", "MemberRemoved", f"removed {pod} from the cluster")
+                return Event("Normal", "MemberRemoved", f"removed {pod} from the cluster")
             case TransferLeadership(leader, to, reason):
                 await self._nodes.transfer(self._target(), self._address(to))
-                return Note("Normal", "LeadershipTransferred", f"from {leader} to {to}: {reason}")
+                return Event("Normal", "LeadershipTransferred", f"from {leader} to {to}: {reason}")
             case RestartPod(pod, uid, reason, useless):
                 await self._restart(pod, uid, useless=useless)
-                return Note("Normal", "PodRestarted", f"{pod}: {reason}")
+                return Event("Normal", "PodRestarted", f"{pod}: {reason}")
             case ReplaceVolume(pod, pod_uid, claim, claim_uid, gone):
                 await self._api.delete("PersistentVolumeClaim", namespace, claim, claim_uid)
                 if pod_uid is not None:
                     await self._api.delete("Pod", namespace, pod, pod_uid, at_once=gone)
-                return Note(
+                return Event(
                     "Warning", "VolumeReplaced", f"replaced {claim} with an empty volume; {pod} will copy the log"
                 )
             case ExpandVolume(claim, size):
                 bigger: Json = {"spec": {"resources": {"requests": {"storage": size}}}}
                 await self._api.merge_patch("PersistentVolumeClaim", namespace, claim, bigger)
-                return Note("Normal", "VolumeExpanded", f"expanding {claim} to {size}")
+                return Event("Normal", "VolumeExpanded", f"expanding {claim} to {size}")
             case SetSource(changes):
                 await self._nodes.set_source(self._target(), changes)
-                return Note("Normal", "SourceChanged", f"changed source settings: {', '.join(sorted(changes))}")
+                return Event("Normal", "SourceChanged", f"changed source settings: {', '.join(sorted(changes))}")
             case SwitchSource(endpoints):
                 await self._nodes.switch_source(self._target(), endpoints)
-                return Note("Normal", "SourceSwitched", f"replicating from {', '.join(endpoints)}")
+                return Event("Normal", "SourceSwitched", f"replicating from {', '.join(endpoints)}")
             case _:
                 assert_never(action)
         return None
@@ -137,7 +137,7 @@ class Actor:
             if "does not support dry run" not in error.message:  # a webhook prevents the check
                 raise
 
-    async def _apply(self, manifest: Json) -> Note | None:
+    async def _apply(self, manifest: Json) -> Event | None:
         metadata, version = manifest["metadata"], dig(manifest, "metadata", "resourceVersion")
         assert isinstance(metadata, dict)
         if manifest["kind"] == "Service" and version != NOWHERE:

@@ -18,7 +18,7 @@ from kingbus_operator.planning.actions import Apply, Problem
 from kingbus_operator.planning.difference import APPLIED_ANNOTATION, Differences, differences
 from kingbus_operator.planning.observed import ObjectKey, Observed, dig, key_of
 from kingbus_operator.planning.plan import Plan, with_precondition
-from kingbus_operator.planning.status import Note
+from kingbus_operator.planning.status import Event
 
 _TIMES: Final = 4
 _WITHIN: Final = timedelta(minutes=10)
@@ -41,11 +41,11 @@ class Applied:
     """For each object, the fields that were last reverted, and by which manager."""
     _added: set[ObjectKey] = field(default_factory=set)  # objects to which other managers have added fields
 
-    def noting(self, now: datetime) -> Callable[[Json, Json], Note | None]:
+    def noting(self, now: datetime) -> Callable[[Json, Json], Event | None]:
         """Return a callback that records an apply and its response, and returns an Event for each new mutation."""
-        return lambda manifest, response: self._note(manifest, response, now)
+        return lambda manifest, response: self._record(manifest, response, now)
 
-    def _note(self, manifest: Json, response: Json, now: datetime) -> Note | None:
+    def _record(self, manifest: Json, response: Json, now: datetime) -> Event | None:
         key, mark = key_of(manifest), _mark(manifest)
         before, times = self._times.get(key, (mark, []))
         self._times[key] = mark, [*(time for time in times if before == mark and now - time < _WITHIN), now]
@@ -64,7 +64,7 @@ class Applied:
             f"{key[0]} {key[1]}: an admission webhook or policy changes {', '.join(found)[:500]}; the operator "
             "accepts this"
         )
-        return Note("Normal", "ChangedOnAdmission", text)
+        return Event("Normal", "ChangedOnAdmission", text)
 
     def to_try(self, observed: Observed, now: datetime) -> Iterator[Apply]:
         """Yield the applies that are due, to check whether admission still mutates those objects."""

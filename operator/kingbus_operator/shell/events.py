@@ -8,10 +8,10 @@ from datetime import datetime
 from kingbus_operator.api import API_VERSION, KIND
 from kingbus_operator.api.types import Cluster, Json
 from kingbus_operator.build.common import MANAGER
-from kingbus_operator.planning.status import Note
+from kingbus_operator.planning.status import Event
 
 
-def event(cluster: Cluster, note: Note, now: datetime, instance: str) -> Json:
+def event(cluster: Cluster, event: Event, now: datetime, instance: str) -> Json:
     """Build a core/v1 Event. The message is truncated to fit the API server's limit of 1024 bytes."""
     stamp = now.strftime("%Y-%m-%dT%H:%M:%SZ")
     return {
@@ -25,9 +25,9 @@ def event(cluster: Cluster, note: Note, now: datetime, instance: str) -> Json:
             "name": cluster.name,
             "uid": cluster.uid,
         },
-        "type": note.type,
-        "reason": note.reason,
-        "message": note.message.encode()[:1000].decode("utf-8", "ignore"),
+        "type": event.type,
+        "reason": event.reason,
+        "message": event.message.encode()[:1000].decode("utf-8", "ignore"),
         "source": {"component": MANAGER},
         "reportingComponent": MANAGER,
         "reportingInstance": instance,

@@ -34,7 +34,7 @@ from kingbus_operator.planning.actions import (
 from kingbus_operator.planning.observed import Desired, Observed, dig, number
 from kingbus_operator.planning.plan import NOWHERE, Plan, is_ours, plan
 from kingbus_operator.planning.quorum import quorum
-from kingbus_operator.planning.status import Note, failing, moves, notes, restless, standstill, status
+from kingbus_operator.planning.status import Event, events, failing, moves, restless, standstill, status
 from kingbus_operator.shell.act import Actor
 from kingbus_operator.shell.applied import Applied
 from kingbus_operator.shell.events import event
@@ -182,7 +182,7 @@ class Reconciler:
         view = quorum(observed)
         leader = view.leader if view is not None else None
         actor = Actor(self._api, self._nodes, cluster, sight.targets, leader, memory.applied.noting(now))
-        emitted: list[Note] = []
+        emitted: list[Event] = []
         try:
             made, refused = await self._act(actor, made, memory, now, emitted)
             made = _with_standstill(made, observed, name, memory, now)
@@ -191,8 +191,8 @@ class Reconciler:
                 ours = (one for one in tries if is_ours(desired, observed.objects.get((one.kind, one.name))))
                 await self._act(actor, Plan(tuple(ours)), memory, now, emitted)
         finally:
-            for note in emitted:
-                await self._emit_event(cluster, note, now)
+            for event in emitted:
+                await self._emit_event(cluster, event, now)
         phase = await self._write_status(desired, observed, made, body, now)
         self._metrics.set_phase(namespace, name, phase)
         calm = TROUBLED if made.problems else RESYNC
@@ -236,7 +236,7 @@ class Reconciler:
         return self._kinds[1]
 
     async def _act(
-        self, actor: Actor, made: Plan, memory: _Memory, now: datetime, emitted: list[Note]
+        self, actor: Actor, made: Plan, memory: _Memory, now: datetime, emitted: list[Event]
     ) -> tuple[Plan, ApiError | None]:
         """Execute a plan. Return it with the problems found, and the API server's first rejection.
 
@@ -253,7 +253,7 @@ class Reconciler:
                 continue  # a source switch is too urgent to wait for other problems
             self._require_lease()
             try:
-                note = await actor.act(action)
+                event = await actor.act(action)
             except NodeError as error:
                 log.warning("%s: %s", action, error)
                 if not error.refused:
@@ -283,9 +283,9 @@ class Reconciler:
                 log.info("%s will be retried: %s", type(action).__name__, error)
                 outdated = outdated or isinstance(action, Apply)
             else:
-                if note is not None:
-                    log.info("%s: %s", note.reason, note.message)
-                    emitted.append(note)
+                if event is not None:
+                    log.info("%s: %s", event.reason, event.message)
+                    emitted.append(event)
         return replace(made, problems=tuple(problems)), refused
 
     def _without_refused(self, made: Plan, memory: _Memory, now: datetime) -> Plan:
@@ -317,23 +317,23 @@ class Reconciler:
                 if "not declared in schema" in error.message and not memory.old_crd_reported:
                     memory.old_crd_reported = True
                     log.error("%s/%s: %s", cluster.namespace, cluster.name, _OLD_CRD)
-                    await self._emit_event(cluster, Note("Warning", "OldDefinition", _OLD_CRD), now)
+                    await self._emit_event(cluster, Event("Warning", "OldDefinition", _OLD_CRD), now)
                 if not error.conflict:
                     raise
                 log.info("the status update will be retried: %s", error)
                 return str(wanted["phase"])
             memory.status_written = now
-            for note in notes(present, wanted):
-                await self._emit_event(cluster, note, now)
+            for event in events(present, wanted):
+                await self._emit_event(cluster, event, now)
         return str(wanted["phase"])
 
-    async def _emit_event(self, cluster: Cluster, note: Note, now: datetime) -> None:
+    async def _emit_event(self, cluster: Cluster, item: Event, now: datetime) -> None:
         try:
-            await self._api.create(event(cluster, note, now, self._settings.instance))
+            await self._api.create(event(cluster, item, now, self._settings.instance))
         except ApiError as error:
             if error.namespace_ends:
                 return
-            log.warning("could not create an Event (%s): %s: %s", error, note.reason, note.message)
+            log.warning("could not create an Event (%s): %s: %s", error, item.reason, item.message)
 
     def _require_lease(self) -> None:
         if not self._may_act():

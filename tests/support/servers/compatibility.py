@@ -17,7 +17,7 @@ import pytest
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server
 
-Note = Callable[[str, str, str], None]
+Works = Callable[[str, str, str], None]
 """Called with client, mode and source."""
 Reads = Callable[[Server, str], None]
 """Called with the source, and a description of its configuration or connection."""
@@ -161,30 +161,30 @@ def name_of(server: Server) -> str:
 def reads(request: pytest.FixtureRequest) -> Reads:
     """Return a function that records a supported kind of source, if the test passes."""
 
-    def note(source: Server, mode: str) -> None:
+    def record(source: Server, mode: str) -> None:
         request.node.user_properties.append((_READS, (mode, name_of(source))))
 
-    return note
+    return record
 
 
 @pytest.fixture
-def works(request: pytest.FixtureRequest) -> Note:
+def works(request: pytest.FixtureRequest) -> Works:
     """Return a function that records a working client, mode and source, if the test passes."""
 
-    def note(client: str, mode: str, source: str) -> None:
+    def record(client: str, mode: str, source: str) -> None:
         request.node.user_properties.append((_WORKS, (client, mode, source)))
 
-    return note
+    return record
 
 
 @pytest.fixture
 def limits(request: pytest.FixtureRequest) -> Limit:
     """Return a function that records a client's own limitation."""
 
-    def note(client: str, mode: str, source: str, error: str) -> None:
+    def record(client: str, mode: str, source: str, error: str) -> None:
         request.node.user_properties.append((_LIMIT, (client, mode, source, error)))
 
-    return note
+    return record
 
 
 class Collector:
@@ -192,7 +192,7 @@ class Collector:
 
     def __init__(self, config: pytest.Config) -> None:
         self._config = config
-        self._noted: dict[str, set[tuple[str, ...]]] = {_WORKS: set(), _READS: set(), _LIMIT: set()}
+        self._records: dict[str, set[tuple[str, ...]]] = {_WORKS: set(), _READS: set(), _LIMIT: set()}
         self._passed = 0
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
@@ -200,8 +200,8 @@ class Collector:
             return
         self._passed += 1
         for name, value in report.user_properties:
-            if name in self._noted and isinstance(value, tuple):
-                self._noted[name].add(tuple(str(part) for part in value))
+            if name in self._records and isinstance(value, tuple):
+                self._records[name].add(tuple(str(part) for part in value))
 
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
         """Write the page, if --compatibility was given."""
@@ -212,4 +212,4 @@ class Collector:
         if session.testsfailed or not self._passed:
             print(f"\n{path} stays as it was: {session.testsfailed} tests failed")
             return
-        path.write_text(render(self._noted[_WORKS], self._noted[_READS], self._noted[_LIMIT]))
+        path.write_text(render(self._records[_WORKS], self._records[_READS], self._records[_LIMIT]))

@@ -14,11 +14,11 @@ from kingbus_node.admin.views import Counters
 def test_a_leader_notes_how_fast_it_went() -> None:
     clock = iter((100.0, 110.0, 120.0, 130.0, 140.0))
     history = History(lambda: next(clock))
-    history.note(STATUS, Counters(source_bytes=1000, source_transactions=1), (5, 1.0))
-    history.note(STATUS, Counters(source_bytes=3000, source_transactions=11), (9, 1.2))
-    history.note(STATUS, Counters(source_bytes=3000, source_transactions=11), (9, 1.2))
-    history.note(replace(STATUS, role="follower"), Counters(), (9, 1.2))
-    history.note(STATUS, Counters(source_bytes=9000), (9, 1.2))
+    history.record(STATUS, Counters(source_bytes=1000, source_transactions=1), (5, 1.0))
+    history.record(STATUS, Counters(source_bytes=3000, source_transactions=11), (9, 1.2))
+    history.record(STATUS, Counters(source_bytes=3000, source_transactions=11), (9, 1.2))
+    history.record(replace(STATUS, role="follower"), Counters(), (9, 1.2))
+    history.record(STATUS, Counters(source_bytes=9000), (9, 1.2))
     first, second = history.samples()
     assert (first.time, first.source_bytes, first.transactions) == (110, 200, 1)
     assert first.commit_seconds is not None

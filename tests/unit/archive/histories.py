@@ -117,10 +117,10 @@ class Source:
 class _Known(CommitTimes):
     """The arrival times of a test's transactions."""
 
-    def __init__(self, watermark: Watermark, noted: list[tuple[int, int]]) -> None:
+    def __init__(self, watermark: Watermark, arrivals: list[tuple[int, int]]) -> None:
         super().__init__(watermark)
-        self._noted.clear()
-        self._noted.extend(noted)
+        self._samples.clear()
+        self._samples.extend(arrivals)
 
 
 @contextmanager
@@ -129,13 +129,13 @@ def archived(flavor: Flavor, plan: list[str]) -> Iterator[tuple[ArchiveSettings,
     (folder / "bucket").mkdir()
     log, source = Log.open(folder / "log"), Source(flavor)
     catalog = ArchiveCatalog(Bucket(settings := ArchiveSettings(url=f"file://{folder}/bucket")), Keys(), [Part("a", 1)])
-    noted: list[tuple[int, int]] = []
+    arrivals: list[tuple[int, int]] = []
     write(log, Entry(Kind.STATE, meta=Meta(json={"flavor": flavor.value})), source.file())
     watermark = Watermark.open(folder / "log")
 
     def put(*entries: Entry) -> None:
         at = source.now - MINUTE  # of the last transaction
-        noted.append((write(log, *entries), at // 1000))
+        arrivals.append((write(log, *entries), at // 1000))
 
     for what in plan:
         match what:
@@ -150,45 +150,49 @@ def archived(flavor: Flavor, plan: list[str]) -> Iterator[tuple[ArchiveSettings,
                 put(*source.long(cancelled=False))
             case "slow":
                 first, last = source.long(cancelled=False)
-                noted.append((write(log, first), (source.now - 2 * MINUTE) // 1000))
+                arrivals.append((write(log, first), (source.now - 2 * MINUTE) // 1000))
                 put(last)
             case "cancelled":
                 put(*source.long(cancelled=True))
             case "file":
                 write(log, source.file())
             case "unnoted" | "slow clock":
-                index, at = noted.pop()
-                noted.append((index, 0 if what == "unnoted" else at - 86_400_000))
+                index, at = arrivals.pop()
+                arrivals.append((index, 0 if what == "unnoted" else at - 86_400_000))
             case "late":  # the cluster was a day behind its source
-                index, at = noted.pop()
-                noted.append((index, at + 86_400_000))
+                index, at = arrivals.pop()
+                arrivals.append((index, at + 86_400_000))
             case "anew":  # from the first transaction on
                 reset = Meta(json={"anew": source.file_id + 1, "purged": expected(source, 1)})
-                noted.append((write(log, Entry(Kind.STATE, meta=reset), source.file()), source.now // 1000))
+                arrivals.append((write(log, Entry(Kind.STATE, meta=reset), source.file()), source.now // 1000))
                 source.begin += len(source.commits) * MINUTE
                 del source.commits[1:]
             case "gap":  # accepted long after what follows it was committed
                 gap = f"{uuid.UUID(int=1)}:1"
                 accepted = Meta(json={"accepted_purged": {str(source.file_id + 1): gap}})
-                noted.append((write(log, Entry(Kind.STATE, meta=accepted), source.file()), source.now // 1000 + 10**7))
+                arrivals.append(
+                    (write(log, Entry(Kind.STATE, meta=accepted), source.file()), source.now // 1000 + 10**7)
+                )
             case "errant":  # another source, which has an old transaction of its own
                 write(log, Entry(Kind.STATE, meta=Meta(json={"source": {"since_file": source.file_id + 1}})))
                 file, begin, at = source.file(), source.begin, source.now
                 source.begin -= 1000 * MINUTE
-                noted.append((write(log, file, source.batch(1)), at // 1000))
+                arrivals.append((write(log, file, source.batch(1)), at // 1000))
                 source.begin = begin
             case "force":
                 forced = Meta(json={"source": {}, "source_settings": {"accept_missing": source.commits[-1][0]}})
-                noted.append((write(log, Entry(Kind.STATE, meta=forced), source.file()), source.now // 1000 - 20_000))
+                arrivals.append(
+                    (write(log, Entry(Kind.STATE, meta=forced), source.file()), source.now // 1000 - 20_000)
+                )
             case "quiet":
                 write(log, NOOP)
             case "elected":  # long after the last transaction
-                noted.append((write(log, NOOP), source.now // 1000 + 10**7))
+                arrivals.append((write(log, NOOP), source.now // 1000 + 10**7))
             case "store":
-                writer = Writer(folder / "log", watermark, catalog, _Known(watermark, noted), 0)
+                writer = Writer(folder / "log", watermark, catalog, _Known(watermark, arrivals), 0)
                 while writer.step():
                     pass
-    writer = Writer(folder / "log", watermark, catalog, _Known(watermark, noted), 0)
+    writer = Writer(folder / "log", watermark, catalog, _Known(watermark, arrivals), 0)
     while writer.step():
         pass
     log.close()

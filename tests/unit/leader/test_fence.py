@@ -30,7 +30,7 @@ class Node:
     def waiting_for(self) -> str | None:
         return "nobody answers" if self.now - self.contact > 1 else None
 
-    def note_contact(self, nanoseconds: int) -> None:
+    def publish_contact(self, nanoseconds: int) -> None:
         self.leases.append(nanoseconds)
 
     def serves(self, *, at: float, contact: float | None = None) -> bool:

@@ -296,8 +296,8 @@ def test_force_takes_it_and_notes_what_it_may_lack(bench: Bench) -> None:
 def test_a_mariadb_that_replicates_may_be_our_own_replica_and_force_knows_better(bench: Bench) -> None:
     """Finding its server_id among the readers proves nothing, because readers choose their own ids."""
     reader = bench.readers.open(0, "10.0.0.9", 4711)
-    bench.readers.note(0, {"op": "login", "id": reader, "user": "cdc"})
-    bench.readers.note(0, {"op": "dump", "id": reader, "server_id": FOUND.info.server_id})
+    bench.readers.apply_message(0, {"op": "login", "id": reader, "user": "cdc"})
+    bench.readers.apply_message(0, {"op": "dump", "id": reader, "server_id": FOUND.info.server_id})
     mariadb = replace(FOUND.info, flavor=Flavor.MARIADB, replicates=True)
     bench.answers = [replace(FOUND, info=mariadb)]
     with pytest.raises(Declined, match=r"If cdc from 10\.0\.0\.9.* `kingbus replicas kill server-2`"):

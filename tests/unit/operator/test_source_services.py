@@ -11,7 +11,7 @@ from unit.operator.world import World, desired
 
 from kingbus_operator.api.types import Source
 from kingbus_operator.kube.client import ApiError
-from kingbus_operator.planning.status import notes
+from kingbus_operator.planning.status import events
 from kingbus_operator.shell.source_services import source_services
 
 PODS = {"selector": {"app": "mysql"}}
@@ -76,7 +76,7 @@ def test_the_condition_names_the_service_behind_a_host(host, reason, text):
 
 def test_a_cluster_ip_source_raises_a_warning_event_and_does_not_degrade_the_cluster():
     before, after = status_with("mysql-0.mysql"), status_with("virtual")
-    assert [(note.type, note.reason) for note in notes(before, after)] == [("Warning", "SourceRoutableFalse")]
+    assert [(note.type, note.reason) for note in events(before, after)] == [("Warning", "SourceRoutableFalse")]
     assert condition(after, "Degraded")["status"] == "False"
 
 

@@ -15,7 +15,7 @@ from kingbus_operator.kube.nodes import node_view
 from kingbus_operator.planning.actions import Problem
 from kingbus_operator.planning.observed import ArchiveView, NodeView, Observed, PodView, SourceView
 from kingbus_operator.planning.plan import Plan
-from kingbus_operator.planning.status import failing, notes, restless, status
+from kingbus_operator.planning.status import events, failing, restless, status
 from kingbus_operator.shell.observe import pod_view
 
 AT = datetime(2026, 1, 1, tzinfo=UTC)
@@ -73,7 +73,7 @@ def test_transition_times_move_with_the_status_only() -> None:
     lost = status_of(world, present=first, now=LATER)
     assert condition(lost, "QuorumHealthy")["lastTransitionTime"] == LATER
     assert condition(lost, "Degraded")["lastTransitionTime"] == NOW
-    assert notes(first, first) == []
+    assert events(first, first) == []
 
 
 def test_a_lost_quorum_is_a_warning_and_its_return_is_none() -> None:
@@ -81,12 +81,12 @@ def test_a_lost_quorum_is_a_warning_and_its_return_is_none() -> None:
     first = status_of(world)
     leader, world.raft.leader = world.raft.leader, None
     lost = status_of(world, present=first)
-    assert [(n.type, n.reason) for n in notes(first, lost) if "Quorum" in n.reason] == [
+    assert [(n.type, n.reason) for n in events(first, lost) if "Quorum" in n.reason] == [
         ("Warning", "QuorumHealthyFalse")
     ]
     world.raft.leader = leader
     back = status_of(world, present=lost)
-    found = notes(lost, back)
+    found = events(lost, back)
     assert ("Normal", "QuorumHealthyTrue") in [(n.type, n.reason) for n in found]
     assert "LeaderElected" in [n.reason for n in found]
 
@@ -157,7 +157,7 @@ def test_a_moment_that_moves_and_how_long_an_error_took_are_not_worth_a_write() 
     assert one != other
     assert restless(one) == restless(other)
     assert restless(one) != restless(well)
-    assert [note.type for note in notes(one, well)] == ["Normal"]
+    assert [note.type for note in events(one, well)] == ["Normal"]
 
 
 def test_ready_pods_without_a_leader_are_said_to_lack_one() -> None:

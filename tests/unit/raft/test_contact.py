@@ -128,7 +128,7 @@ class Served:
 
     waiting_for = None
 
-    def note_contact(self, _: int) -> None:
+    def publish_contact(self, _: int) -> None:
         """Nobody is served here."""
 
 

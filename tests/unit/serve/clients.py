@@ -87,7 +87,7 @@ class TestServer:
             require_tls=require_tls,
             neighbours=self.neighbours,
             unready=lambda: unready,
-            dump=dump or self._note_dump,
+            dump=dump or self._record_dump,
             timeouts=timeouts or PATIENT,
             on_login=lambda state, _: self.logins.append(state.user),
         )
@@ -121,7 +121,7 @@ class TestServer:
             self.threads.append(thread)
             thread.start()
 
-    def _note_dump(self, request: DumpRequest, state: ConnectionInfo, channel: Channel) -> None:
+    def _record_dump(self, request: DumpRequest, state: ConnectionInfo, channel: Channel) -> None:
         self.dumps.append((request, state))
         channel.send_packet(b"\0an event")
         channel.send_packet(b"\xfe\0\0\x02\0")

@@ -24,8 +24,8 @@ from kingbus_node.util.control import ControlClosedError, ControlSocket, Message
 def dumping(table: ConnectionTable, worker: int, *, uuid: str = "", server_id: int = 0) -> int:
     """A new connection of `worker` that dumps."""
     number = table.open(worker, "10.0.0.1", 5000)
-    table.note(worker, {"op": "login", "id": number, "user": "repl"})
-    table.note(worker, {"op": "dump", "id": number, "uuid": uuid, "server_id": server_id, "registered": True})
+    table.apply_message(worker, {"op": "login", "id": number, "user": "repl"})
+    table.apply_message(worker, {"op": "dump", "id": number, "uuid": uuid, "server_id": server_id, "registered": True})
     return number
 
 
@@ -53,7 +53,7 @@ def test_who_opens_many_connections_without_a_login_sends_away_his_own() -> None
     table = ConnectionTable()
     replica = table.open(0, "10.0.0.2", 5000)
     his = [table.open(0, "10.0.0.1", port) for port in range(3)]
-    table.note(0, {"op": "login", "id": his.pop(), "user": "repl"})
+    table.apply_message(0, {"op": "login", "id": his.pop(), "user": "repl"})
     assert [table.choose_eviction("10.0.0.3", 4) for _ in range(4)] == [his[0], replica, his[1], None]
 
 
@@ -83,11 +83,11 @@ def test_a_dump_is_reported_with_its_progress() -> None:
         "index": 5,
         "sent": 10,
     }
-    table.note(1, progress)
+    table.apply_message(1, progress)
     (report,) = table.reports()
     assert (report.connection_id, report.uuid, report.server_id, report.user) == (number, "u", 7, "repl")
     assert (report.file, report.position, report.index, report.sent_bytes) == ("binlog.000002", 99, 5, 10)
-    table.note(1, {"op": "undump", "id": number, "code": 1236, "sent": 12})
+    table.apply_message(1, {"op": "undump", "id": number, "code": 1236, "sent": 12})
     assert table.reports() == []
     assert table.refusals == {1236: 1}
     assert table.sent_bytes_ended == 12
@@ -107,7 +107,7 @@ def test_the_same_replica_is_found_in_other_workers() -> None:
 def test_a_worker_that_is_gone_takes_its_connections_with_it() -> None:
     table = ConnectionTable()
     gone, stays = dumping(table, 0), dumping(table, 1)
-    table.note(0, {"op": "progress", "id": gone, "sent": 50})
+    table.apply_message(0, {"op": "progress", "id": gone, "sent": 50})
     table.worker_gone(0)
     assert [report.connection_id for report in table.reports()] == [stays]
     assert table.sent_bytes_ended == 50
@@ -118,11 +118,11 @@ def test_a_worker_that_is_gone_takes_its_connections_with_it() -> None:
 def test_messages_about_connections_of_others_change_nothing() -> None:
     table = ConnectionTable()
     number = dumping(table, 0)
-    table.note(1, {"op": "closed", "id": number})
-    table.note(0, {"op": "closed", "id": 4711})
-    table.note(0, {"op": "what is this", "id": number})
+    table.apply_message(1, {"op": "closed", "id": number})
+    table.apply_message(0, {"op": "closed", "id": 4711})
+    table.apply_message(0, {"op": "what is this", "id": number})
     assert len(table) == 1
-    table.note(0, {"op": "closed", "id": number})
+    table.apply_message(0, {"op": "closed", "id": number})
     assert len(table) == 0
 
 
@@ -214,7 +214,7 @@ def test_closing_closes_what_was_not_handed_over() -> None:
 
 
 def progress(table: ConnectionTable, worker: int, number: int, sent: int) -> None:
-    table.note(worker, {"op": "progress", "id": number, "file": "b", "position": 4, "index": 1, "sent": sent})
+    table.apply_message(worker, {"op": "progress", "id": number, "file": "b", "position": 4, "index": 1, "sent": sent})
 
 
 def test_what_a_replica_was_sent_is_not_forgotten_when_it_comes_back_elsewhere() -> None:
@@ -233,7 +233,7 @@ def test_a_replica_without_uuid_is_known_by_its_server_id_and_a_client_without_e
     table = ConnectionTable()
     for server_id in (7, 0):
         number = dumping(table, 0, server_id=server_id)
-        table.note(0, {"op": "undump", "id": number, "code": 0, "sent": 5})
+        table.apply_message(0, {"op": "undump", "id": number, "code": 0, "sent": 5})
         dumping(table, 0, server_id=server_id)
     assert [(report.identity, report.sent_before) for report in table.reports()] == [("server-7", 5), ("", 0)]
     assert table.sent_bytes() == 10
@@ -243,22 +243,22 @@ def test_only_so_many_replicas_that_are_gone_are_remembered() -> None:
     table = ConnectionTable()
     for server_id in range(1, 1102):
         number = dumping(table, 0, server_id=server_id)
-        table.note(0, {"op": "undump", "id": number, "code": 1236, "sent": 1})
-        table.note(0, {"op": "closed", "id": number})
+        table.apply_message(0, {"op": "undump", "id": number, "code": 1236, "sent": 1})
+        table.apply_message(0, {"op": "closed", "id": number})
     assert len(table.remembered()) == 1000
     assert table.sent_bytes() == 1101
     assert table.refusals == {1236: 1101}
 
 
 def leave(table: ConnectionTable, number: int, error: str = "") -> None:
-    table.note(0, {"op": "undump", "id": number, "code": 1236 if error else 0, "error": error, "sent": 1})
-    table.note(0, {"op": "closed", "id": number})
+    table.apply_message(0, {"op": "undump", "id": number, "code": 1236 if error else 0, "error": error, "sent": 1})
+    table.apply_message(0, {"op": "closed", "id": number})
 
 
 def test_a_replica_that_left_is_remembered_until_it_is_back_and_why_it_was_refused() -> None:
     table = ConnectionTable()
     first = dumping(table, 0, uuid="u", server_id=7)
-    table.note(0, {"op": "progress", "id": first, "file": "b.1", "position": 99, "gtid_sent": "u:1-5"})
+    table.apply_message(0, {"op": "progress", "id": first, "file": "b.1", "position": 99, "gtid_sent": "u:1-5"})
     assert table.remembered() == []
     leave(table, first)
     (left,) = table.remembered()
@@ -296,10 +296,10 @@ def test_what_others_tell_of_replicas_counts_only_if_it_is_newer() -> None:
 def test_who_reads_once_or_under_ever_new_names_drives_no_replica_out() -> None:
     table = ConnectionTable()
     replica = table.open(0, "10.0.0.9", 5000)
-    table.note(0, {"op": "dump", "id": replica, "uuid": "u", "server_id": 1})
+    table.apply_message(0, {"op": "dump", "id": replica, "uuid": "u", "server_id": 1})
     leave(table, replica)
     once = table.open(0, "10.0.0.1", 5000)
-    table.note(0, {"op": "dump", "id": once, "uuid": "", "server_id": 2, "once": True})
+    table.apply_message(0, {"op": "dump", "id": once, "uuid": "", "server_id": 2, "once": True})
     leave(table, once)
     assert [left.identity for left in table.remembered()] == ["u"]
     for server_id in range(1100):

@@ -94,12 +94,12 @@ def test_the_mark_alternates_between_two_slots_and_survives_a_torn_one(tmp_path:
 
 def test_a_commit_is_noted_only_as_far_as_the_log_is_durable(tmp_path: Path) -> None:
     marks = MarkFile(tmp_path)
-    marks.note_commit(5)
+    marks.record_commit(5)
     assert marks.mark is None
     marks.write(Mark(1, 1000, 10, 3, 2))
-    marks.note_commit(15)
+    marks.record_commit(15)
     assert MarkFile(tmp_path).mark == Mark(1, 1000, 10, 3, 10)
-    marks.note_commit(4)
+    marks.record_commit(4)
     assert MarkFile(tmp_path).mark == Mark(1, 1000, 10, 3, 10)
 
 

@@ -101,7 +101,7 @@ class Ledger:
                 wrong.append(f"list {one}: entry {confirmed} was confirmed, but the source's last entry is {last}")
         return wrong
 
-    def _note(self, one: int, entry: int, kind: str) -> None:
+    def _record(self, one: int, entry: int, kind: str) -> None:
         with self._lock:
             self._known[one] = max(self._known[one], entry)
             self.evidence[kind] += 1
@@ -127,14 +127,14 @@ class Ledger:
         except pymysql.err.IntegrityError as error:
             if error.args[0] != _DUPLICATE or not doubtful:
                 raise
-            self._note(one, entry, "duplicate")
+            self._record(one, entry, "duplicate")
         else:
-            self._note(one, entry, "OK")
+            self._record(one, entry, "OK")
 
     def _read(self, cursor: Cursor) -> None:
         cursor.execute(f"SELECT list, MAX(entry) FROM {TABLE} GROUP BY list")
         for one, entry in cursor.fetchall():
-            self._note(int(one), int(entry), "read")
+            self._record(int(one), int(entry), "read")
 
     def _connect(self, port: int) -> Connection[Cursor]:
         with ExitStack() as on_failure:

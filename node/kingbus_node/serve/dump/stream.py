@@ -250,10 +250,10 @@ class _Stream:
         if self._source is None or not self._dump.by_gtid:
             return
         deadline = time.monotonic() + _HEARING
-        noted = self._source.unlogged_gtids_index(_HEARING) or 0
-        while self._reader.visible_index < noted and (left := deadline - time.monotonic()) > 0:
+        index = self._source.unlogged_gtids_index(_HEARING) or 0
+        while self._reader.visible_index < index and (left := deadline - time.monotonic()) > 0:
             self._dump.wakeup.clear()
-            if self._reader.visible_index < noted and not self._wait(left):
+            if self._reader.visible_index < index and not self._wait(left):
                 return
 
     def _show_life(self) -> None:
