@@ -28,7 +28,7 @@ from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caug
 from kingbus_node.demo.waiting import wait_until
 
 _POLL = 0.002
-_PATIENCE = 60.0
+_TIMEOUT = 60.0
 _TICKS = os.sysconf("SC_CLK_TCK")
 
 
@@ -82,7 +82,7 @@ class Failover:
             begun = time.monotonic()
             lose(leader)
             self._write()
-            wait_until(arrived, _PATIENCE, "the next row at the replica", interval=_POLL)
+            wait_until(arrived, _TIMEOUT, "the next row at the replica", interval=_POLL)
             took = time.monotonic() - begun
         leader.launch()
         self._cluster.wait_ready()

@@ -43,7 +43,7 @@ from kingbus_node.util.addresses import Address
 
 ELECTION_TIMEOUT = 4.0
 """Long enough to avoid elections on a busy machine. The heartbeat interval is an eighth of this."""
-_PATIENCE = 120.0
+_TIMEOUT = 120.0
 _READ = 1 << 20
 
 
@@ -121,10 +121,10 @@ class Stage:
         self.node.alone = False
         self.node.start(ready=False)
         self.node.command("POST", "/v1/init", {})
-        wait_until(self._leads, _PATIENCE, "the node to lead", found=self.node.log_tail)
+        wait_until(self._leads, _TIMEOUT, "the node to lead", found=self.node.log_tail)
         self.observer = Observer(folder / "observer", port.number, election_timeout)
         self.node.command("POST", "/v1/members", {"address": self.observer.cluster.address, "role": "learner"})
-        wait_until(self.node.is_ready, _PATIENCE, "the node to serve", found=self.node.log_tail)
+        wait_until(self.node.is_ready, _TIMEOUT, "the node to serve", found=self.node.log_tail)
         Chain(pool, workload, self.node).wait_node()
 
     def _leads(self) -> bool:

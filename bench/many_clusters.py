@@ -36,7 +36,7 @@ from kingbus_operator.planning.observed import dig
 
 _EACH = 10
 """Clusters per namespace."""
-_PATIENCE = 1800.0
+_TIMEOUT = 1800.0
 _TICKS = os.sysconf("SC_CLK_TCK")
 
 
@@ -113,8 +113,8 @@ async def _until(
         missing = {name: where[name] for name, phase in found.items() if phase not in phases}
         if not missing:
             return time.monotonic() - began
-        if time.monotonic() - began > _PATIENCE:
-            raise TimeoutError(f"{len(missing)} clusters are not {' or '.join(sorted(phases))} after {_PATIENCE:.0f} s")
+        if time.monotonic() - began > _TIMEOUT:
+            raise TimeoutError(f"{len(missing)} clusters are not {' or '.join(sorted(phases))} after {_TIMEOUT:.0f} s")
         print(f"{time.monotonic() - began:.0f} s: {dict(Counter(found.values()))}", flush=True)
         await between(missing)
 

@@ -31,7 +31,7 @@ from kingbus_node.store.entry import WHOLE, Entry, Flag, Kind, Meta, SourceFile
 from kingbus_node.store.log import Log
 
 NODES = 3
-PATIENCE = 600.0
+TIMEOUT = 600.0
 
 
 def processor_seconds(pid: int) -> float:
@@ -77,7 +77,7 @@ class Work:
 
 def _bootstrap(cluster: Cluster, others: Sequence[str]) -> None:
     """Bootstrap the cluster and add the other nodes, which may not be listening yet."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT
     cluster.begin_cluster(voters=1 + len(others), deadline=deadline)
     for address in others:
         while True:
@@ -125,15 +125,15 @@ def run_node(directory: Path, number: int, ports: Sequence[int]) -> None:
             continue
         leader_term = cluster.leader_term()
         if work.number == 0 and work.position == 4:
-            leader_term.wait_committed(leader_term.propose(work.begin()), time.monotonic() + PATIENCE)
+            leader_term.wait_committed(leader_term.propose(work.begin()), time.monotonic() + TIMEOUT)
         make = work.entries(request["size"])
         begun = time.perf_counter()
         index = 0
         for _ in range(request["count"]):
             index = leader_term.propose([make()])
             if request["do"] == "one by one":
-                leader_term.wait_committed(index, time.monotonic() + PATIENCE)
-        leader_term.wait_committed(index, time.monotonic() + PATIENCE)
+                leader_term.wait_committed(index, time.monotonic() + TIMEOUT)
+        leader_term.wait_committed(index, time.monotonic() + TIMEOUT)
         took = time.perf_counter() - begun
         print(json.dumps({"took": took, "commits": commits}), flush=True)
     cluster.close()
@@ -178,7 +178,7 @@ class Nodes:
 
     def _call(self, number: int, request: dict[str, Any]) -> dict[str, Any]:
         print(json.dumps(request), file=self._runs[number].stdin, flush=True)
-        return self._responses[number].get(timeout=PATIENCE)
+        return self._responses[number].get(timeout=TIMEOUT)
 
     def command(self, do: str, **how: int | str) -> tuple[dict[str, Any], list[float]]:
         """Send the leader a command. Return its response and each node's CPU seconds, the leader's first."""

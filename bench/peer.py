@@ -14,7 +14,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from bench.nodes import NODES, PATIENCE
+from bench.nodes import NODES, TIMEOUT
 from pysyncobj import SyncObj, SyncObjConf, replicated
 
 from kingbus_node.demo.ports import ReservedPort
@@ -56,7 +56,7 @@ def _measure(node: Taker, size: int, count: int, *, one_by_one: bool) -> list[fl
     if one_by_one:
         for _ in range(count):
             begun = time.perf_counter()
-            node.take(data, sync=True, timeout=PATIENCE)
+            node.take(data, sync=True, timeout=TIMEOUT)
             took.append(time.perf_counter() - begun)
         return took
     left, done = [count], threading.Event()
@@ -70,7 +70,7 @@ def _measure(node: Taker, size: int, count: int, *, one_by_one: bool) -> list[fl
     begun = time.perf_counter()
     for _ in range(count):
         node.take(data, callback=committed)
-    assert done.wait(PATIENCE)
+    assert done.wait(TIMEOUT)
     return [time.perf_counter() - begun]
 
 
@@ -95,7 +95,7 @@ def measured(directory: Path, size: int, count: int, *, one_by_one: bool) -> lis
     try:
         for node in nodes:
             threading.Thread(target=listen, args=(node,), daemon=True).start()
-        assert finished.wait(PATIENCE), "pysyncobj did not finish"
+        assert finished.wait(TIMEOUT), "pysyncobj did not finish"
         return found[0]
     finally:
         for node in nodes:

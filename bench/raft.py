@@ -24,7 +24,7 @@ from pathlib import Path
 
 from bench import catchup, peer
 from bench.figures import figure, settle
-from bench.nodes import NODES, PATIENCE, Nodes
+from bench.nodes import NODES, TIMEOUT, Nodes
 
 WINDOW = 64 << 20
 ROUNDS = 2
@@ -83,7 +83,7 @@ def three_alone(directory: Path, size: int, count: int) -> float:
         subprocess.Popen([*command, "--directory", str(directory / f"plain-{i}")], stdout=subprocess.PIPE, text=True)
         for i in range(NODES)
     ]
-    return max(float(run.communicate(timeout=PATIENCE)[0]) for run in runs)
+    return max(float(run.communicate(timeout=TIMEOUT)[0]) for run in runs)
 
 
 def sync_alone(path: Path, size: int, count: int) -> list[float]:
@@ -108,7 +108,7 @@ def three_syncing(directory: Path, size: int, count: int) -> list[float]:
         subprocess.Popen([*command, "--directory", str(directory / f"sync-{i}")], stdout=subprocess.PIPE, text=True)
         for i in range(NODES)
     ]
-    return [seconds for run in runs for seconds in json.loads(run.communicate(timeout=PATIENCE)[0])]
+    return [seconds for run in runs for seconds in json.loads(run.communicate(timeout=TIMEOUT)[0])]
 
 
 def loopback(total: int) -> float:
@@ -131,7 +131,7 @@ def loopback(total: int) -> float:
             begun = time.perf_counter()
             for _ in range(total >> 20):
                 connection.sendall(block)
-            taken.wait(PATIENCE)
+            taken.wait(TIMEOUT)
             return total / (time.perf_counter() - begun)
 
 

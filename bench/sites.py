@@ -40,7 +40,7 @@ LINE = Line(jitter=0.002, loss=0.001, rate=12.5e6)
 """100 Mbit/s; the delay is half a round trip."""
 _BLOB = 1_000_000
 _PORT = 5000
-_PATIENCE = 300.0
+_TIMEOUT = 300.0
 _NEED_NOT_WAIT = "SET GLOBAL rpl_semi_sync_source_wait_no_replica = OFF"
 
 
@@ -65,7 +65,7 @@ def ensemble(pool: Pool, sites: Sites) -> Ensemble:
     }
     made = Ensemble.start(pool, Flavor.MYSQL, options=options, settings=settings, places=places)
     near = made.cluster.nodes[0]
-    wait_until(lambda: made.cluster.leader() is near, _PATIENCE, "the preferred site to lead", found=near.log_tail)
+    wait_until(lambda: made.cluster.leader() is near, _TIMEOUT, "the preferred site to lead", found=near.log_tail)
     return made
 
 
@@ -74,7 +74,7 @@ def commit_seconds(ensemble: Ensemble, count: int = 20) -> list[float]:
     took = []
     source = ensemble.source
     wait_without_replicas(source)
-    wait_until(lambda: variable(source, "status") == "ON", _PATIENCE, "the source to wait for its cluster")
+    wait_until(lambda: variable(source, "status") == "ON", _TIMEOUT, "the source to wait for its cluster")
     source.sql("CREATE TABLE IF NOT EXISTS w.commits (id BIGINT PRIMARY KEY AUTO_INCREMENT)")
     with source.connect(database="w") as connection, connection.cursor() as cursor:
         for _ in range(count):
@@ -121,7 +121,7 @@ def catch_up(ensemble: Ensemble, sites: Sites, megabytes: int) -> list[Speed]:
                 took[name] = time.monotonic() - begun
         return len(took) == len(NAMES) - 1
 
-    wait_until(arrived, _PATIENCE, "the other sites to have it all", interval=0.05, found=lambda: str(took))
+    wait_until(arrived, _TIMEOUT, "the other sites to have it all", interval=0.05, found=lambda: str(took))
     return [
         Speed(name, count / seconds, plain(sites, NAMES[0], name, count), in_flight[name])
         for name, seconds in took.items()

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from e2e.world import PATIENCE, Refused, Release, Stage, kubectl
+from e2e.world import TIMEOUT, Refused, Release, Stage, kubectl
 from kingbus_operator.planning.observed import dig
 
 
@@ -15,7 +15,7 @@ from kingbus_operator.planning.observed import dig
 def drained(node: str) -> Iterator[None]:
     """Nothing but what belongs to the node runs on it."""
     try:
-        kubectl("drain", node, "--ignore-daemonsets", "--delete-emptydir-data", "--timeout=170s", timeout=PATIENCE)
+        kubectl("drain", node, "--ignore-daemonsets", "--delete-emptydir-data", "--timeout=170s", timeout=TIMEOUT)
         yield
     finally:
         kubectl("uncordon", node)

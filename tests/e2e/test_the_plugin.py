@@ -6,7 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from e2e.world import PATIENCE, Stage, environment
+from e2e.world import TIMEOUT, Stage, environment
 from kingbus_operator.planning.observed import dig
 
 PROGRAM = str(Path(sys.executable).with_name("kubectl-kingbus"))
@@ -15,7 +15,7 @@ PROGRAM = str(Path(sys.executable).with_name("kubectl-kingbus"))
 def test_a_cluster_is_asked_and_ordered_about(running: Stage) -> None:
     def plugin(*words: str, code: int = 0) -> str:
         command = [PROGRAM, "-n", running.where, *words]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
+        done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False)
         assert done.returncode == code, done.stderr
         return done.stdout
 

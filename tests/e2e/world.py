@@ -39,7 +39,7 @@ SYSTEM = "kingbus-system"
 READER, PASSWORD = "reader", "reading"
 T = TypeVar("T")
 
-PATIENCE = 240.0
+TIMEOUT = 240.0
 """Generous, for busy machines. Tests measure promised durations separately."""
 
 STRICT = {"pod-security.kubernetes.io/enforce": "restricted", "platform": "strict"}
@@ -123,7 +123,7 @@ class Release:
         """Scale the operator's Deployment and wait for the result."""
         kubectl("scale", "deployment", self.deployment, "-n", self.where, f"--replicas={replicas}")
         if replicas == 0:
-            wait_until(lambda: not self.pods(), PATIENCE, "the operator to be gone", interval=0.3)
+            wait_until(lambda: not self.pods(), TIMEOUT, "the operator to be gone", interval=0.3)
         else:
             kubectl("rollout", "status", f"deployment/{self.deployment}", "-n", self.where, "--timeout=170s")
 
@@ -377,7 +377,7 @@ class Stage:
         return sum(_is_ready(pod) for pod in self.pods())
 
     def wait(self, condition: Callable[[], T | None], what: str) -> T:
-        return wait_until(condition, PATIENCE, what, interval=0.3, found=self.story)
+        return wait_until(condition, TIMEOUT, what, interval=0.3, found=self.story)
 
     # Replicas
 
@@ -395,7 +395,7 @@ class Stage:
         self.workload.small()
         for replica in self.replicas:
             try:
-                wait_caught_up(self.source, replica, PATIENCE)
+                wait_caught_up(self.source, replica, TIMEOUT)
             except Exception as error:
                 error.add_note(self.story())
                 raise

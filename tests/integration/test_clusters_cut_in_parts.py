@@ -11,7 +11,7 @@ from collections.abc import Iterator
 import pytest
 from stress.chaos.faults import FAULTS, Scene, Touches
 from stress.chaos.play import play
-from stress.chaos.stage import PATIENCE, Stage
+from stress.chaos.stage import TIMEOUT, Stage
 from support.servers.fixtures import Pool
 from support.sites.sites import Sites
 
@@ -45,11 +45,11 @@ def test_nothing_is_lost_and_nothing_comes_twice(stage: Stage, cut: str) -> None
 
 def is_late_and_says_so(node: NodeProcess) -> None:
     """Promise 9: it is not ready, its dumps are over, and it does not lead."""
-    wait_until(lambda: "quorum" in node.reasons(), PATIENCE, f"{node!r} to be unready", found=node.log_tail)
+    wait_until(lambda: "quorum" in node.reasons(), TIMEOUT, f"{node!r} to be unready", found=node.log_tail)
     # Who has lost touch serves nothing at once, but steps down in another thread.
     wait_until(
         lambda: (status := node.status(local=True))["replicas"] == [] and status["role"] != "leader",
-        PATIENCE, f"{node!r} to end its dumps and step down", found=lambda: str(node.status(local=True)),
+        TIMEOUT, f"{node!r} to end its dumps and step down", found=lambda: str(node.status(local=True)),
     )  # fmt: skip
 
 
@@ -70,7 +70,7 @@ def test_a_follower_that_returns_deposes_nobody(stage: Stage) -> None:
     follower, term = scene.followers[0], scene.leader.status(local=True)["term"]
     with FAULTS["a follower cut off"].play(scene):
         is_late_and_says_so(follower)
-    wait_until(follower.is_ready, PATIENCE, f"{follower!r} to be ready again", found=follower.log_tail)
+    wait_until(follower.is_ready, TIMEOUT, f"{follower!r} to be ready again", found=follower.log_tail)
     now = scene.leader.status(local=True)
     assert (now["role"], now["term"]) == ("leader", term)
 

@@ -28,7 +28,7 @@ class End:
         self.port: int = listener.getsockname()[1]
         self.links: list[Connected] = []
         self._lock = threading.Lock()
-        self.transport = Transport(listener, address, self._greeting, self._came, tls=None, patience=5)
+        self.transport = Transport(listener, address, self._greeting, self._came, tls=None, timeout=5)
 
     def _greeting(self, purpose: Purpose, link: int, receiver: str) -> Hello:
         return Hello(purpose, link, self.incarnation, self.address, receiver, self.address)
@@ -285,9 +285,9 @@ def test_who_has_greeted_as_the_transport_ends_leaves_no_connection_open(
     greeted = threading.Event()
     tune, check = handshake.tune, handshake.check
 
-    def note(connection: socket.socket, patience: float) -> None:
+    def note(connection: socket.socket, timeout: float) -> None:
         accepted.append(connection)
-        tune(connection, patience)
+        tune(connection, timeout)
 
     def check_late(ours: Hello, theirs: Hello) -> None:
         greeted.set()

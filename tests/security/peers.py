@@ -23,7 +23,7 @@ from kingbus_node.raft.messages import Append, AppendReply, Message
 from kingbus_node.store.entry import Entry, Kind, Meta
 
 TERM = 99
-_PATIENCE = 60.0
+_TIMEOUT = 60.0
 
 
 def credentials(files: TlsFiles | None) -> ssl.SSLContext:
@@ -59,7 +59,7 @@ class Liar:
         first = Hello(purpose, link, 5, self._address, self._node, "friend")
         connection.sendall(hello.encode(first))
         handshake.receive_hello(connection, soon())
-        connection.settimeout(_PATIENCE)
+        connection.settimeout(_TIMEOUT)
         return connection
 
     def rule(self, source: str) -> None:

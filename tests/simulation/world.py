@@ -343,9 +343,9 @@ class World:
     def cut(self, source: str, target: str, seconds: float) -> None:
         """Hold back messages from `source` to `target` for a while. The connection breaks if that takes too long."""
         self.network.hold(source, target, self.now + seconds)
-        patience = self.dice.uniform(1.0, 4.0)
-        if seconds > patience:
-            self._notice_later(target, source, patience)
+        timeout = self.dice.uniform(1.0, 4.0)
+        if seconds > timeout:
+            self._notice_later(target, source, timeout)
 
     def drop(self, a: str, b: str) -> None:
         """Break a connection. Each side notices after its own delay."""

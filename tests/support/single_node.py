@@ -12,7 +12,7 @@ from kingbus_node.store.log import Log
 
 __all__ = ["lead_alone"]
 
-_PATIENCE = 60.0
+_TIMEOUT = 60.0
 
 
 def lead_alone(log: Log) -> Cluster:
@@ -25,7 +25,7 @@ def lead_alone(log: Log) -> Cluster:
 
     cluster = Cluster(log, "alone", ClusterOptions(min_free_bytes=0))
     cluster.add_term_listener(lead)
-    if not ready.wait(_PATIENCE):
+    if not ready.wait(_TIMEOUT):
         cluster.close()
-        raise Timeout(f"the cluster's only member did not become leader within {_PATIENCE:g} s")
+        raise Timeout(f"the cluster's only member did not become leader within {_TIMEOUT:g} s")
     return cluster

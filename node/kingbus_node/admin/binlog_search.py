@@ -44,7 +44,7 @@ from kingbus_node.util.errors import Declined
 logger = logging.getLogger(__name__)
 
 _HEAD: Final = 16 << 10  # bytes read per header; a GTID set with a thousand gaps does not fit
-_PATIENCE: Final = 3.0  # seconds that one listing may take
+_LIST_TIMEOUT: Final = 3.0  # seconds that one listing may take
 _END_OF_TIME: Final = 2**32 - 1  # the largest event timestamp
 _BLOCK: Final = 64 << 10
 
@@ -77,7 +77,7 @@ class Contents:
     def listed(self) -> list[Binlog]:
         """Return the served files, oldest first."""
         reader = self._reader
-        state, since, until = reader.state(), admin_status.since_file(reader), time.monotonic() + _PATIENCE
+        state, since, until = reader.state(), admin_status.since_file(reader), time.monotonic() + _LIST_TIMEOUT
         kept: dict[int, _Summary] = {}
         out: list[tuple[FileInfo, _Summary | None]] = []
         following: FileInfo | None = None

@@ -20,7 +20,7 @@ from kingbus_node.failover.controller import Failover
 from kingbus_node.failover.state import Primary, Promoted
 from kingbus_node.ingest.manager import LeaderWork
 from kingbus_node.ingest.status import SourceDetails, settings_view, source_view
-from kingbus_node.ingest.switch import PATIENCE, Switching, explained
+from kingbus_node.ingest.switch import COMMIT_TIMEOUT, Switching, explained
 from kingbus_node.raft.errors import DeadlineError
 from kingbus_node.retention.controller import RetentionController
 from kingbus_node.serve.sql.view import PurgeOutcome
@@ -206,7 +206,7 @@ class AdminCommands:
             action, lambda metadata: settings.stopped(self._config, metadata, value=True)
         )
         with explained():
-            if not self._work.await_obeyed(leader_term, PATIENCE):
+            if not self._work.await_obeyed(leader_term, COMMIT_TIMEOUT):
                 raise DeadlineError(
                     "replication is stopping, but its last events are not committed yet: check that the cluster has "
                     "a quorum"
@@ -328,4 +328,4 @@ def _archive_errors() -> Iterator[None]:
 
 
 def _deadline() -> float:
-    return time.monotonic() + PATIENCE
+    return time.monotonic() + COMMIT_TIMEOUT

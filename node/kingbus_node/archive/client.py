@@ -26,7 +26,7 @@ from kingbus_node.util.control import ControlClosedError, ControlSocket, Message
 
 logger = logging.getLogger(__name__)
 
-_PATIENCE: Final = 25.0
+_TIMEOUT: Final = 25.0
 _BURIAL: Final = 5.0
 
 
@@ -91,23 +91,23 @@ class Archive:
             self._parts_message = message
             self._send(message)
 
-    def fetch(self, index: int, seconds: float = _PATIENCE) -> None:
+    def fetch(self, index: int, seconds: float = _TIMEOUT) -> None:
         """Download the object with this entry into the cache. Raises LaterError."""
         self._request("fetch", seconds, index)
 
     def forget(self, index: int) -> None:
         """Drop the corrupt cached object that holds this entry. Raises LaterError."""
-        self._request("forget", _PATIENCE, index)
+        self._request("forget", _TIMEOUT, index)
 
     def oldest(self, index: int) -> int | None:
         """Call `ArchiveCatalog.oldest` in the archive process. Raises LaterError."""
-        found = self._request("oldest", _PATIENCE, index).get("oldest")
+        found = self._request("oldest", _TIMEOUT, index).get("oldest")
         return found if isinstance(found, int) else None
 
     def files_before(self, index: int, oldest: int) -> Iterator[FileInfo]:
         """Call `ArchiveCatalog.files_before` in the archive process. Raises LaterError."""
         while (
-            isinstance(rows := self._request("files", 10 * _PATIENCE, index, oldest=oldest).get("files"), list) and rows
+            isinstance(rows := self._request("files", 10 * _TIMEOUT, index, oldest=oldest).get("files"), list) and rows
         ):
             for one in rows:
                 file = FileInfo(*one)  # type: ignore[misc]
@@ -116,7 +116,7 @@ class Archive:
 
     def file_start(self, index: int) -> FileStart | None:
         """Return the start of the file that begins with an entry, or None if it is unreadable. Raises LaterError."""
-        match self._request("start", _PATIENCE, index).get("start"):
+        match self._request("start", _TIMEOUT, index).get("start"):
             case [str(name), int(started), dict(before)]:
                 return FileStart(name, started, LogState.from_json(before))
             case _:

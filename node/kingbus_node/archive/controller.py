@@ -43,7 +43,7 @@ _FILES: Final = 10_000  # the most files to add to the catalogue at once
 _LEVELS: Final = 3600  # the most samples of the source's time to keep while nothing is being archived
 _SILENCE: Final = 60.0  # seconds of unknown progress before it is reported: a file system can hang
 _INTERVAL: Final = 1.0
-_PATIENCE: Final = 10.0
+_TIMEOUT: Final = 10.0
 
 
 def _foreign(url: str | None) -> str:
@@ -76,8 +76,8 @@ class Archiving:
         self._source_time = 0.0  # the latest of those times
         self.recoverable: float | None = None
         """On the leader: the time (Unix seconds) up to which all of the source's commits are archived."""
-        self._patience = CHECK * interval
-        self._next_check = time.monotonic() + self._patience
+        self._check_interval = CHECK * interval
+        self._next_check = time.monotonic() + self._check_interval
         self._lost: set[int] = set()  # entries that were missing at the last check
         self._skipped: int | None = None  # the last skip that was reported as a gap
         self._missed: int | None = None  # an entry that a reader on any node could not find
@@ -125,7 +125,7 @@ class Archiving:
         """Log a gap and record it in the cluster metadata, so that later leaders report it. Raises ConsensusError."""
         logger.error("%s", text)
         value: dict[str, Json] = {KEY_ARCHIVE_GAP: [int(time.time()), text]}
-        self._metadata.change(self._cluster.leader_term(), lambda _: value, time.monotonic() + _PATIENCE)
+        self._metadata.change(self._cluster.leader_term(), lambda _: value, time.monotonic() + _TIMEOUT)
 
     def _run(self, work: Callable[[], None]) -> None:
         trouble = ""
@@ -145,7 +145,7 @@ class Archiving:
         if leads:
             self._update_recoverable()
         if leads and self._missing(self._log.state.metadata):
-            self._metadata.change(self._cluster.leader_term(), self._missing, time.monotonic() + _PATIENCE)
+            self._metadata.change(self._cluster.leader_term(), self._missing, time.monotonic() + _TIMEOUT)
         metadata, report, url = self._log.state.metadata, self._archive.state, self._archive.url
         value = metadata.get(KEY_ARCHIVE)
         if isinstance(value, dict):
@@ -153,7 +153,7 @@ class Archiving:
             writes = leads and value.get("cluster") == self._cluster.cluster_id and "foreign" not in value
             if writes and report.foreign == parts[-1].name:
                 found: dict[str, Json] = {KEY_ARCHIVE: {**value, "foreign": url}}
-                self._metadata.change(self._cluster.leader_term(), lambda _: found, time.monotonic() + _PATIENCE)
+                self._metadata.change(self._cluster.leader_term(), lambda _: found, time.monotonic() + _TIMEOUT)
                 logger.error("%s", _foreign(url))
             self._archive.follow(parts, writes=writes)
         if leads and report.skipped not in (None, self._skipped):
@@ -190,7 +190,7 @@ class Archiving:
             self._log.add_files(files)
             logger.info("binlogs %s to %s are only in the archive", files[0].name, files[-1].name)
         elif time.monotonic() >= self._next_check:
-            self._next_check = time.monotonic() + self._patience
+            self._next_check = time.monotonic() + self._check_interval
             missed = None
             with contextlib.suppress(LaterError):  # corruption is reported by the reader that hits it
                 missed = self._missed_here()
@@ -199,13 +199,13 @@ class Archiving:
                 self._give_up_lost()
                 self._check_current()
             elif missed is not None:
-                rpc.call_leader(self._cluster, _MISSING, missed, _PATIENCE)
+                rpc.call_leader(self._cluster, _MISSING, missed, _TIMEOUT)
 
     def _files_before(self, index: int, oldest: int) -> Iterable[FileInfo]:
         """Return a batch of `ArchiveCatalog.files_before`. Ask the leader first: it is faster and needs no object store."""
         if not self._cluster.is_leader:
             with contextlib.suppress(rpc.UnansweredError):
-                rows = rpc.call_leader(self._cluster, _LISTED, index, _PATIENCE)
+                rows = rpc.call_leader(self._cluster, _LISTED, index, _TIMEOUT)
                 if isinstance(rows, list) and (files := [FileInfo(*one) for one in rows if one[0] >= oldest]):
                     return files
         return islice(self._archive.files_before(index, oldest), _FILES)

@@ -33,7 +33,7 @@ logger = logging.getLogger(__name__)
 
 MOST: Final = 16 << 20  # the most bytes of entries in one object, unless a single entry is larger
 CHECK: Final = 60  # interval between checks for deleted objects, in multiples of ``archive.interval``
-_PATIENCE: Final = 30.0
+_CATCH_UP_TIMEOUT: Final = 30.0
 _SAMPLE_INTERVAL: Final = 0.05
 _MAX_SAMPLES: Final = 1 << 17
 """The most samples to keep while nothing is uploaded, about two hours' worth. Then every other one is dropped."""
@@ -198,7 +198,7 @@ class Writer:
         visible, now = self._watermark.visible_index, time.monotonic()
         if there.last > visible:
             self._waits_since = self._waits_since or now
-            if now - self._waits_since > _PATIENCE:
+            if now - self._waits_since > _CATCH_UP_TIMEOUT:
                 raise GapError(
                     f"{self._catalog.bucket.url} holds binlogs up to entry {there.last}, but this log ends at entry "
                     f"{visible}. If the cluster was restored to an earlier state, give it another archive.url"

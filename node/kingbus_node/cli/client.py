@@ -157,7 +157,7 @@ class AdminClient:
         if self._token:
             headers["Authorization"] = authorization(self._token)
         self._silent, self._cut_off, self.stale = {}, {}, ""
-        patience = self._timeout if seconds is None else seconds
+        timeout = self._timeout if seconds is None else seconds
         nodes = len(self._urls)
         for attempt in range(nodes + 1):  # the extra attempt falls back to a node that is out of date
             connected, last = False, attempt == nodes
@@ -169,7 +169,7 @@ class AdminClient:
                     opened.enter_context(contextlib.closing(connection))
                     connection.connect()
                     connected = True
-                    connection.sock.settimeout(patience)
+                    connection.sock.settimeout(timeout)
                     connection.request(method, base + path, data, headers)
                     response = opened.enter_context(connection.getresponse())
                 except (OSError, http.client.HTTPException) as error:

@@ -108,7 +108,7 @@ class Cluster:
             self._greeting,
             self._loop.offer,
             tls=tls,
-            patience=max(5.0, 3 * options.election_timeout),
+            timeout=max(5.0, 3 * options.election_timeout),
             serves=self._is_peer,
         )
         listens = listening is not None

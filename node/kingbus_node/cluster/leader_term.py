@@ -260,7 +260,7 @@ class LeaderTerm:
 
     def change_members(self, make: Callable[[Configuration], Configuration], deadline: float) -> None:
         """Commit what `make` derives from the committed configuration. Raises ChangeRefusedError or DeadlineError."""
-        index, patience = 0, min(deadline, time.monotonic() + MAJORITY_SECONDS)
+        index, retry_until = 0, min(deadline, time.monotonic() + MAJORITY_SECONDS)
         while not index:
             version, refusal = self._terms.version, None
             with self._driver.lock:
@@ -274,7 +274,7 @@ class LeaderTerm:
                 except StoreError as error:
                     raise self._failed(error) from error
             if refusal is not None:
-                self._await_change(version, patience if isinstance(refusal, MajorityError) else deadline, refusal)
+                self._await_change(version, retry_until if isinstance(refusal, MajorityError) else deadline, refusal)
         self._driver.wake()
         if not self.wait_committed(index, deadline):
             raise DeadlineError("the membership change was not committed in time; it may still take effect")
@@ -390,14 +390,14 @@ class LeaderTermTracker:
             self.changed.notify_all()
         self.notify_listeners()
 
-    def close(self, patience: float) -> bool:
-        """Refuse new proposals, and give pending ones `patience` seconds to commit. Return False if already closing."""
+    def close(self, timeout: float) -> bool:
+        """Refuse new proposals, and give pending ones `timeout` seconds to commit. Return False if already closing."""
         with self.changed:
             if self.closing:
                 return False
             self.closing = True
             self.changed.notify_all()
-            self.changed.wait_for(lambda: self.current is None or self.current.is_settled, patience)
+            self.changed.wait_for(lambda: self.current is None or self.current.is_settled, timeout)
         return True
 
     # Queries and waiting

@@ -286,7 +286,7 @@ class Loop:
 
     def _take_input(self) -> None:
         """Wait for sockets or the next deadline, and pass what has happened to the core."""
-        ready = self._poll.poll(self._patience())
+        ready = self._poll.poll(self._poll_timeout())
         now = time.monotonic()
         self._excuse(now)
         self._reconnect_if_changed()
@@ -347,7 +347,7 @@ class Loop:
             except LogFullError as error:
                 logger.debug("cannot start an election: %s", error)
 
-    def _patience(self) -> float:
+    def _poll_timeout(self) -> float:
         if self._unread or self._committed < self.raft.readable_index:
             return 0.0
         now, deadline = time.monotonic(), min(self.raft.deadline, self._next_beat)

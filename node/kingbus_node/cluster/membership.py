@@ -62,10 +62,10 @@ class Membership:
             )
         if address == self._raft.address:
             raise ChangeRefusedError(f"{address} is this node's own address")
-        patience = min(deadline, time.monotonic() + PROBE_SECONDS)
+        until = min(deadline, time.monotonic() + PROBE_SECONDS)
         try:
-            there = self._transport.fetch_greeting(address, patience)
-            self._transport.check_way_back(address, patience)
+            there = self._transport.fetch_greeting(address, until)
+            self._transport.check_way_back(address, until)
         except (OSError, RaftError) as error:
             raise ChangeRefusedError(
                 f"cannot add {address}: {str(error) or type(error).__name__}. "

@@ -27,7 +27,7 @@ from kingbus_node.demo.workload.ledger import Ledger
 
 __all__ = ["run"]
 
-_PATIENCE = 120.0
+_TIMEOUT = 120.0
 _WRITES = 4.0
 _EVIDENCE = {"OK": "successful commits", "duplicate": "commits confirmed by a retry", "read": "rows read"}
 
@@ -71,8 +71,8 @@ class _Demo:
             self._report(f"killed the source and {leader.name}, the Kingbus leader (SIGKILL)", "bold red")
             self._report(f"{cluster.wait_leader(other_than=leader).name} is the new Kingbus leader")
             if not self._by_itself:
-                wait_until(self._promoted, _PATIENCE, "the replica to be promoted", interval=0.2)
-            wait_until(lambda: ledger.progress > written + 1, _PATIENCE, "the clients to write again")
+                wait_until(self._promoted, _TIMEOUT, "the replica to be promoted", interval=0.2)
+            wait_until(lambda: ledger.progress > written + 1, _TIMEOUT, "the clients to write again")
             took = time.monotonic() - lost
             self._report(
                 f"promoted the replica {managed.name(replica)}; all clients were writing again after {took:.1f} s",
@@ -103,7 +103,7 @@ class _Demo:
             return status == 204 or "own" in body  # `own` lists the errant transactions
 
         try:
-            wait_until(is_decided, _PATIENCE, "the old source to rejoin", interval=0.2)
+            wait_until(is_decided, _TIMEOUT, "the old source to rejoin", interval=0.2)
         except Timeout:
             return f"the old source {name} restarted, but could not rejoin: {refusal}"
         outcome = f"stays fenced: {refusal}" if refusal else "rejoined as a replica"

@@ -132,10 +132,10 @@ class Promoting:
         leader_term: LeaderTerm,
         wanted: Promotion,
         server: ManagedServer,
-        patience: float | None,
+        timeout: float | None,
         gone: Address | None = None,
     ) -> None:
-        """Wait up to `patience` seconds until the candidate has applied the current log. None sets no timeout, unless
+        """Wait up to `timeout` seconds until the candidate has applied the current log. None sets no timeout, unless
         the failed source `gone` returns intact: then waiting would keep a usable source from taking writes.
         """
         held, begun = self._servers.state.executed, time.monotonic()
@@ -152,8 +152,8 @@ class Promoting:
                 raise Declined(HTTPStatus.CONFLICT, f"{wanted.to}{lacks} {why}")
             back = None if gone is None else self._servers.status(gone)
             if back is not None and not back.lost(held):
-                patience = _READY
-            if patience is not None and time.monotonic() - begun > patience:
+                timeout = _READY
+            if timeout is not None and time.monotonic() - begun > timeout:
                 text = f"{wanted.to} is too far behind for a switchover: it lacks {status.lacking(held)}"
                 raise Declined(HTTPStatus.CONFLICT, f"{text}. Let it catch up and try again")
 

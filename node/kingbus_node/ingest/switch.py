@@ -43,7 +43,7 @@ from kingbus_node.util.errors import Declined
 
 logger = logging.getLogger(__name__)
 
-PATIENCE: Final = 60.0
+COMMIT_TIMEOUT: Final = 60.0
 CATCH_UP: Final = 30.0
 STUCK: Final = 3.0
 """Seconds without progress after which the wait for the new source ends."""
@@ -141,7 +141,7 @@ class Switching:
     @contextlib.contextmanager
     def left(self, leader_term: LeaderTerm) -> Iterator[None]:
         """Pause the reader once all that it has read is committed. It resumes after an error, or through `take`."""
-        if not self._work.pause(leader_term, PATIENCE):
+        if not self._work.pause(leader_term, COMMIT_TIMEOUT):
             raise DeadlineError("events from the current source are not committed yet: check that there is a quorum")
         try:
             yield
@@ -167,7 +167,7 @@ class Switching:
         elif result.lacking and isinstance(state.executed, MariadbState):
             wanted[settings.GIVEN_UP] = [*settings.given_up(state.metadata), [result.lacking, state.executed.to_json()]]
         switch = settings.Switch(wanted, result.endpoint, accept_purged, reset_log, force)
-        why = self._work.take(switch, leader_term, PATIENCE)
+        why = self._work.take(switch, leader_term, COMMIT_TIMEOUT)
         if why is not None:
             raise Declined(HTTPStatus.CONFLICT, f"cannot replicate from the new source: {why}. Nothing was changed")
 

@@ -595,7 +595,7 @@ class Leadership:
         best = max(better)[1]
         if self._preferred is None or self._preferred[0] != best:
             self._preferred = (best, raft.now)
-        elif raft.now - self._preferred[1] >= raft.settings.priority_patience * raft.settings.election_timeout:
+        elif raft.now - self._preferred[1] >= raft.settings.priority_timeouts * raft.settings.election_timeout:
             self._preferred = None
             self.transfer(best)
 

@@ -129,15 +129,15 @@ class Progress:
         self.keeps_up = False
         self._probe(self.next)
 
-    def update_keeps_up(self, last_index: int, now: float, patience: float) -> None:
+    def update_keeps_up(self, last_index: int, now: float, timeout: float) -> None:
         """Update `keeps_up` (section 4.2.1).
 
         Replication is measured in rounds. A round ends when the follower has all the entries that the leader had at its
-        start. If that took at most `patience` seconds, the follower lags by no more than that.
+        start. If that took at most `timeout` seconds, the follower lags by no more than that.
         """
         if not self._round_end:
             self._round_end, self._round_start = max(last_index, 1), now
-        quick = now - self._round_start <= patience
+        quick = now - self._round_start <= timeout
         if self.match >= self._round_end:
             self.keeps_up = quick
             self._round_end, self._round_start = last_index, now

@@ -14,7 +14,7 @@ class Settings:
     :param append_bytes: the maximum size of one message, unless a single entry is larger
     :param window_bytes: the maximum in flight to one follower; should cover the bandwidth-delay product plus the bytes
         that arrive during one sync
-    :param priority_patience: the number of election timeouts for which a voter of higher priority must keep up before
+    :param priority_timeouts: the number of election timeouts for which a voter of higher priority must keep up before
         leadership is transferred to it
     """
 
@@ -22,7 +22,7 @@ class Settings:
     heartbeats: int = 8
     append_bytes: int = 1 << 20
     window_bytes: int = 32 << 20
-    priority_patience: int = 5
+    priority_timeouts: int = 5
 
     @property
     def heartbeat_interval(self) -> float:

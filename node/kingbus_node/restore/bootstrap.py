@@ -33,7 +33,7 @@ from kingbus_node.archive.format import ObjectError, ObjectMetadata, headers_in
 from kingbus_node.cluster.bootstrap import CLAIM_SECONDS
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.config.schema import Config
-from kingbus_node.ingest.switch import PATIENCE, explained
+from kingbus_node.ingest.switch import COMMIT_TIMEOUT, explained
 from kingbus_node.raft.configuration import Configuration, Member
 from kingbus_node.restore.select_archive import open_archive
 from kingbus_node.source import settings
@@ -146,7 +146,7 @@ class Bootstrap:
         open_archive(config.archive, catalog.parts[-1].name, latest=True)
         self.progress = "claiming the archive and starting the cluster"
         self._claim(catalog, end)
-        created = cluster.begin_with(staged, cluster_id, time.monotonic() + PATIENCE)
+        created = cluster.begin_with(staged, cluster_id, time.monotonic() + COMMIT_TIMEOUT)
         for warning in warnings:
             logger.warning("%s", warning)
         return BootstrapResult(created.cluster_id, str(created.disk), warnings=warnings)

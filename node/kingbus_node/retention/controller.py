@@ -38,7 +38,7 @@ from kingbus_node.store.space import DiskSpace
 logger = logging.getLogger(__name__)
 
 INTERVAL: Final = 1.0
-_PATIENCE: Final = 30.0
+_TIMEOUT: Final = 30.0
 TIGHT: Final = 1.5
 """Multiple of ``storage.min_free_bytes`` below which binlogs are kept only for connected replicas."""
 _SILENCE: Final = 10.0
@@ -267,7 +267,7 @@ class RetentionController:
     def _all_known(self) -> LeaderTerm:
         """Wait until this leader has caught up. A new one may not yet know a file name that another node has shown."""
         leader_term = self._cluster.leader_term()
-        leader_term.catch_up(time.monotonic() + _PATIENCE)
+        leader_term.catch_up(time.monotonic() + _TIMEOUT)
         return leader_term
 
     def _run_requested(
@@ -301,11 +301,11 @@ class RetentionController:
     def _carry_out(self, leader_term: LeaderTerm, plan: PurgePlan, why: str) -> None:
         logger.info("purging %d binlogs up to %s: %s", plan.files, plan.oldest.name, why)
         index = leader_term.propose([plan.entry])
-        deadline = time.monotonic() + _PATIENCE
+        deadline = time.monotonic() + _TIMEOUT
         while not leader_term.wait_committed(index, min(deadline, time.monotonic() + 1)):
             if time.monotonic() < deadline and not self._stopping.is_set():
                 continue
-            raise PurgeUnfinishedError(f"the purge up to {plan.oldest.name} was not committed within {_PATIENCE:g} s")
+            raise PurgeUnfinishedError(f"the purge up to {plan.oldest.name} was not committed within {_TIMEOUT:g} s")
 
     def _run(self) -> None:
         trouble, queried = "", time.monotonic()

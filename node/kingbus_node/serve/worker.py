@@ -87,7 +87,11 @@ _Places = dict[int, tuple[str, int, int, int, int]]
 def _dump_settings(options: ServeOptions) -> DumpSettings:
     """Add the lease duration to the dump's timeout, since a serving node is never behind for longer than that."""
     settings = DumpSettings(server_id=options.server_id, ends=options.ends)
-    return settings if options.isolation is None else replace(settings, patience=options.isolation + settings.patience)
+    return (
+        settings
+        if options.isolation is None
+        else replace(settings, late_timeout=options.isolation + settings.late_timeout)
+    )
 
 
 class Worker:
@@ -152,7 +156,7 @@ class Worker:
             self._send({"op": "ready"})
             last_heartbeat = time.monotonic()
             while True:
-                for fd, _ in poll.poll(self._patience() if self._stopping is None else _DRAIN_STEP_MS):
+                for fd, _ in poll.poll(self._poll_timeout() if self._stopping is None else _DRAIN_STEP_MS):
                     if fd == self._wake_fd:
                         os.eventfd_read(fd)
                         self._registry.wake_all()
@@ -252,7 +256,7 @@ class Worker:
         contact = self._reader.contact
         return contact / 1e9 + self._isolation - time.monotonic() if contact else -math.inf
 
-    def _patience(self) -> int:
+    def _poll_timeout(self) -> int:
         """Return the poll timeout in milliseconds, short enough to wake up when the lease expires."""
         left = self._lease()
         return self._poll_ms if left < 0 else int(min(self._poll_ms, left * 1000 + 1))

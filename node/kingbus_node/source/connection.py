@@ -166,7 +166,7 @@ class _Client(Connection):
         user: str,
         password: bytes,
         settings: SourceSettings,
-        patience: float,
+        timeout: float,
         login: ClientLogin | None,
     ) -> None:
         self._login = login
@@ -185,9 +185,9 @@ class _Client(Connection):
             ssl_disabled=context is None,
             autocommit=None,
             defer_connect=True,
-            connect_timeout=patience,
-            read_timeout=patience,
-            write_timeout=patience,
+            connect_timeout=timeout,
+            read_timeout=timeout,
+            write_timeout=timeout,
             program_name="kingbus",
             auth_plugin_map=_PLUGINS,
             conv={},  # values stay text
@@ -376,26 +376,26 @@ class SourceConnection:
         settings: SourceSettings,
         wakeup: Wakeup,
         opened: Opened | None = None,
-        patience: float = CONNECT_TIMEOUT,
+        timeout: float = CONNECT_TIMEOUT,
         login: ClientLogin | None = None,
     ) -> SourceConnection:
         """Connect and log in. Raises Disconnected, Refused, or Stopped if `wakeup` is set during the TCP connect.
 
         `opened`: receives each connected socket (up to three, see `Forgotten`); a shutdown interrupts later waits.
-        `patience`: the timeout in seconds for the TCP connect and for each reply.
+        `timeout`: the timeout in seconds for the TCP connect and for each reply.
         """
         with contextlib.suppress(Forgotten):
-            return cls._open(endpoint, settings, wakeup, opened, patience, login)
+            return cls._open(endpoint, settings, wakeup, opened, timeout, login)
         refusal: Refused | None = None
         try:
             without = settings.model_copy(update={"tls": SourceTls(mode="disabled")})
-            cls._open(endpoint, without, wakeup, opened, patience, login).close()
+            cls._open(endpoint, without, wakeup, opened, timeout, login).close()
         except Refused as error:
             if error.code is None:
                 raise
             refusal = error  # perhaps refused only for lack of TLS
         try:
-            return cls._open(endpoint, settings, wakeup, opened, patience, login)
+            return cls._open(endpoint, settings, wakeup, opened, timeout, login)
         except Forgotten as error:
             raise refusal or error from None
 
@@ -406,15 +406,15 @@ class SourceConnection:
         settings: SourceSettings,
         wakeup: Wakeup,
         opened: Opened | None,
-        patience: float,
+        timeout: float,
         login: ClientLogin | None,
     ) -> SourceConnection:
         if login is None:
             user, password = read_user(settings), read_password(settings.password_file)
         else:
             user, password = login.user, login.password
-        client = _Client(endpoint.host, user, password, settings, patience, login)
-        sock = _dial(endpoint, wakeup, patience)
+        client = _Client(endpoint.host, user, password, settings, timeout, login)
+        sock = _dial(endpoint, wakeup, timeout)
         try:
             if opened is not None:
                 opened(sock)
@@ -567,7 +567,7 @@ def tls_context(tls: SourceTls) -> ssl.SSLContext | None:
     return context
 
 
-def _dial(endpoint: Address, wakeup: Wakeup, patience: float) -> socket.socket:
+def _dial(endpoint: Address, wakeup: Wakeup, timeout: float) -> socket.socket:
     """Resolve the endpoint, without caching, and connect to the first address that responds."""
     try:
         addresses = socket.getaddrinfo(endpoint.host, endpoint.port, type=socket.SOCK_STREAM)
@@ -581,7 +581,7 @@ def _dial(endpoint: Address, wakeup: Wakeup, patience: float) -> socket.socket:
             problem = str(error)
             continue
         try:
-            _connect(sock, address, wakeup, patience)
+            _connect(sock, address, wakeup, timeout)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             return sock
@@ -594,7 +594,7 @@ def _dial(endpoint: Address, wakeup: Wakeup, patience: float) -> socket.socket:
     raise Disconnected(f"cannot connect to the source at {endpoint}: {problem}")
 
 
-def _connect(sock: socket.socket, address: tuple[object, ...], wakeup: Wakeup, patience: float) -> None:
+def _connect(sock: socket.socket, address: tuple[object, ...], wakeup: Wakeup, timeout: float) -> None:
     """Connect with a timeout. Raises Stopped if `wakeup` is set, and leaves it set."""
     sock.setblocking(False)
     with contextlib.suppress(BlockingIOError):
@@ -602,7 +602,7 @@ def _connect(sock: socket.socket, address: tuple[object, ...], wakeup: Wakeup, p
     poll = select.poll()
     poll.register(sock, select.POLLOUT)
     poll.register(wakeup, select.POLLIN)
-    deadline = time.monotonic() + patience
+    deadline = time.monotonic() + timeout
     while True:
         ready = dict(poll.poll(max(0.0, deadline - time.monotonic()) * 1000))
         if sock.fileno() in ready:
@@ -613,7 +613,7 @@ def _connect(sock: socket.socket, address: tuple[object, ...], wakeup: Wakeup, p
         if ready:
             raise Stopped("stopped while connecting")
         if time.monotonic() >= deadline:
-            raise TimeoutError(f"no answer within {patience:g} s")
+            raise TimeoutError(f"no answer within {timeout:g} s")
 
 
 def _code(error: pymysql.err.MySQLError) -> int:

@@ -43,7 +43,7 @@ from kingbus_node.wire.commands import DumpFlag
 
 logger = logging.getLogger(__name__)
 
-_PATIENCE: Final = 30.0
+_TIMEOUT: Final = 30.0
 _ENTRIES: Final = 256
 """The number of entries to search backward, as for the preceding transaction, after which a MariaDB dump starts."""
 _BLOCK: Final = 1 << 20
@@ -211,7 +211,7 @@ def _committed(link: DumpSocket, gtid: str, stopping: threading.Event) -> int | 
     """Return the commit time of `gtid` from the dump, or None if it does not arrive in time."""
     framer = Framer(semi_sync=False, buffers=Buffers(_BLOCK))
     checked = False
-    ends = time.monotonic() + _PATIENCE
+    ends = time.monotonic() + _TIMEOUT
     while time.monotonic() < ends:
         if stopping.is_set():
             raise Stopped("stopped")

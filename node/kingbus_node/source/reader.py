@@ -97,7 +97,7 @@ logger = logging.getLogger(__name__)
 BULK: Final = 256 << 10
 """Receiving this many bytes at once shows that the source has a backlog."""
 LINGER: Final = 0.001
-PATIENCE: Final = 0.05
+MAX_COLLECT_TIME: Final = 0.05
 """The maximum seconds spent collecting one portion. A slower source is not treated as having a backlog."""
 HEARTBEAT: Final = 2.0
 """Seconds of silence after which the source is asked to send a heartbeat."""
@@ -627,7 +627,7 @@ class SourceReader:
     ) -> None:
         """Receive events until an exception ends the dump. `searching`: the source skips without heartbeats."""
         self._last_contact = time.monotonic()
-        patience = SEARCH if searching else FIRST_WORD
+        timeout = SEARCH if searching else FIRST_WORD
         unheard, lend = 0, self._lend
         while True:
             if self._stopping.is_set():
@@ -644,15 +644,15 @@ class SourceReader:
                 if batcher.place[0]:
                     self._arrived(batcher)
                 if batcher.steady or (batcher.place[0] and not searching):
-                    patience = self._heartbeat * MISSED_HEARTBEATS
+                    timeout = self._heartbeat * MISSED_HEARTBEATS
             self._all_here = count == 0
             queue.check()
             self._pass_on(batcher, queue, changes, everything=queue.idle)
             self._acknowledge(link, batcher, queue)
             framer.check_end()
             caught_up = count < SCALAR_BYTES and not framer.waiting and not changes
-            if lend is not None and caught_up and queue.empty and batcher.at_rest and self._silence() < patience:
-                if not self._go_live(lend, link, framer, batcher, queue, patience):
+            if lend is not None and caught_up and queue.empty and batcher.at_rest and self._silence() < timeout:
+                if not self._go_live(lend, link, framer, batcher, queue, timeout):
                     lend = None
                 self._pass_on(batcher, queue, changes, everything=queue.idle)
                 self._acknowledge(link, batcher, queue)
@@ -660,13 +660,13 @@ class SourceReader:
             if count and not unheard:
                 continue
             silence = self._silence()
-            if silence >= patience:
+            if silence >= timeout:
                 raise Disconnected(
                     f"no data from the source for {silence:.0f} s, although heartbeats were requested every "
                     f"{self._heartbeat:g} s: the source is hung or the network is down"
                 )
             if not count:
-                link.wait(patience - silence)
+                link.wait(timeout - silence)
 
     def _silence(self) -> float:
         return time.monotonic() - (self._last_contact or 0.0)
@@ -689,9 +689,9 @@ class SourceReader:
         )
 
     def _go_live(
-        self, lend: Lender, link: DumpSocket, framer: Framer, batcher: Batcher, queue: ProposalQueue, patience: float
+        self, lend: Lender, link: DumpSocket, framer: Framer, batcher: Batcher, queue: ProposalQueue, timeout: float
     ) -> bool:
-        """Lend the connection to the Raft loop, until it hands it back or the source is silent for `patience` seconds.
+        """Lend the connection to the Raft loop, until it hands it back or the source is silent for `timeout` seconds.
 
         Afterwards the batcher has everything that was received, as it has after `feed`. Returns False if the loop
         has ended this period itself, as it does when this node has lost the leadership.
@@ -711,7 +711,7 @@ class SourceReader:
         )
         self._all_here = True
         with lend(live):
-            while not self._stopping.is_set() and (left := patience - self._silence()) > 0 and not returned.wait(left):
+            while not self._stopping.is_set() and (left := timeout - self._silence()) > 0 and not returned.wait(left):
                 pass
             rejected = returned.is_set() and not live.handed_back
         if live.unproposed is not None:
@@ -731,7 +731,7 @@ class SourceReader:
     def _take(link: DumpSocket, framer: Framer) -> int:
         """Receive the available data, up to about one portion, and return its size. During catch-up the overhead of
         small reads would dominate, so bulk data is collected until none has come for `LINGER` seconds, and for at most
-        `PATIENCE` in total, because an endless trickle may follow a burst.
+        `MAX_COLLECT_TIME` in total, because an endless trickle may follow a burst.
         """
         total = 0
         portion = framer.portion
@@ -747,7 +747,7 @@ class SourceReader:
                 if total < BULK:
                     break
                 now = time.monotonic()
-                ends = now + PATIENCE if ends is None else ends
+                ends = now + MAX_COLLECT_TIME if ends is None else ends
                 if now >= ends or not link.more(LINGER):
                     break
                 continue

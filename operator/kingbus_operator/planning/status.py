@@ -31,7 +31,7 @@ from kingbus_operator.planning.volume_ownership import needed, own_cluster, stra
 
 _LONGEST_SET = 4096
 """Maximum length of a GTID set in the status. Sets can have thousands of intervals, and objects must stay small."""
-_PATIENCE = timedelta(seconds=60)
+_NO_LEADER_TIMEOUT = timedelta(seconds=60)
 """How long a cluster may have no leader before unreachable pods are reported."""
 _BEHIND: Final = timedelta(minutes=10)
 """Allowed archive lag on top of the upload interval. It matches the alert KingbusArchiveBehind."""
@@ -363,7 +363,7 @@ def _long_without_leader(observed: Observed, present: Json, now: str) -> list[Pr
     if quorum(observed) is not None or healthy.get("status") != "False":
         return []
     silent = datetime.fromisoformat(now) - datetime.fromisoformat(str(healthy["lastTransitionTime"]))
-    if silent < _PATIENCE:
+    if silent < _NO_LEADER_TIMEOUT:
         return []
     return _deaf_to_us(observed) or _volumes_unreachable(observed)
 

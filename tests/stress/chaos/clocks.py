@@ -19,7 +19,7 @@ _STEPS = (_HOUR, -_HOUR, 0, 1000 * _HOUR, -1000 * _HOUR)  # longer than the rete
 
 
 @contextmanager
-def stepping(node: NodeProcess, patience: float) -> Iterator[None]:
+def stepping(node: NodeProcess, timeout: float) -> Iterator[None]:
     """Restart the node with a clock that steps back and forth, and try to make it leader. On exit, restart it with the
     correct time.
     """
@@ -36,7 +36,7 @@ def stepping(node: NodeProcess, patience: float) -> Iterator[None]:
     node.kill()
     node.place = replace(place, command=(*place.command, "env", f"PYTHONPATH={path}", f"CLOCK_IS_WRONG_BY={wrong}"))
     node.launch()
-    wait_until(node.is_alive, patience, f"{node!r} to answer", found=node.log_tail)
+    wait_until(node.is_alive, timeout, f"{node!r} to answer", found=node.log_tail)
     with repeating(step, 0.5):
         yield
     node.kill()

@@ -14,7 +14,7 @@ from support.servers.processes import children
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.waiting import wait_until
 
-_PATIENCE = 30.0
+_TIMEOUT = 30.0
 
 
 def empty(node: NodeProcess) -> None:
@@ -49,7 +49,7 @@ def injected(node: NodeProcess, inject: str, calls: str) -> Iterator[None]:
     ) as strace:
         try:
             wait_until(
-                lambda: strace.poll() is not None or all(map(_is_traced, processes)), _PATIENCE, "strace to attach"
+                lambda: strace.poll() is not None or all(map(_is_traced, processes)), _TIMEOUT, "strace to attach"
             )
             yield
         finally:

@@ -24,7 +24,7 @@ from kingbus_node.demo.waiting import wait_until
 from stress.chaos import clocks, disks
 from stress.chaos.clients import rows_of
 from stress.chaos.record import Outcome
-from stress.chaos.stage import PATIENCE, Stage, members
+from stress.chaos.stage import TIMEOUT, Stage, members
 
 
 class Touches(Flag):
@@ -153,7 +153,7 @@ def _source_and_leader_killed(scene: Scene) -> Iterator[None]:
         }
 
     wait_until(
-        lambda: not missing(), PATIENCE, "all acknowledged commits to reach the replica from the surviving nodes",
+        lambda: not missing(), TIMEOUT, "all acknowledged commits to reach the replica from the surviving nodes",
         interval=0.2, found=lambda: str(sorted(missing())[:10]),
     )  # fmt: skip
     stage.ensemble.source.start()
@@ -281,7 +281,7 @@ def _starts(node: NodeProcess) -> bool:
     """Start the node unless it is running, and return whether it becomes ready."""
     node.launch()
     try:
-        wait_until(node.is_ready, PATIENCE, f"{node!r} to be ready", found=node.log_tail)
+        wait_until(node.is_ready, TIMEOUT, f"{node!r} to be ready", found=node.log_tail)
     except NodeFailed:
         node.kill()
         return False
@@ -306,7 +306,7 @@ def _disk_rolled_back(scene: Scene) -> Iterator[None]:
     shutil.copytree(node.data, copy)
     node.launch()
     before = node_executed(node)
-    wait_until(lambda: node_executed(node) not in ("", before), PATIENCE, f"{node!r} to go on", found=node.log_tail)
+    wait_until(lambda: node_executed(node) not in ("", before), TIMEOUT, f"{node!r} to go on", found=node.log_tail)
     node.kill()
     disks.empty(node)
     shutil.copytree(copy, node.data, dirs_exist_ok=True)
@@ -350,7 +350,7 @@ def _member_replaced(scene: Scene) -> Iterator[None]:
     def ordered(method: str, path: str, body: Mapping[str, object] | None, *, member: bool) -> bool:
         for other in cluster.nodes:
             other.launch()  # another fault may have stopped it, and a removal that would lose the quorum is refused
-        leader = cluster.wait_leader(PATIENCE)
+        leader = cluster.wait_leader(TIMEOUT)
         if (node.raft_address in {one["address"] for one in members(leader)}) is member:
             return True
         with suppress(OSError):
@@ -360,14 +360,14 @@ def _member_replaced(scene: Scene) -> Iterator[None]:
     def replaced() -> None:
         wait_until(
             lambda: ordered("DELETE", f"/v1/members/{node.name}", None, member=False),
-            PATIENCE, f"{node!r} to be removed", interval=0.2, found=node.log_tail,
+            TIMEOUT, f"{node!r} to be removed", interval=0.2, found=node.log_tail,
         )  # fmt: skip
         node.kill()
         disks.empty(node)
         node.start(ready=False)
         wait_until(
             lambda: ordered("POST", "/v1/members", {"address": node.raft_address}, member=True),
-            PATIENCE, f"{node!r} to be added again", interval=0.2, found=node.log_tail,
+            TIMEOUT, f"{node!r} to be added again", interval=0.2, found=node.log_tail,
         )  # fmt: skip
 
     with suppress(OSError):
@@ -424,7 +424,7 @@ FAULTS: Mapping[str, Fault] = {
     "leadership handed over again and again": Fault(_leadership_moves),
     "a member removed, and added with an empty disk": Fault(_member_replaced, Touches.DISK),
     "the clock of a node steps by hours and weeks": Fault(
-        lambda scene: clocks.stepping(scene.someone(), PATIENCE), Touches.RESTARTS, root=True
+        lambda scene: clocks.stepping(scene.someone(), TIMEOUT), Touches.RESTARTS, root=True
     ),
     "certificates renewed all the while": Fault(_certificates_renewed, Touches.RESTARTS),
 }

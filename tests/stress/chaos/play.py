@@ -12,7 +12,7 @@ from stress.chaos.clients import rows_of
 from stress.chaos.faults import FAULTS, Scene, Touches
 from stress.chaos.record import Outcome, Verdict, compare
 from stress.chaos.report import Round
-from stress.chaos.stage import PATIENCE, Stage
+from stress.chaos.stage import TIMEOUT, Stage
 
 _LEAST = 40  # minimum transactions per round, however slow the machine is
 _HOLD = (0.5, 3.0, 7.0)  # seconds: from shorter than an election to longer than an isolated node keeps serving
@@ -104,6 +104,6 @@ def _wait_arrived(stage: Stage, result: Round) -> None:
         )
 
     wait_until(
-        arrived, PATIENCE, "what clients wrote to be at the replica", interval=0.05,
+        arrived, TIMEOUT, "what clients wrote to be at the replica", interval=0.05,
         found=lambda: f"{stage.replica!r}: {[arrivals.newest(client) for client in clients.numbers]}",
     )  # fmt: skip

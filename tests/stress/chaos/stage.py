@@ -31,7 +31,7 @@ from kingbus_node.demo.servers.replication import Upstream, replicate, status, w
 from kingbus_node.demo.waiting import wait_until
 from stress.chaos.clients import TABLE, Arrivals, Clients
 
-PATIENCE = 120.0
+TIMEOUT = 120.0
 _NET_TIMEOUT = 10  # seconds of silence after which the replica reconnects; the default is 60
 _READY_SECONDS = 1.0
 _NO_CHECKSUMS = b"can not handle replication events with the checksum"
@@ -110,7 +110,7 @@ class Stage:
         self.ensemble.settle()
         wait_caught_up(self.ensemble.source, self.replica)
         leader = self.ensemble.leader
-        wait_until(lambda: _all_vote(leader), PATIENCE, "all nodes to vote", found=lambda: str(members(leader)))
+        wait_until(lambda: _all_vote(leader), TIMEOUT, "all nodes to vote", found=lambda: str(members(leader)))
 
     def restart_replica(self) -> bool:
         """Restart the replica if a bug of its own has stopped it. MariaDB and MySQL 8.4 both have this bug.

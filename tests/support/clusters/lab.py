@@ -21,13 +21,13 @@ from kingbus_node.util.addresses import Address
 from support.clusters.network import Network
 from support.clusters.together import belong_together
 
-PATIENCE = 120.0
+TIMEOUT = 120.0
 """Seconds to wait for any condition on a busy machine."""
 
 
 def soon() -> float:
     """Return the deadline for a wait that starts now."""
-    return time.monotonic() + PATIENCE
+    return time.monotonic() + TIMEOUT
 
 
 def until(condition: Callable[[], bool], what: str) -> None:
@@ -35,7 +35,7 @@ def until(condition: Callable[[], bool], what: str) -> None:
     deadline = soon()
     pause = threading.Event()
     while not condition():
-        assert time.monotonic() < deadline, f"not within {PATIENCE:g} s: {what}"
+        assert time.monotonic() < deadline, f"not within {TIMEOUT:g} s: {what}"
         pause.wait(0.005)
 
 

@@ -21,7 +21,7 @@ from kingbus_node.raft.errors import (
 )
 from kingbus_node.store.log import Log
 from kingbus_node.util.addresses import Address
-from support.clusters.lab import PATIENCE, note
+from support.clusters.lab import TIMEOUT, note
 
 
 def main() -> None:
@@ -60,7 +60,7 @@ def _write(cluster: Cluster, name: str, over: threading.Event) -> None:
                 texts.append(f"{run} {number}")
                 index = leader_term.propose([note(texts[-1], number * 37 % 3000)])
             try:
-                committed = leader_term.wait_committed(index, time.monotonic() + PATIENCE)
+                committed = leader_term.wait_committed(index, time.monotonic() + TIMEOUT)
             except ConsensusClosedError:
                 return
             if committed:

@@ -200,7 +200,7 @@ class Served:
         self.log = Log.open(folder, segment_bytes=segment_bytes)
         self.importer = Importer(self.log, flavor, target=target, metadata=metadata)
         self.reader = LogReader(folder)
-        self.settings = DumpSettings(SERVER_ID, patience=0.0)
+        self.settings = DumpSettings(SERVER_ID, late_timeout=0.0)
         self.registry = Registry(on_add=lambda _: None)
         self._connections = 0
 

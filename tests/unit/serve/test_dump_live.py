@@ -297,7 +297,7 @@ def test_a_client_that_does_not_read_holds_up_nobody_else(log: Growing) -> None:
 
 
 def test_a_position_that_is_on_its_way_is_waited_for(log: Growing) -> None:
-    log.served.settings = replace(log.served.settings, patience=SECONDS)
+    log.served.settings = replace(log.served.settings, late_timeout=SECONDS)
     group = placed([MAKER.gtid(1), MAKER.query(b"DROP TABLE t")], log.position)
     later = log.position + sum(map(len, group))
     for request in (at(later, log.name, flags=0), at(file="binlog.000002", flags=0)):
@@ -312,7 +312,7 @@ def test_a_position_that_is_on_its_way_is_waited_for(log: Growing) -> None:
 
 
 def test_a_client_that_leaves_is_not_waited_for(log: Growing) -> None:
-    log.served.settings = replace(log.served.settings, patience=SECONDS)
+    log.served.settings = replace(log.served.settings, late_timeout=SECONDS)
     client = log.served.start(at(1 << 20, log.name))
     start = time.monotonic()
     client.leave()

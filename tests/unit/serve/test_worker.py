@@ -119,7 +119,7 @@ def test_the_end_of_the_lease_is_not_slept_through(core: Core, monkeypatch: pyte
         patch.setattr(time, "monotonic", lambda: now)
         for age, look in ((0.5, worker._poll_ms), (2.9, 101), (3.1, worker._poll_ms)):
             patch.setattr(LogReader, "quorum_contact", int((now - age) * 1e9))
-            assert worker._patience() == pytest.approx(look, abs=1)
+            assert worker._poll_timeout() == pytest.approx(look, abs=1)
             assert (worker._out_of_contact() is None) == (age < 3)
 
 

@@ -31,7 +31,7 @@ from kingbus_node.source.checks import Replica
 from kingbus_node.source.errors import Refused
 from kingbus_node.source.framing import Framer
 from kingbus_node.source.link import DumpSocket
-from kingbus_node.source.reader import BULK, LINGER, MISSED_HEARTBEATS, PATIENCE, SourceReader, SourceState
+from kingbus_node.source.reader import BULK, LINGER, MAX_COLLECT_TIME, MISSED_HEARTBEATS, SourceReader, SourceState
 from kingbus_node.source.requests import semi_sync_ack
 from kingbus_node.util.addresses import Address
 
@@ -502,7 +502,7 @@ def test_a_trickle_behind_a_burst_does_not_hold_the_burst_up(monkeypatch: pytest
     begun = link.clock
     taken = SourceReader._take(cast("DumpSocket", link), framer)
     assert BULK < taken < framer.portion
-    assert link.clock - begun < PATIENCE + LINGER
+    assert link.clock - begun < MAX_COLLECT_TIME + LINGER
 
 
 def test_where_there_is_no_room_the_source_is_left_alone(setup: Setup, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -35,7 +35,7 @@ _PING, _PONG, _TELLING_PING = 0xF0, 0xF1, 0xF2
 _LONG = 64 << 10
 _JOINED = 8 << 10  # a frame with at most this many bytes of entries is copied into one buffer
 _KEPT = 17 << 20  # the largest buffer to keep for reuse; it fits an entry with a maximum packet of 16 MiB
-_PATIENCE = 256  # the number of reads without a long frame after which that buffer is freed
+_KEEP_READS = 256  # the number of reads without a long frame after which that buffer is freed
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,20 +113,20 @@ class FrameReader:
         self._size = size
         self._whole = _memory(size)
         self._start = self._end = 0
-        self._patience = 0
+        self._reads_left = 0
 
     def space(self) -> memoryview:
         """Return the buffer to receive into. It is never empty."""
         held = self._end - self._start
-        if not held and not self._patience and len(self._whole) == self._size:  # the common case: short messages
+        if not held and not self._reads_left and len(self._whole) == self._size:  # the common case: short messages
             self._start = self._end = 0
             return self._whole
         wanted, size = self._wanted(), len(self._whole)
         if wanted > self._size:
-            self._patience = _PATIENCE
+            self._reads_left = _KEEP_READS
             size = max(size, wanted)
-        elif self._patience and size <= _KEPT:
-            self._patience -= 1
+        elif self._reads_left and size <= _KEPT:
+            self._reads_left -= 1
         elif held < self._size:
             size = self._size
         if size != len(self._whole):

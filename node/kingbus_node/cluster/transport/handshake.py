@@ -87,13 +87,13 @@ def _resolve(place: Address, deadline: float) -> list[tuple[Any, ...]]:
         raise TimeoutError(f"DNS lookup for {place.host} timed out") from error
 
 
-def tune(connection: socket.socket, patience: float) -> None:
-    """Disable Nagle's algorithm, and have the kernel drop the connection if the host is gone for `patience` seconds."""
+def tune(connection: socket.socket, timeout: float) -> None:
+    """Disable Nagle's algorithm, and have the kernel drop the connection if the host is gone for `timeout` seconds."""
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_SECONDS)
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_SECONDS)
-    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(patience * 1000))
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(timeout * 1000))
 
 
 def secure(

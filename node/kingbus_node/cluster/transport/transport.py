@@ -141,7 +141,7 @@ class Transport:
     :param address: this node's advertised address
     :param greeting: creates this node's greeting, given the purpose, link number and receiver
     :param on_link: receives each new link, in any thread, and then owns it
-    :param patience: seconds without a response after which the kernel drops a connection
+    :param timeout: seconds without a response after which the kernel drops a connection
     :param serves: returns whether the node at an address may use the stream handlers
     """
 
@@ -153,7 +153,7 @@ class Transport:
         on_link: Callable[[Connected], None],
         *,
         tls: PeerTls | None,
-        patience: float,
+        timeout: float,
         serves: Callable[[str], bool] = lambda _address: True,
     ) -> None:
         self._listener = listener
@@ -161,7 +161,7 @@ class Transport:
         self._greeting = greeting
         self._on_link = on_link
         self._tls = tls
-        self._patience = patience
+        self._timeout = timeout
         self._serves = serves
         self._changed = threading.Condition()
         self._peers: dict[str, _Peer] = {}
@@ -370,7 +370,7 @@ class Transport:
     ) -> tuple[socket.socket, Hello, Hello]:
         """Connect to the node `address` at `where`. Return the socket, this node's greeting and the peer's."""
         connection = handshake.connect(where, min(deadline, time.monotonic() + handshake.CONNECT_SECONDS), attempt.add)
-        handshake.tune(connection, self._patience)
+        handshake.tune(connection, self._timeout)
         if peer is not None:
             with self._changed:
                 self._check_link(peer)
@@ -443,7 +443,7 @@ class Transport:
         try:
             with self._attempt(attempt):
                 deadline = time.monotonic() + HANDSHAKE_SECONDS
-                handshake.tune(connection, self._patience)
+                handshake.tune(connection, self._timeout)
                 if self._tls is not None:
                     connection = handshake.secure(connection, self._tls, deadline, server=True, opened=attempt.add)
                 theirs = handshake.receive_hello(connection, deadline)

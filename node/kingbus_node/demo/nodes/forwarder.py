@@ -17,7 +17,7 @@ from kingbus_node.demo.waiting import Timeout, wait_until
 __all__ = ["Forwarder"]
 
 _BLOCK = 1 << 16
-_PATIENCE = 15.0
+_TIMEOUT = 15.0
 _RETRY = 0.05
 
 
@@ -58,7 +58,7 @@ class Forwarder:
     def _serve(self, client: socket.socket) -> None:
         with client:
             try:
-                server = wait_until(self._reach, _PATIENCE, "a reachable target", interval=_RETRY)
+                server = wait_until(self._reach, _TIMEOUT, "a reachable target", interval=_RETRY)
             except Timeout:
                 return  # the client sees its connection close, and reconnects
             with server:

@@ -32,7 +32,7 @@ APPLICATION = "app"
 ADMINISTRATOR = "kingbus_admin"
 ADMINISTRATORS_PASSWORD = "secret"
 
-_PATIENCE = 120.0
+_TIMEOUT = 120.0
 
 BEGIN_CLOSED: Mapping[Flavor, Options] = {
     Flavor.MYSQL: {"plugin-load-add": "semisync_source.so", "innodb-flush-log-at-trx-commit": 1},
@@ -114,7 +114,7 @@ class Managed:
 
     def wait_protected(self) -> None:
         """Wait until the source can fail without losing an acknowledged commit."""
-        wait_until(lambda: self._state() == "protected", _PATIENCE, "the source to be protected", interval=0.1)
+        wait_until(lambda: self._state() == "protected", _TIMEOUT, "the source to be protected", interval=0.1)
 
     def post(self, path: str, body: Mapping[str, object]) -> tuple[int, Mapping[str, object]]:
         """POST a command to a running node, and return the response's status and body."""

@@ -38,10 +38,10 @@ _QUERY_INTERVAL: Final = 1.0
 class Lateness:
     """The waiting policy for one dump that has not started yet."""
 
-    def __init__(self, patience: float, source: SourceQueries | None) -> None:
-        """`patience` is in seconds. `source` is None if there is no source to ask."""
+    def __init__(self, timeout: float, source: SourceQueries | None) -> None:
+        """`timeout` is in seconds. `source` is None if there is no source to ask."""
         now = time.monotonic()
-        self._deadline = now + patience
+        self._deadline = now + timeout
         self._source = source
         self._next_query = now + _FIRST_QUERY_DELAY
         self._all_by: int | None = None  # the index at which the log has caught up with the source

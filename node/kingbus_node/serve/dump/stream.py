@@ -104,13 +104,13 @@ class DumpSettings:
 
     server_id: used in artificial events.
     block_bytes: bytes read and held at a time (none while idle). At least 65536; ideally just over a large entry.
-    patience: seconds to wait for a missing position or GTID, as a replica from another node may be slightly ahead.
+    late_timeout: seconds to wait for a missing position or GTID, as a replica from another node may be slightly ahead.
     ends: the log will never grow, as in a restore. A server that is ahead of it or wrote part of it is refused.
     """
 
     server_id: int
     block_bytes: int = 1280 * 1024
-    patience: float = 2.0
+    late_timeout: float = 2.0
     ends: bool = False
 
 
@@ -218,7 +218,7 @@ class _Stream:
     def _find_start(self) -> Start | None:
         """Return the start of the dump, or None if the dump is stopped first."""
         self._refresh_unlogged_gtids()
-        lateness = Lateness(self._settings.patience, self._source)
+        lateness = Lateness(self._settings.late_timeout, self._source)
         purges = 0
         while True:
             self._dump.wakeup.clear()

@@ -80,7 +80,7 @@ class Upstream:
         self._buffer = bytearray(_BUFFER)
         self._wakeup = Wakeup()
         connection = SourceConnection.open(
-            endpoint, route.settings, self._wakeup, patience=_CONNECT_SECONDS, login=login
+            endpoint, route.settings, self._wakeup, timeout=_CONNECT_SECONDS, login=login
         )
         self._compressed = connection.compression is not None
         self._link = connection.detach(self._wakeup)
