@@ -22,7 +22,7 @@ from .network import Profile
 from .source import Source
 from .world import DiskProfile, Node, Rules, World
 
-TROUBLE_SECONDS = 25.0
+FAULT_SECONDS = 25.0
 MAX_NODES = 7
 
 
@@ -79,8 +79,8 @@ class Story:
             else:
                 world.run_until(lambda: world.leader() is not None, 20)
             self._write()
-            self._trouble()
-            world.run(TROUBLE_SECONDS)
+            self._inject_fault()
+            world.run(FAULT_SECONDS)
             self._faults = []
             self._hunted = False
             self.load = 0
@@ -163,11 +163,11 @@ class Story:
         chosen = [f for f in faults if self.dice.random() < 0.6]
         return chosen or [self._kill]
 
-    def _trouble(self) -> None:
+    def _inject_fault(self) -> None:
         if not self._faults:
             return
         self.dice.choice(self._faults)()
-        self.world.after(self.dice.expovariate(1 / self.calm), self._trouble)
+        self.world.after(self.dice.expovariate(1 / self.calm), self._inject_fault)
 
     def _led(self, leader: Node) -> None:
         if self.source is not None:

@@ -172,7 +172,7 @@ class NodeBackend:
         until, lag = None, None
         if stored.recoverable is not None:
             until, lag = controller.recoverable, max(0.0, now - stored.recoverable - self.config.archive.interval)
-        error, gap = controller.trouble, controller.gap
+        error, gap = controller.last_error, controller.gap
         view = Archived(self.config.archive.url, until, error, stored.parcels, stored.bytes, lag, gap)
         return replace(view, earliest=stored.earliest, earliest_file=stored.earliest_file or None, cold=stored.cold)
 

@@ -43,7 +43,7 @@ def judge(status: Status) -> Verdict:
     if status.leader is None:
         summary = "no leader, so replication from the source has stopped"
         return _verdict("down", [*waiting, *(Finding(summary, reason) for reason in _reasons(status))])
-    return _verdict("degraded", [*waiting, *_troubles(status)])
+    return _verdict("degraded", [*waiting, *_findings(status)])
 
 
 def worst(verdicts: Iterable[object], further: Sequence[Finding] = ()) -> Verdict:
@@ -89,7 +89,7 @@ def _reasons(status: Status) -> list[str]:
     return [*status.reasons, *filter(None, [status.suspended])] or [""]
 
 
-def _troubles(status: Status) -> Iterator[Finding]:
+def _findings(status: Status) -> Iterator[Finding]:
     """Yield the findings of a node that has a quorum and a leader, the most serious first."""
     here = [status.node]
     if status.role == "leader":
@@ -127,7 +127,7 @@ def _source(status: Status) -> Iterator[Finding]:
     elif source.state != "connected" and source.error is None:
         yield Finding(f"{name} has not responded yet")
     elif source.state != "connected" and str(source.error).startswith(NO_SPACE):
-        yield _from_text(NO_SPACE if status.suspended else str(source.error))  # `_troubles` reports the suspension
+        yield _from_text(NO_SPACE if status.suspended else str(source.error))  # `_findings` reports the suspension
     elif source.state != "connected":
         summary = f"cannot replicate from {name}" if source.state == "refused" else f"{name} is unreachable"
         yield Finding(summary, str(source.error), _source_advice(status))

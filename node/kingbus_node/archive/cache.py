@@ -43,7 +43,7 @@ class ArchiveCache:
         self.directory = directory
         self.catalog = catalog
         self.missing: int | None = None  # the last requested entry that no object holds
-        self._trouble = ""
+        self._error = ""
         self._failed = (0, -_ERROR_PERIOD)  # the entry, and when
         self._recheck_at = 0.0
         self._finding = threading.Lock()
@@ -69,8 +69,8 @@ class ArchiveCache:
         self._record_success(obj)
 
     def recheck(self, seconds: float = 25.0) -> None:
-        """Try the last failed read again if that is due, so that `trouble` ends even if the reader has left."""
-        if self.trouble() and time.monotonic() >= self._recheck_at:
+        """Try the last failed read again if that is due, so that `last_error` ends even if the reader has left."""
+        if self.last_error() and time.monotonic() >= self._recheck_at:
             try:
                 self._record_success(self._fetch(self._failed[0], seconds, read_ahead=False))
             except (StoreError, OSError) as error:
@@ -88,20 +88,20 @@ class ArchiveCache:
 
     def _record_failure(self, error: Exception) -> str:
         why = str(error) or f"{self.catalog.bucket.url} did not answer in time"
-        if why != self._trouble:
+        if why != self._error:
             logger.warning("cannot read binlogs from the archive: %s", why)
         pause = _RECHECK if isinstance(error, BucketError | TimeoutError) else _RECHECK_CORRUPT
-        self._trouble, self._recheck_at = why, time.monotonic() + pause
+        self._error, self._recheck_at = why, time.monotonic() + pause
         return why
 
     def _record_success(self, obj: ObjectMetadata) -> None:
-        if self._trouble and obj.first <= self._failed[0] <= obj.last:
+        if self._error and obj.first <= self._failed[0] <= obj.last:
             logger.info("binlogs can be read from the archive again")
-            self._trouble = ""
+            self._error = ""
 
-    def trouble(self) -> str:
+    def last_error(self) -> str:
         """Return why a recent read failed; empty if none did."""
-        return self._trouble if time.monotonic() - self._failed[1] < _ERROR_PERIOD else ""
+        return self._error if time.monotonic() - self._failed[1] < _ERROR_PERIOD else ""
 
     def forget(self, index: int) -> None:
         """Evict the corrupt object that holds entry `index`, so that the next read downloads it again."""

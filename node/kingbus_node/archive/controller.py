@@ -105,7 +105,7 @@ class Archiving:
                 thread.join(_INTERVAL)
 
     @property
-    def trouble(self) -> str:
+    def last_error(self) -> str:
         """Why archiving has stopped, whichever node detected it; empty if it is working."""
         value, url = self._log.state.metadata.get(KEY_ARCHIVE), self._archive.url
         is_foreign = isinstance(value, dict) and value.get("foreign") == url
@@ -128,15 +128,15 @@ class Archiving:
         self._metadata.change(self._cluster.leader_term(), lambda _: value, time.monotonic() + _TIMEOUT)
 
     def _run(self, work: Callable[[], None]) -> None:
-        trouble = ""
+        last_error = ""
         while not self._stopping.wait(_INTERVAL):
             try:
                 work()
-                trouble = ""
+                last_error = ""
             except (ConsensusError, StoreError, OSError) as error:
-                if str(error) != trouble:
+                if str(error) != last_error:
                     logger.info("archive maintenance failed and will be retried: %s", error)
-                trouble = str(error)
+                last_error = str(error)
 
     def _reconcile(self) -> None:
         leads = self._cluster.is_leader

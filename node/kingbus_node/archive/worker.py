@@ -286,7 +286,7 @@ class Archivist:
             "op": "state",
             "recoverable": None if stored is None else since,
             "missing": None if cache is None else cache.missing,
-            "unreadable": "" if cache is None else self._wrong_keys or cache.trouble(),
+            "unreadable": "" if cache is None else self._wrong_keys or cache.last_error(),
         }
 
     def _send(self, message: Message) -> None:

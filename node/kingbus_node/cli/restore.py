@@ -154,7 +154,7 @@ class _Followed:
         self._begun: dict[str, int] = {}  # the log index at which each server was first seen
 
     def poll(self) -> None:
-        self._print("the archive", self._restore.trouble)
+        self._print("the archive", self._restore.last_error)
         for one in self._restore.readers():
             self._print(f"{one.host} (server_id {one.server_id})", self._of(one), one.identity)
 

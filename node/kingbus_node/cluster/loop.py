@@ -162,7 +162,7 @@ class Loop:
         self._broken: deque[tuple[Link, Exception]] = deque()
         self._closing = False
         self._ended = False
-        self._trouble: Exception | None = None
+        self._error: Exception | None = None
         self._committed = log.commit_index  # the last index passed to `Journal.commit`
         self._notified_index = log.commit_index  # the last index passed to the observer
         self._sync_begun: float | None = None
@@ -224,7 +224,7 @@ class Loop:
 
     def fail(self, error: Exception) -> None:
         """End the loop with an error from another thread."""
-        self._trouble = error
+        self._error = error
         self.wake()
 
     def close(self) -> None:
@@ -268,17 +268,17 @@ class Loop:
         while not self._closing:
             self._take_input()
             if self._act(may_sync=True) and self._standby.cover(self._syncer.sync_here):
-                self._check_trouble()
+                self._raise_pending_error()
                 self._finish_sync()
                 self._act(may_sync=False)  # input is taken between any two syncs in this thread
-            self._check_trouble()
+            self._raise_pending_error()
 
-    def _check_trouble(self) -> None:
-        if self._trouble is not None:
-            raise self._trouble
+    def _raise_pending_error(self) -> None:
+        if self._error is not None:
+            raise self._error
 
     def _standby_round(self) -> bool:
-        if self._closing or self._trouble is not None:
+        if self._closing or self._error is not None:
             return False
         self._take_input()
         self._act(may_sync=False)

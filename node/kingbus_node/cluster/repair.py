@@ -39,11 +39,11 @@ _LONGEST_WAIT: Final = 300.0
 
 @dataclass(slots=True)
 class _Case:
-    """A suspect segment. `corrupt`: the corruption is confirmed. `trouble`: why the last repair failed."""
+    """A suspect segment. `corrupt`: the corruption is confirmed. `last_error`: why the last repair failed."""
 
     due: float = 0.0
     corrupt: bool = False
-    trouble: str = ""
+    last_error: str = ""
     backoff: Backoff = field(default_factory=lambda: Backoff(_FIRST_WAIT, _LONGEST_WAIT))
 
 
@@ -131,7 +131,7 @@ class Repairer:
             return False
         with self._changed:
             self._changed.wait_for(
-                lambda: first not in self._cases or self._cases[first].trouble or self._closing, seconds
+                lambda: first not in self._cases or self._cases[first].last_error or self._closing, seconds
             )
             return first not in self._cases
 
@@ -206,17 +206,17 @@ class Repairer:
         while (first := self._next()) is not None:
             case = self._cases[first]
             try:
-                trouble = self._attend(first, case)
+                last_error = self._attend(first, case)
             except PurgedError:
-                trouble = ""
+                last_error = ""
             except (OSError, RaftError, StoreError) as error:
-                trouble = str(error)
-            if trouble and trouble != case.trouble:
+                last_error = str(error)
+            if last_error and last_error != case.last_error:
                 what = "the list of source files" if first == FILES else f"{first:020d}.log"
-                logger.error("cannot repair %s yet, and its corrupt data is not served: %s", what, trouble)
+                logger.error("cannot repair %s yet, and its corrupt data is not served: %s", what, last_error)
             with self._changed:
-                case.trouble, case.due = trouble, time.monotonic() + case.backoff.next()
-                if not trouble:
+                case.last_error, case.due = last_error, time.monotonic() + case.backoff.next()
+                if not last_error:
                     del self._cases[first]
                 self._changed.notify_all()
 

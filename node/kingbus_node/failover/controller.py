@@ -40,7 +40,7 @@ from kingbus_node.failover.protection import (
     WAS_PROTECTED,
     Protection,
     listed,
-    troubles,
+    unprotected_reasons,
 )
 from kingbus_node.failover.reconciler import TopologyReconciler
 from kingbus_node.failover.rejoin import rejoin
@@ -92,7 +92,7 @@ class Failover:
         self._closing = False
         self._woken = False
         self._progresses: dict[int, Progress] = {}
-        self._trouble = ""
+        self._last_error = ""
         self._thread = threading.Thread(target=self._run, name="failover", daemon=True)
 
     def start(self) -> None:
@@ -137,17 +137,20 @@ class Failover:
         if not polls:
             return Protection("unprotected", [NOT_YET])
         source = self._servers.source()
-        reasons = [*self._intake_troubles(), *troubles(source, polls, self._servers.candidates(), self._servers.state)]
+        reasons = [
+            *self._ingest_problems(),
+            *unprotected_reasons(source, polls, self._servers.candidates(), self._servers.state),
+        ]
         if self._servers.is_protected():
             if polls.get(source, LastPoll()).failed:
                 reasons.append(WAS_PROTECTED)
         elif not reasons:
             reasons = ["the cluster does not acknowledge all of the source's transactions yet"]
-        if self._trouble:
-            reasons.append(self._trouble)
+        if self._last_error:
+            reasons.append(self._last_error)
         return Protection("unprotected" if reasons else "protected", reasons)
 
-    def _intake_troubles(self) -> Iterator[str]:
+    def _ingest_problems(self) -> Iterator[str]:
         """Yield why a source that answers gets no acknowledgements."""
         now, source = self._work.status(), self._servers.source()
         if (now.commit_wait_seconds or 0.0) >= STALLED:
@@ -342,10 +345,10 @@ class Failover:
             self._rest(leader_term, left)
         while not self._is_over(leader_term) and self._servers.settings() == known:
             self._servers.mark()
-            troubles = list(filter(None, (self._tried(work, leader_term) for work in self._due())))
-            if troubles and "; ".join(troubles) != self._trouble:
-                logger.warning("managed servers: %s", "; ".join(troubles))
-            self._trouble = "; ".join(troubles)
+            problems = list(filter(None, (self._tried(work, leader_term) for work in self._due())))
+            if problems and "; ".join(problems) != self._last_error:
+                logger.warning("managed servers: %s", "; ".join(problems))
+            self._last_error = "; ".join(problems)
             self._rest(leader_term, _STEP)
 
     def _due(self) -> Iterator[Callable[[LeaderTerm], None]]:

@@ -146,8 +146,8 @@ class Promoting:
             if Promotion.of(self._servers.state.metadata) != wanted:
                 raise Declined(HTTPStatus.CONFLICT, "a later promotion request has superseded this one")
             status = server.poll()
-            if status.upstream is None or status.upstream.trouble:
-                why = "is no longer a replica" if status.upstream is None else status.upstream.trouble
+            if status.upstream is None or status.upstream.problem:
+                why = "is no longer a replica" if status.upstream is None else status.upstream.problem
                 lacks = f" lacks {lacking}, and" if (lacking := status.lacking(held)) else ":"
                 raise Declined(HTTPStatus.CONFLICT, f"{wanted.to}{lacks} {why}")
             back = None if gone is None else self._servers.status(gone)

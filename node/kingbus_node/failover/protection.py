@@ -68,7 +68,7 @@ class Candidate:
     door: str | None = None
 
 
-def troubles_of_candidate(
+def candidate_problems(
     endpoint: Address, poll: LastPoll, state: LogState, behind: ExecutedSet | None, server_id: int
 ) -> Iterator[str]:
     """Yield why a server cannot be promoted. `behind`: the log's earlier GTIDs. `server_id`: as replicas see it."""
@@ -157,8 +157,8 @@ def _replication(status: ServerStatus, state: LogState, server_id: int) -> Itera
         return
     if not is_ours(upstream, state, server_id):
         yield f"replicates from {upstream.host}:{upstream.port}, which is not this cluster"
-    if upstream.trouble:
-        yield upstream.trouble
+    if upstream.problem:
+        yield upstream.problem
 
 
 def is_ours(upstream: Upstream, state: LogState, server_id: int) -> bool:
@@ -168,20 +168,20 @@ def is_ours(upstream: Upstream, state: LogState, server_id: int) -> bool:
     return upstream.uuid in ("", state.metadata.get(KEY_CLUSTER_UUID))
 
 
-def troubles_of_source(source: Address, poll: LastPoll, state: LogState) -> Iterator[str]:
+def source_problems(source: Address, poll: LastPoll, state: LogState) -> Iterator[str]:
     """Yield why clients may see commits that exist only on the source, and the source's other problems."""
     status = poll.present
     if status is None:
         yield f"cannot poll {source} with the admin account: {poll.error or 'it responds too slowly'}"
         return
-    for trouble in filter(None, dict.fromkeys((*status.lapses, *status.unfit, why_open(source, status, state)))):
-        yield f"{source} {trouble}"
+    for problem in filter(None, dict.fromkeys((*status.lapses, *status.unfit, why_open(source, status, state)))):
+        yield f"{source} {problem}"
 
 
-def troubles(
+def unprotected_reasons(
     source: Address, servers: Mapping[Address, LastPoll], candidates: Sequence[Candidate], state: LogState
 ) -> Iterator[str]:
-    yield from troubles_of_source(source, servers.get(source, LastPoll()), state)
+    yield from source_problems(source, servers.get(source, LastPoll()), state)
     if not candidates:
         yield "no candidate can be promoted: add one to source.failover.candidates"
     elif not any(one.able for one in candidates):

@@ -115,16 +115,16 @@ class TopologyReconciler:
 
     def reconcile_replicas(self, leader_term: LeaderTerm) -> None:
         """Keep the other servers read-only, and fence former sources that are not consistent replicas."""
-        source, troubles = self._servers.source(), []
+        source, problems = self._servers.source(), []
         for endpoint, poll in self._servers.polls.items():
             status = poll.present
             if endpoint != source and status is not None and not self._fits(endpoint, status):
                 try:
                     self._fence_or_restore(leader_term, endpoint)
                 except SourceError as error:  # continue with the remaining servers
-                    troubles.append(f"{endpoint}: {error}")
-        if troubles:
-            raise Declined(HTTPStatus.CONFLICT, "; ".join(troubles))
+                    problems.append(f"{endpoint}: {error}")
+        if problems:
+            raise Declined(HTTPStatus.CONFLICT, "; ".join(problems))
 
     def _fence_or_restore(self, leader_term: LeaderTerm, endpoint: Address) -> None:
         with self._servers.changing(endpoint) as server:
@@ -162,7 +162,7 @@ class TopologyReconciler:
             return True
         if self._is_left_over(endpoint, status):
             return False
-        waits = self._servers.is_detached(status) or bool(status.upstream.trouble)
+        waits = self._servers.is_detached(status) or bool(status.upstream.problem)
         return status.access_mode is AccessMode.READABLE or (status.access_mode is AccessMode.CLOSED and waits)
 
     def _is_left_over(self, endpoint: Address, status: ServerStatus) -> bool:

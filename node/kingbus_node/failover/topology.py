@@ -19,11 +19,11 @@ from kingbus_node.failover.protection import (
     KEY_SERVER_IDS,
     KEY_STARTS_FENCED,
     Candidate,
+    candidate_problems,
     ignores_persisted_settings,
     is_ours,
     is_same_boot,
     listed,
-    troubles_of_candidate,
 )
 from kingbus_node.failover.server.base import ManagedServer
 from kingbus_node.failover.server.connect import connect_admin
@@ -199,7 +199,7 @@ class Servers:
         return self.is_detached(status) and self.was_source(endpoint, status)
 
     def replicates_here(self, status: ServerStatus) -> bool:
-        return status.upstream is not None and self._is_here(status.upstream) and not status.upstream.trouble
+        return status.upstream is not None and self._is_here(status.upstream) and not status.upstream.problem
 
     def record_upstream(self, leader_term: LeaderTerm) -> None:
         """Record how candidates reach this cluster, so that one that loses its replication settings can rejoin."""
@@ -232,7 +232,7 @@ class Servers:
         identities = [one.status.identity for one in polls.values() if one.status is not None]
         for endpoint, one in polls.items():
             if endpoint != source:
-                reasons = list(troubles_of_candidate(endpoint, one, state, old, self.config.serve.server_id))
+                reasons = list(candidate_problems(endpoint, one, state, old, self.config.serve.server_id))
                 if one.present is not None and self._is_old(endpoint, one):
                     reasons = ["has not been polled since it was last changed: try again"]
                 same = one.status is not None and identities.count(one.status.identity) > 1

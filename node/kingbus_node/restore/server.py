@@ -60,7 +60,7 @@ class Restore:
         if newest is None:
             raise RestoreError("the archive is empty")
         self.end: End | None = None  # the stop position; None means the end of the archive
-        self.trouble = ""  # the last error in fetching from the archive for a server
+        self.last_error = ""  # the last error in fetching from the archive for a server
         self.cold: ColdObjectError | None = None
         """The cold object that keeps older binlogs from being served, if there is one."""
         self._lock = threading.Lock()
@@ -156,15 +156,15 @@ class Restore:
             self._cache.fetch(index, seconds)
         except LaterError as error:
             if not _is_lost(error):
-                self.trouble = f"{error}. Servers that need these binlogs wait and retry"
+                self.last_error = f"{error}. Servers that need these binlogs wait and retry"
                 raise
             with self._lock:
                 state = self._log.state
                 file = CatalogueReader(self._log.directory).starting_from(index + 1, state.oldest_file, state.file_id)
                 if file is None:
-                    self.trouble = f"{error}. No server can reach the restore target: run `kingbus archive verify`"
+                    self.last_error = f"{error}. No server can reach the restore target: run `kingbus archive verify`"
                     raise
-                self.trouble = f"{error}. Backups from before {file.name} are refused: run `kingbus archive verify`"
+                self.last_error = f"{error}. Backups from before {file.name} are refused: run `kingbus archive verify`"
                 _append(self._log, self._log.purge_entry(file.id))
             raise PurgedError(str(error)) from error
 

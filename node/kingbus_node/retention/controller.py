@@ -308,15 +308,15 @@ class RetentionController:
             raise PurgeUnfinishedError(f"the purge up to {plan.oldest.name} was not committed within {_TIMEOUT:g} s")
 
     def _run(self) -> None:
-        trouble, queried = "", time.monotonic()
+        last_error, queried = "", time.monotonic()
         while not self._stopping.wait(self._interval):
             if self._cluster.is_leader and time.monotonic() - queried >= CLOCK_INTERVAL:
                 self._source_clock()
                 queried = time.monotonic()
             try:
                 self.run_once()
-                trouble = ""
+                last_error = ""
             except (ConsensusError, StoreError, OSError) as error:
-                if str(error) != trouble:
+                if str(error) != last_error:
                     logger.warning("the retention check failed: %s", error)
-                trouble = str(error)
+                last_error = str(error)

@@ -371,7 +371,7 @@ class Users:
         self._files: tuple[Path, ...] = (path,)
         self._accounts, self._seen = self._load()
         self._decoys = _decoys(self._accounts.values())
-        self._trouble = ""
+        self._last_error = ""
         self._checked = time.monotonic()
 
     def find(self, user: str) -> User | None:
@@ -383,7 +383,7 @@ class Users:
         """Return why the current files could not be loaded, or "" if they were loaded."""
         with self._lock:
             self._refresh()
-            return self._trouble
+            return self._last_error
 
     def decoy(self, user: str, key: bytes) -> Account:
         """Return an `Account.decoy` for an unknown user. Its kind is pseudorandom, but fixed for a name and `key`."""
@@ -398,16 +398,16 @@ class Users:
             return
         self._checked = now
         if self._seen == stamp(self._files):
-            self._trouble = ""
+            self._last_error = ""
             return
         try:
             accounts, self._seen = self._load()
         except UsersError as problem:  # retried at every check: the fix may be a file that is not watched yet
-            if str(problem) != self._trouble:
+            if str(problem) != self._last_error:
                 logger.error("cannot reload the users file, keeping the previous users: %s", problem)
-            self._trouble = str(problem)
+            self._last_error = str(problem)
             return
-        self._trouble = ""
+        self._last_error = ""
         for user, account in accounts.items():
             old = self._accounts.get(user)
             if old is not None and old.sha2_stored == account.sha2_stored and account.sha2 is None:

@@ -61,7 +61,7 @@ class Followed(Generic[_T]):
         self._lock = threading.Lock()
         self._stamp = stamp(files)
         self._checked = time.monotonic()
-        self._trouble = ""
+        self._last_error = ""
         self._made = load()
 
     def get(self) -> _T:
@@ -80,9 +80,9 @@ class Followed(Generic[_T]):
         try:
             self._made = self._load()
         except self._failure as problem:
-            if str(problem) != self._trouble:
+            if str(problem) != self._last_error:
                 self._log.error("cannot reload %s, keeping the previous one: %s", self._what, problem)
-            self._trouble = str(problem)
+            self._last_error = str(problem)
         else:
             self._log.info("reloaded %s from %s", self._what, self._files[0])
-            self._stamp, self._trouble = found, ""
+            self._stamp, self._last_error = found, ""

@@ -45,7 +45,7 @@ class SourceView:
 class ArchiveView:
     url: str | None = None  # None if the leader has no archive configured yet
     recoverable: datetime | None = None  # latest recoverable time; None if not known yet
-    trouble: str | None = None  # why uploads fail, or a description of a recent gap
+    error: str | None = None  # why uploads fail, or a description of a recent gap
 
 
 @dataclass(frozen=True, slots=True)

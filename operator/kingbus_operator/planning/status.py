@@ -242,8 +242,8 @@ def _archived(desired: Desired, view: Quorum | None, now: str) -> Iterator[_Cond
     archive = None if view is None else view.node.archive
     if archive is None:
         yield _Condition("Archived", None, "NoLeader", "no leader reports the state of the archive")
-    elif archive.trouble is not None:
-        yield _Condition("Archived", False, "NotStored", archive.trouble)
+    elif archive.error is not None:
+        yield _Condition("Archived", False, "NotStored", archive.error)
     elif archive.url is None or archive.recoverable is None:
         yield _Condition(
             "Archived", None, "Pending", "the leader has not started archiving, or has not listed the archive yet"

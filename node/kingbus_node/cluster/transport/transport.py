@@ -298,7 +298,7 @@ class Transport:
 
     def _dial(self, address: str, peer: _Peer) -> None:
         backoff = Backoff(_FIRST_RETRY, _SLOWEST_RETRY)
-        trouble = ""
+        last_error = ""
         wait = 0.0
         while self._is_to_be_dialed(peer, wait, yields=self._address > address):
             wait = backoff.next()
@@ -308,12 +308,12 @@ class Transport:
                 continue
             except (OSError, RaftError) as error:
                 text = _text(error)
-                level = logging.DEBUG if text == trouble or self._closing else logging.WARNING
+                level = logging.DEBUG if text == last_error or self._closing else logging.WARNING
                 logger.log(level, "cannot connect to %s: %s", address, text)
-                trouble = text
+                last_error = text
             else:
                 backoff.reset()
-                trouble = ""
+                last_error = ""
                 self._on_link(link)
             finally:
                 with self._changed:

@@ -344,7 +344,7 @@ class ManagedServer(ABC):
             server_id=int(first.get("Master_Server_Id") or 0),
             tls=first.get("Master_SSL_Allowed") == "Yes",
             runs="No" not in running,
-            trouble="; ".join(_troubles(rows)),
+            problem="; ".join(_replication_problems(rows)),
         )
 
     # Changes
@@ -524,7 +524,7 @@ class ManagedServer(ABC):
     def _unfit(self, variables: Mapping[str, str]) -> Iterable[str]: ...
 
 
-def _troubles(rows: Sequence[Mapping[str, str]]) -> Iterable[str]:
+def _replication_problems(rows: Sequence[Mapping[str, str]]) -> Iterable[str]:
     if len(rows) > 1:
         yield f"replicates from {len(rows)} sources"
     for row in rows:

@@ -40,7 +40,7 @@ class Upstream:
     server_id: int = 0  # the source's server_id (MariaDB), once the replica has connected
     tls: bool = False
     runs: bool = True  # neither replication thread is stopped
-    trouble: str = ""  # why replication is stopped, delayed or filtered; empty if it is healthy
+    problem: str = ""  # why replication is stopped, delayed or filtered; empty if it is healthy
 
 
 @dataclass(frozen=True, slots=True)
