@@ -24,13 +24,13 @@ from kingbus_node.admin.views import (
     BootstrapResult,
     Counters,
     Gtid,
+    Health,
     QueryConnections,
     Readiness,
     RepairResult,
     Replica,
     Status,
     Storage,
-    Verdict,
 )
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster import rpc
@@ -185,7 +185,7 @@ class NodeBackend:
     def stale(self) -> str | None:
         return self.lease.reason()
 
-    def leaders_verdict(self) -> Verdict | None:
+    def leader_health(self) -> Health | None:
         try:
             response = rpc.call_leader(self.cluster, _HEALTH_RPC, WITH_FINDINGS, _RPC_TIMEOUT)
         except rpc.UnansweredError as error:

@@ -23,7 +23,7 @@ _PUBLISHED_NAMES: Final = {
     views.RepairResult.__name__: "Mended",
     views.HistorySample.__name__: "Moment",
     views.Purged.__name__: "Purged",
-    views.Verdict.__name__: "Verdict",
+    views.Health.__name__: "Verdict",
     ReaderAtRisk.__name__: "Losing",
     Promoted.__name__: "Promoted",
 }

@@ -65,11 +65,11 @@ def shorten(text: str, limit: int = SUMMARY_LENGTH) -> str:
     return line if len(line) <= limit else f"{line[: limit - 1]}…"
 
 
-def findings_of(verdict: object) -> list[Finding]:
-    """Return the findings of a `Verdict` in JSON form. A node of an older release sends only ``text``."""
-    if not isinstance(verdict, dict) or verdict.get("state") == "healthy":
+def findings_of(health: object) -> list[Finding]:
+    """Return the findings of a `Health` in JSON form. A node of an older release sends only ``text``."""
+    if not isinstance(health, dict) or health.get("state") == "healthy":
         return []
-    if listed := verdict.get("findings"):
+    if listed := health.get("findings"):
         return [Finding(one["summary"], one["reason"], one["advice"], one["nodes"]) for one in listed]
-    parts = (part.partition(": ") for part in str(verdict.get("text")).split("; "))
+    parts = (part.partition(": ") for part in str(health.get("text")).split("; "))
     return [Finding(summary, reason) for summary, _, reason in parts]

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from kingbus_node.admin.findings import Finding, findings_of, merge, summarize
-from kingbus_node.admin.views import Health, Member, Status, Verdict
+from kingbus_node.admin.views import Health, Member, Status
 from kingbus_node.failover.protection import COMMITS_WAIT, NOT_YET, WAS_PROTECTED
 from kingbus_node.raft.errors import NO_SPACE
 from kingbus_node.source.commit_monitor import STALLED
@@ -18,7 +18,7 @@ from kingbus_node.store.entry import Json
 WITH_FINDINGS: Final = "findings"
 """The RPC request for `to_rpc`'s long form. Older nodes send None, and accept only the short form."""
 
-_HEALTHY: Final = Verdict("healthy", "all is well", "all is well")
+_HEALTHY: Final = Health("healthy", "all is well", "all is well")
 _BEHIND: Final = 60.0  # seconds, as in the alert KingbusSourceLagHigh
 _NOT_STORED: Final = 600.0  # seconds, as in the alert KingbusArchiveBehind
 _NAMED: Final = 3
@@ -28,7 +28,7 @@ _SOON: Final = 14 * _DAY  # seconds, as in the alert KingbusCertificateEnds
 _HANG_ADVICE: Final = "Restore a majority, or see docs/failover.md#take-writes-while-the-cluster-is-down"
 
 
-def judge(status: Status) -> Verdict:
+def judge(status: Status) -> Health:
     """Return the health of the cluster as one node sees it."""
     waiting = [_from_text(COMMITS_WAIT)] if (status.source.commit_wait_seconds or 0.0) >= STALLED else []
     if not status.quorum:
@@ -39,33 +39,33 @@ def judge(status: Status) -> Verdict:
             findings.append(
                 Finding("commits on the source hang while no majority of the nodes runs", advice=_HANG_ADVICE)
             )
-        return _verdict("down", [*waiting, *findings])
+        return _health("down", [*waiting, *findings])
     if status.leader is None:
         summary = "no leader, so replication from the source has stopped"
-        return _verdict("down", [*waiting, *(Finding(summary, reason) for reason in _reasons(status))])
-    return _verdict("degraded", [*waiting, *_findings(status)])
+        return _health("down", [*waiting, *(Finding(summary, reason) for reason in _reasons(status))])
+    return _health("degraded", [*waiting, *_findings(status)])
 
 
-def worst(verdicts: Iterable[object], further: Sequence[Finding] = ()) -> Verdict:
+def worst(reports: Iterable[object], further: Sequence[Finding] = ()) -> Health:
     """Combine the nodes' verdicts, given as JSON, with `further` findings. The cluster is down if all nodes are."""
-    known = [one for one in verdicts if isinstance(one, dict)]
+    known = [one for one in reports if isinstance(one, dict)]
     down = all(one.get("state") == "down" for one in known)
     findings = [finding for one in known for finding in findings_of(one)]
-    return _verdict("down" if down else "degraded", [*findings, *further])
+    return _health("down" if down else "degraded", [*findings, *further])
 
 
-def to_rpc(verdict: Verdict, request: object) -> list[Json]:
+def to_rpc(health: Health, request: object) -> list[Json]:
     """Encode the leader's verdict for a node that cannot reach its admin API."""
     if request != WITH_FINDINGS:
-        return [verdict.state, verdict.text]
+        return [health.state, health.text]
     findings: list[Json] = [
         {"summary": one.summary, "reason": one.reason, "advice": one.advice, "nodes": [*one.nodes]}
-        for one in verdict.findings
+        for one in health.findings
     ]
-    return [verdict.state, verdict.text, findings]
+    return [health.state, health.text, findings]
 
 
-def from_rpc(response: object) -> Verdict | None:
+def from_rpc(response: object) -> Health | None:
     """Decode either form of `to_rpc`. Return None for anything else."""
     match response:
         case ["healthy" | "degraded" | "down" as state, str(text), *findings]:
@@ -74,10 +74,10 @@ def from_rpc(response: object) -> Verdict | None:
             return None
 
 
-def _verdict(state: Health, findings: Sequence[Finding]) -> Verdict:
+def _health(state: Health, findings: Sequence[Finding]) -> Health:
     """Return a verdict of `state`, or a healthy one if there are no findings."""
     merged = merge(findings)
-    return Verdict(state, "; ".join(map(str, merged)), summarize(merged), merged) if merged else _HEALTHY
+    return Health(state, "; ".join(map(str, merged)), summarize(merged), merged) if merged else _HEALTHY
 
 
 def _from_text(message: str) -> Finding:

@@ -19,7 +19,7 @@ from aiohttp import web
 
 from kingbus_node.admin.findings import Finding
 from kingbus_node.admin.health import worst
-from kingbus_node.admin.views import Binlog, Member, Verdict
+from kingbus_node.admin.views import Binlog, Health, Member
 
 logger = logging.getLogger(__name__)
 
@@ -91,7 +91,7 @@ def put_together(
     leader: str | None,
     responses: Mapping[str, tuple[int, object]],
     silent: Sequence[str],
-    leaders: Verdict | None = None,
+    leaders: Health | None = None,
 ) -> dict[str, object]:
     """Merge this node's status with the replicas, versions and health of all nodes, and the leader's fields. `leaders`
     is the leader's health, fetched over the Raft connection if its admin API did not respond.
@@ -100,14 +100,14 @@ def put_together(
     own = local["replicas"]
     replicas: list[object] = list(own) if isinstance(own, list) else []
     unheard, versions = list(silent), {local["node"]: local["version"]}
-    verdicts: dict[object, object] = {local["node"]: local["verdict"]}
+    reports: dict[object, object] = {local["node"]: local["verdict"]}
     for name, (status, body) in responses.items():
         theirs = body.get("replicas") if isinstance(body, dict) and status == HTTPStatus.OK else None
         if not isinstance(body, dict) or not isinstance(theirs, list):
             unheard.append(name)
             continue
         replicas += theirs
-        verdicts[name] = body.get("verdict")
+        reports[name] = body.get("verdict")
         versions[name] = body.get("version")
         if name == leader and body.get("role") == "leader":
             merged |= {part: body[part] for part in _LEADERS if part in body}
@@ -115,14 +115,14 @@ def put_together(
         merged["members"] = [member | {"version": versions.get(member["name"])} for member in members]
     replicas, further = _once_each(replicas), list[Finding]()
     if leaders is not None:
-        verdicts[leader] = asdict(leaders)
+        reports[leader] = asdict(leaders)
     elif leader in unheard:
         further.append(Finding(f"leader {leader} is not responding, so the source's state is unknown"))
     if refused := [_who(one) for one in replicas if isinstance(one, dict) and _is_refused(one)]:
         summary = "a replica was refused" if len(refused) == 1 else f"{len(refused)} replicas were refused"
         further.append(Finding(summary, ", ".join(refused), "For the error, run `kingbus replicas list --all`"))
     # The leader comes first because it sees the causes. A fixed order also gives the same summary on every node.
-    ordered = [verdicts[name] for name in sorted(verdicts, key=lambda name: (name != leader, str(name)))]
+    ordered = [reports[name] for name in sorted(reports, key=lambda name: (name != leader, str(name)))]
     return merged | {"replicas": replicas, "silent": sorted(unheard), "verdict": asdict(worst(ordered, further))}
 
 

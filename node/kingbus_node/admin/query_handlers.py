@@ -118,7 +118,7 @@ class QueryHandlers:
         if alone:
             return local
         responses, silent = await self._peers().ask_all(request, status.members, "/v1/status?local=true&all=true")
-        leaders = await asyncio.to_thread(self._node.leaders_verdict) if status.leader in silent else None
+        leaders = await asyncio.to_thread(self._node.leader_health) if status.leader in silent else None
         result = put_together(local, status.leader, responses, silent, leaders)
         if not remembered and isinstance(result["replicas"], list):
             result["replicas"] = [one for one in result["replicas"] if one.get("connected", True)]

@@ -110,7 +110,7 @@ class Archived:
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class Health:
     """The health of the cluster."""
 
     state: Health
@@ -170,7 +170,7 @@ class Status:
     last_term: int = 0
     overruled: Sequence[str] = ()
     certificate_ends: int | None = None
-    verdict: Verdict | None = None
+    verdict: Health | None = None
     protected: Protection | None = None
     archive: Archived | None = None
     losing: Sequence[ReaderAtRisk] = ()
@@ -313,7 +313,7 @@ class Node(Protocol):
     def is_primary(self, server: str) -> bool:
         """Return whether applications should write to this server. Return False if this node cannot know."""
 
-    def leaders_verdict(self) -> Verdict | None:
+    def leader_health(self) -> Health | None:
         """Fetch the leader's health over the Raft connection. Return None if it does not respond within seconds."""
 
     def remembered(self) -> Sequence[Replica]:

@@ -15,7 +15,7 @@ _CLAUSE_END: Final = re.compile(r"(?<=[:;.?]) |(?<=\),) ")
 
 
 class Health:
-    """The ``verdict`` of a status response, from a node of any release.
+    """The ``health`` of a status response, from a node of any release.
 
     :ivar state: healthy, degraded or down
     :ivar text: all problems in one string, for JSON and YAML
@@ -23,10 +23,10 @@ class Health:
     :ivar details: one line for each problem; empty if the headline says it all
     """
 
-    def __init__(self, verdict: object, *, skipped: str = "") -> None:
+    def __init__(self, health: object, *, skipped: str = "") -> None:
         """`skipped` describes the nodes that the client could not use, which make the cluster at best degraded."""
-        self.state, self.text = text(field(verdict, "state")), text(field(verdict, "text"))
-        findings = findings_of(verdict)
+        self.state, self.text = text(field(health, "state")), text(field(health, "text"))
+        findings = findings_of(health)
         if skipped:
             findings.insert(0, Finding(skipped))
             healthy = self.state == "healthy"

@@ -61,7 +61,7 @@ class _Cluster(NamedTuple):
     selector: str
     pods: Sequence[str]
     leader: str | None
-    verdict: str
+    health: str
 
 
 def main() -> NoReturn:
@@ -111,16 +111,16 @@ def _run(arguments: Sequence[str]) -> int:
     handed_on = {name: value for name, value in vars(options).items() if value and name not in ("cluster", "pod")}
     kubectl = ["kubectl", *(f"--{name}={value}" for name, value in handed_on.items())]
 
-    verdict = ""
+    health = ""
     if options.pod not in (None, "leader") and command != "source switch":
         pods: Sequence[str] = [options.pod]
     else:
         cluster = _find(kubectl, options.cluster)
-        verdict = cluster.verdict
+        health = cluster.health
         if command == "source switch":
             return _switch(kubectl, cluster, words)
         elif options.pod == "leader":
-            pods = [cluster.leader or _fail(f"{cluster.name} has no leader. {verdict}")]
+            pods = [cluster.leader or _fail(f"{cluster.name} has no leader. {health}")]
         elif words[0] == "logs":
             pods = [f"--selector={cluster.selector}", "--prefix", "--ignore-errors", "--max-log-requests=9"]
         elif words[0] == "verify":
@@ -132,7 +132,7 @@ def _run(arguments: Sequence[str]) -> int:
     for pod in pods:
         if len(pods) > 1:
             _print_error(f"{pod}:")
-        if code := _run_on_pod(kubectl, pod, words, verdict):
+        if code := _run_on_pod(kubectl, pod, words, health):
             return code
     return 0
 
@@ -146,8 +146,8 @@ def _kingbus(words: Sequence[str]) -> int:
     return 0
 
 
-def _run_on_pod(kubectl: Sequence[str], pod: str, words: Sequence[str], verdict: str) -> int:
-    """Run a command against a pod, and return its exit code. Print `verdict` if the pod is unreachable."""
+def _run_on_pod(kubectl: Sequence[str], pod: str, words: Sequence[str], health: str) -> int:
+    """Run a command against a pod, and return its exit code. Print `health` if the pod is unreachable."""
     forward = [*kubectl, "port-forward", "--address=127.0.0.1", pod, ":8080"]
     credentials = [*kubectl, "exec", pod, "--container=kingbus", "--", "sh", "-c", _CREDENTIALS]
     with (
@@ -157,8 +157,8 @@ def _run_on_pod(kubectl: Sequence[str], pod: str, words: Sequence[str], verdict:
         try:
             result = subprocess.run(credentials, stdout=subprocess.PIPE, text=True, check=False)
             if result.returncode:  # kubectl has printed the error
-                if verdict:
-                    _print_error(f"{verdict}\n`kubectl describe blc,pod` and `kubectl kingbus logs` show details.")
+                if health:
+                    _print_error(f"{health}\n`kubectl describe blc,pod` and `kubectl kingbus logs` show details.")
                 return result.returncode
             token, begin, certificates = result.stdout.partition("-----BEGIN")
             ca_file.write(begin + certificates)
@@ -198,9 +198,9 @@ def _find(kubectl: Sequence[str], name: str | None) -> _Cluster:
     name = name or next(iter(there))
     spec, status = there[name]["spec"], there[name].get("status", {})
     summary = status.get("verdict", "It has no status yet: check that the operator is running.")
-    verdict = "".join(sign if sign.isprintable() else " " for sign in summary)  # it may quote a server
+    health = "".join(sign if sign.isprintable() else " " for sign in summary)  # it may quote a server
     if not status.get("members"):
-        _fail(f"{name} has no pods. {verdict}")
+        _fail(f"{name} has no pods. {health}")
     return _Cluster(
         name=name,
         any_pod=f"statefulset/{name}",
@@ -208,7 +208,7 @@ def _find(kubectl: Sequence[str], name: str | None) -> _Cluster:
         selector=status["selector"],
         pods=[member["pod"] for member in status["members"]],
         leader=status.get("leader"),
-        verdict=verdict,
+        health=health,
     )
 
 
@@ -235,7 +235,7 @@ def _switch(kubectl: Sequence[str], cluster: _Cluster, words: Sequence[str]) -> 
         return code
     after = cluster.before
     try:
-        code = _run_on_pod(kubectl, cluster.any_pod, words, cluster.verdict)
+        code = _run_on_pod(kubectl, cluster.any_pod, words, cluster.health)
         if code == 0:
             after = {"paused": after["paused"]}
     finally:

@@ -92,8 +92,8 @@ class Complaints:
 
     def log(self, host: str, level: int, text: str, *values: object) -> None:
         """Log at `level`, or at DEBUG if a line about `host` was logged recently."""
-        verdict = self._attempts.failed(host)
-        logger.log(level if verdict.log else logging.DEBUG, f"{text}%s", *values, verdict.more)
+        penalty = self._attempts.failed(host)
+        logger.log(level if penalty.log else logging.DEBUG, f"{text}%s", *values, penalty.more)
 
 
 def _delay(count: int) -> float:

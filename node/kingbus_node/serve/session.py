@@ -370,11 +370,11 @@ class Session:
 
     def _failed(self, refusal: MySQLError, why: str) -> float:
         """Count a failed login and log it, subject to a rate limit. Return the seconds to delay the response."""
-        verdict = self._server.attempts.failed(self.info.host)
-        if verdict.log:
+        penalty = self._server.attempts.failed(self.info.host)
+        if penalty.log:
             because = f": {why}" if why else ""
-            logger.warning("connection %d: %s%s%s", self.info.connection_id, refusal.message, because, verdict.more)
-        return verdict.delay
+            logger.warning("connection %d: %s%s%s", self.info.connection_id, refusal.message, because, penalty.more)
+        return penalty.delay
 
     # -- commands
 

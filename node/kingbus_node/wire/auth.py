@@ -297,11 +297,11 @@ class Login:
 
     def _check_response(self, data: bytes) -> Step:
         if not data.strip(b"\0"):
-            return self._verdict(self._account.empty)
+            return self._finish(self._account.empty)
         self.using_password = True
         account = self._account
         if self._plugin is Plugin.NATIVE:
-            return self._verdict(account.native is not None and check_native(account.native, self._scramble, data))
+            return self._finish(account.native is not None and check_native(account.native, self._scramble, data))
         if account.sha2 is not None and check_sha2(account.sha2, self._scramble, data):
             return Step(Outcome.ACCEPTED, (more_data(bytes((FAST_AUTH_OK,))),))
         self._full = True
@@ -309,7 +309,7 @@ class Login:
 
     def _check_full_auth(self, data: bytes) -> Step:
         if self._secure:
-            return self._verdict(self._check_password(data))
+            return self._finish(self._check_password(data))
         if data == REQUEST_PUBLIC_KEY and not self._key_sent:
             self._key_sent = True
             return Step(Outcome.CONTINUE, (more_data(self._public_key),))
@@ -317,7 +317,7 @@ class Login:
         if clear is None:
             return Step(Outcome.DENIED)
         repeated = (self._scramble * (len(clear) // SCRAMBLE_LENGTH + 1))[: len(clear)]
-        return self._verdict(self._check_password(_xor(clear, repeated)))
+        return self._finish(self._check_password(_xor(clear, repeated)))
 
     def _check_password(self, data: bytes) -> bool:
         if not data.endswith(b"\0") or len(data) > _MAX_PASSWORD + 1:
@@ -331,5 +331,5 @@ class Login:
             return True
         return account.sha2 is not None and hmac.compare_digest(sha2_digest(password), account.sha2)
 
-    def _verdict(self, proven: bool) -> Step:
+    def _finish(self, proven: bool) -> Step:
         return Step(Outcome.ACCEPTED if proven else Outcome.DENIED)

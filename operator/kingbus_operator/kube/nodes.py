@@ -217,7 +217,7 @@ def node_view(status: Mapping[str, object], settings: Mapping[str, object], host
         replicas=len(replicas) if isinstance(replicas, list) else 0,
         protected=_protected(status.get("protected")),
         archive=_archive(status.get("archive")),
-        verdict=(state, text) if state and text else None,
+        health=(state, text) if state and text else None,
         version=_text(status.get("version")),
         cluster=_text(status.get("cluster_id")) or "",
         incarnation=_text(status.get("disk")) or "",

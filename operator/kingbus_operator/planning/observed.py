@@ -66,7 +66,7 @@ class NodeView:
     protected: tuple[str, str] | None = None
     """The source's protection state (off, protected or unprotected) and the reason; None if not reported."""
     archive: ArchiveView | None = None  # None if not reported
-    verdict: tuple[str, str] | None = None
+    health: tuple[str, str] | None = None
     """The cluster's health (healthy, degraded or down) and its summary; None if not reported."""
     version: str | None = None  # node's Kingbus version
     cluster: str = ""

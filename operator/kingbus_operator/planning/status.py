@@ -92,7 +92,7 @@ def status(desired: Desired, observed: Observed, plan: Plan, present: Json, now:
     conditions += _routable(desired, observed)
     conditions += _archived(desired, view, now)
     result["phase"] = _phase(desired, conditions)
-    result["verdict"] = _verdict(conditions, view)
+    result["verdict"] = _health_summary(conditions, view)
     result["conditions"] = [_dated(condition, cluster.generation, present, now) for condition in conditions]
     return _drop_nones(result)
 
@@ -438,12 +438,12 @@ def _phase(desired: Desired, conditions: Sequence[_Condition]) -> str:
     return "Running" if held["Ready"] else "Pending"
 
 
-def _verdict(conditions: Sequence[_Condition], view: Quorum | None) -> str:
+def _health_summary(conditions: Sequence[_Condition], view: Quorum | None) -> str:
     """Return the health summary of `kingbus status`, or a problem that only the operator knows about."""
     by_kind = {condition.kind: condition for condition in conditions}
     if view is None:
         return _short(f"Down: {by_kind['Degraded' if by_kind['Degraded'].holds else 'QuorumHealthy'].message}")
-    state, text = view.node.verdict or ("healthy", "all is well")
+    state, text = view.node.health or ("healthy", "all is well")
     if by_kind["Degraded"].holds and state == "healthy":
         state, text = "degraded", by_kind["Degraded"].message
     return _short(f"{state.capitalize()}: {text}")

@@ -98,15 +98,15 @@ def _rounds(
         for number, names in enumerate(itertools.islice(plan, _ROUNDS_OF_A_CLUSTER), 1):
             log(" + ".join(names))
             one = play(stage, names, number, dice)
-            verdict = one.verdict
+            counts = one.verdict
             log(
-                f"    {verdict.acknowledged} acknowledged, {verdict.unknown} unknown, {verdict.refused} refused;"
-                f" {verdict.lost} lost, {verdict.repeated} repeated, {verdict.differing} differing;"
+                f"    {counts.acknowledged} acknowledged, {counts.unknown} unknown, {counts.refused} refused;"
+                f" {counts.lost} lost, {counts.repeated} repeated, {counts.differing} differing;"
                 f" waits {one.usual_wait:.3f} s, at most {one.longest_wait:.2f} s"
             )
             yield one
-            if one.failure or verdict.wrong:
-                log("\n".join([one.failure, *verdict.examples]))
+            if one.failure or counts.wrong:
+                log("\n".join([one.failure, *counts.examples]))
                 _keep(stage, chosen.report, log)
                 return
             if is_over():

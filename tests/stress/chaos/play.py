@@ -10,7 +10,7 @@ from contextlib import ExitStack
 from kingbus_node.demo.waiting import wait_until
 from stress.chaos.clients import rows_of
 from stress.chaos.faults import FAULTS, Scene, Touches
-from stress.chaos.record import Outcome, Verdict, compare
+from stress.chaos.record import Counts, Outcome, compare
 from stress.chaos.report import Round
 from stress.chaos.stage import TIMEOUT, Stage
 
@@ -81,7 +81,7 @@ def _play(stage: Stage, result: Round, number: int, dice: random.Random) -> None
     stage.ensemble.assert_files_equal(since)
 
 
-def _judged(stage: Stage) -> Verdict:
+def _judged(stage: Stage) -> Counts:
     return compare(stage.clients.record, rows_of(stage.replica, stage.clients.numbers))
 
 

@@ -50,7 +50,7 @@ class Transaction:
 
 
 @dataclass(slots=True)
-class Verdict:
+class Counts:
     """Transaction counts. `lost`, `repeated` and `differing` must be 0."""
 
     written: int = 0
@@ -72,42 +72,42 @@ class Verdict:
         return self.lost + self.repeated + self.differing
 
 
-def compare(record: Iterable[Transaction], rows: Iterable[Row]) -> Verdict:
+def compare(record: Iterable[Transaction], rows: Iterable[Row]) -> Counts:
     """Compare the record with the rows of a replica that has caught up."""
     found: defaultdict[tuple[int, int], list[Row]] = defaultdict(list)
     for row in rows:
         found[row.client, row.number].append(row)
-    verdict = Verdict()
+    counts = Counts()
     wrong = []
     for transaction in record:
         first = transaction.rows[0]
         there = found.pop((first.client, first.number), [])
-        if what := _judge(verdict, transaction, there):
+        if what := _judge(counts, transaction, there):
             wrong.append(f"{what}: {transaction}, at the replica: {there}")
     for (client, number), there in found.items():
-        verdict.differing += 1
+        counts.differing += 1
         wrong.append(f"nobody wrote transaction {number} of client {client}: {there[:2]}")
-    verdict.examples = wrong[:_EXAMPLES]
-    return verdict
+    counts.examples = wrong[:_EXAMPLES]
+    return counts
 
 
-def _judge(verdict: Verdict, transaction: Transaction, there: list[Row]) -> str:
+def _judge(counts: Counts, transaction: Transaction, there: list[Row]) -> str:
     """Count the transaction, and describe what is wrong with it, if anything."""
     outcome = transaction.outcome
-    verdict.written += outcome is not Outcome.REFUSED
-    verdict.acknowledged += outcome is Outcome.COMMITTED
-    verdict.unknown += outcome is Outcome.UNKNOWN
-    verdict.refused += outcome is Outcome.REFUSED
+    counts.written += outcome is not Outcome.REFUSED
+    counts.acknowledged += outcome is Outcome.COMMITTED
+    counts.unknown += outcome is Outcome.UNKNOWN
+    counts.refused += outcome is Outcome.REFUSED
     written, distinct = set(transaction.rows), set(there)
     wrong = []
     if outcome is Outcome.COMMITTED and {row.part for row in there} != {row.part for row in written}:
-        verdict.lost += 1
+        counts.lost += 1
         wrong.append("lost")
     if len(there) > len(distinct):
-        verdict.repeated += 1
+        counts.repeated += 1
         wrong.append("repeated")
     half = outcome is Outcome.UNKNOWN and 0 < len(distinct) < len(written)
     if distinct - written or half or (there and outcome is Outcome.REFUSED):
-        verdict.differing += 1
+        counts.differing += 1
         wrong.append("differing")
     return " and ".join(wrong)

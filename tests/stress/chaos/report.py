@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
-from stress.chaos.record import Verdict
+from stress.chaos.record import Counts
 
 _PAIRS = "two at a time"
 BEGIN, END = "<!-- figures: written by `make chaos`; see testing.md -->", "<!-- end of the figures -->"
@@ -28,7 +28,7 @@ class Round:
     """The median of those times."""
     restarts: int = 0
     """How often the replica had to be restarted: see `Stage.restart_replica`."""
-    verdict: Verdict = field(default_factory=Verdict)
+    verdict: Counts = field(default_factory=Counts)
     failure: str = ""
     """The error that aborted the round, if any."""
 
@@ -54,7 +54,7 @@ class Run:
         """Load a file that `write` wrote."""
         value = json.loads(path.read_text())
         del value["faults"]
-        rounds = [Round(**{**one, "verdict": Verdict(**one["verdict"])}) for one in value.pop("rounds")]
+        rounds = [Round(**{**one, "verdict": Counts(**one["verdict"])}) for one in value.pop("rounds")]
         return cls(**value, rounds=rounds)
 
 

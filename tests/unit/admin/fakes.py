@@ -13,13 +13,13 @@ from kingbus_node.admin.views import (
     BootstrapResult,
     Counters,
     Gtid,
+    Health,
     Member,
     Readiness,
     RepairResult,
     Replica,
     Status,
     Storage,
-    Verdict,
 )
 from kingbus_node.cluster.bootstrap import BootstrapResult
 from kingbus_node.cluster.members import MemberKind
@@ -81,7 +81,7 @@ class FakeNode:
     killing_fails: bool = False
     killable: set[str] = field(default_factory=lambda: {REPLICA.id})
     left: list[Replica] = field(default_factory=list)
-    leaders: Verdict | None = None
+    leaders: Health | None = None
     cut_off: str | None = None
     primary: str = "db1:3306"
 
@@ -131,7 +131,7 @@ class FakeNode:
     def stale(self) -> str | None:
         return self.cut_off
 
-    def leaders_verdict(self) -> Verdict | None:
+    def leader_health(self) -> Health | None:
         return self.leaders
 
     def remembered(self) -> Sequence[Replica]:

@@ -15,7 +15,7 @@ from unit.admin.servers import NAMES, Answer, ask, serving, trio
 
 from kingbus_node.admin import peers
 from kingbus_node.admin.peers import cut_off
-from kingbus_node.admin.views import Binlog, Member, Replica, Verdict
+from kingbus_node.admin.views import Binlog, Health, Member, Replica
 from kingbus_node.config.schema import AdminTls
 
 
@@ -157,7 +157,7 @@ def test_nobody_says_healthy_while_the_leader_can_not_say_so() -> None:
         cluster.nodes["node-2"].now = replace(cluster.nodes["node-2"].now, members=unreached)
         verdict = cluster.ask("node-2", "/v1/status").json["verdict"]
         assert health(verdict) == ("degraded", "leader node-1 is not responding, so the source's state is unknown")
-        for said in (Verdict("healthy", "all is well"), Verdict("degraded", "the source is away")):
+        for said in (Health("healthy", "all is well"), Health("degraded", "the source is away")):
             cluster.nodes["node-2"].leaders = said
             assert health(cluster.ask("node-2", "/v1/status").json["verdict"]) == (said.state, said.text)
 

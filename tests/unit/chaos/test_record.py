@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from stress.chaos.record import Outcome, Row, Transaction, Verdict, compare
+from stress.chaos.record import Counts, Outcome, Row, Transaction, compare
 
 ROWS = (Row(1, 7, 0, "a"), Row(1, 7, 1, "b"))
 BAD = ("lost", "repeated", "differing")
@@ -41,4 +41,4 @@ def test_what_was_told_decides_what_has_to_be_there(
 def test_all_are_counted() -> None:
     record = [Transaction((Row(1, number, 0, ""),), told, 0.0, 1.0) for number, told in enumerate(Outcome)]
     verdict = compare(record, [Row(1, 0, 0, "")])
-    assert verdict == Verdict(written=2, acknowledged=1, unknown=1, refused=1)
+    assert verdict == Counts(written=2, acknowledged=1, unknown=1, refused=1)

@@ -212,5 +212,5 @@ def test_a_pod_that_is_not_there_is_an_error(target: Target) -> None:
 
 def test_the_verdict_is_the_summary_or_the_text_of_an_older_node():
     verdict = {"state": "degraded", "text": "long"}
-    assert node_view({"verdict": verdict}, {}).verdict == ("degraded", "long")
-    assert node_view({"verdict": verdict | {"summary": "short"}}, {}).verdict == ("degraded", "short")
+    assert node_view({"verdict": verdict}, {}).health == ("degraded", "long")
+    assert node_view({"verdict": verdict | {"summary": "short"}}, {}).health == ("degraded", "short")

@@ -238,7 +238,7 @@ def test_the_verdict_is_what_the_nodes_say_and_what_only_the_operator_knows() ->
     away = replace(
         seen,
         pods=[
-            replace(pod, node=pod.node and replace(pod.node, verdict=("degraded", "orders-1 is away: 12 s")))
+            replace(pod, node=pod.node and replace(pod.node, health=("degraded", "orders-1 is away: 12 s")))
             for pod in seen.pods
         ],
     )
