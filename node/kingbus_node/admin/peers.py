@@ -90,7 +90,7 @@ def put_together(
     local: dict[str, object],
     leader: str | None,
     responses: Mapping[str, tuple[int, object]],
-    silent: Sequence[str],
+    unreachable: Sequence[str],
     leaders: Health | None = None,
 ) -> dict[str, object]:
     """Merge this node's status with the replicas, versions and health of all nodes, and the leader's fields. `leaders`
@@ -99,7 +99,7 @@ def put_together(
     merged = dict(local)
     own = local["replicas"]
     replicas: list[object] = list(own) if isinstance(own, list) else []
-    unheard, versions = list(silent), {local["node"]: local["version"]}
+    unheard, versions = list(unreachable), {local["node"]: local["version"]}
     reports: dict[object, object] = {local["node"]: local["verdict"]}
     for name, (status, body) in responses.items():
         theirs = body.get("replicas") if isinstance(body, dict) and status == HTTPStatus.OK else None

@@ -41,7 +41,7 @@ _MISSING: Final = "archive-missing"
 _LISTED: Final = "archive-files"
 _FILES: Final = 10_000  # the most files to add to the catalogue at once
 _LEVELS: Final = 3600  # the most samples of the source's time to keep while nothing is being archived
-_SILENCE: Final = 60.0  # seconds of unknown progress before it is reported: a file system can hang
+_STALL_TIMEOUT: Final = 60.0  # seconds of unknown progress before it is reported: a file system can hang
 _INTERVAL: Final = 1.0
 _TIMEOUT: Final = 10.0
 
@@ -109,8 +109,10 @@ class Archiving:
         """Why archiving has stopped, whichever node detected it; empty if it is working."""
         value, url = self._log.state.metadata.get(KEY_ARCHIVE), self._archive.url
         is_foreign = isinstance(value, dict) and value.get("foreign") == url
-        silence = f"{url} is not responding: see the node's log" if time.monotonic() - self._known > _SILENCE else ""
-        return _foreign(url) if is_foreign else self._archive.state.trouble or silence
+        stalled = (
+            f"{url} is not responding: see the node's log" if time.monotonic() - self._known > _STALL_TIMEOUT else ""
+        )
+        return _foreign(url) if is_foreign else self._archive.state.trouble or stalled
 
     @property
     def gap(self) -> str:

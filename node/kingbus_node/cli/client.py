@@ -56,7 +56,7 @@ class AdminClient:
         self._urls = [url.rstrip("/") for url in urls]
         self._token_file, self._ca_file = token_file, ca_file
         self._timeout = timeout
-        self._silent: dict[str, Exception] = {}
+        self._unreachable: dict[str, Exception] = {}
         self._cut_off: dict[str, str] = {}
         self.stale = ""
 
@@ -65,9 +65,9 @@ class AdminClient:
         return self._urls[0]
 
     @property
-    def silent(self) -> str:
+    def skipped(self) -> str:
         """The nodes that the last request skipped, with the reasons; empty if the first node responded."""
-        errors = ", ".join(f"{url} ({error})" for url, error in self._silent.items())
+        errors = ", ".join(f"{url} ({error})" for url, error in self._unreachable.items())
         others = (f"{url} may be out of date ({why})" for url, why in self._cut_off.items())
         return "; ".join([*([f"no answer from {errors}"] if errors else []), *others])
 
@@ -156,7 +156,7 @@ class AdminClient:
             headers["Content-Type"] = "application/json"
         if self._token:
             headers["Authorization"] = authorization(self._token)
-        self._silent, self._cut_off, self.stale = {}, {}, ""
+        self._unreachable, self._cut_off, self.stale = {}, {}, ""
         timeout = self._timeout if seconds is None else seconds
         nodes = len(self._urls)
         for attempt in range(nodes + 1):  # the extra attempt falls back to a node that is out of date
@@ -173,7 +173,7 @@ class AdminClient:
                     connection.request(method, base + path, data, headers)
                     response = opened.enter_context(connection.getresponse())
                 except (OSError, http.client.HTTPException) as error:
-                    self._silent[self.url] = error
+                    self._unreachable[self.url] = error
                     nobody = last or (attempt == nodes - 1 and not self._cut_off)
                     if nobody or (connected and method != "GET"):
                         raise self._no_response() from error
@@ -238,13 +238,13 @@ class AdminClient:
         return "the node requires a token: set KINGBUS_ADMIN_TOKEN or give --token-file"
 
     def _no_response(self) -> click.ClickException:
-        if any(isinstance(error, ssl.SSLCertVerificationError) for error in self._silent.values()):
+        if any(isinstance(error, ssl.SSLCertVerificationError) for error in self._unreachable.values()):
             return click.ClickException(
-                f"{self.silent}: expected the cluster's ca.crt as --ca-file or KINGBUS_ADMIN_CA_FILE, and an address "
+                f"{self.skipped}: expected the cluster's ca.crt as --ca-file or KINGBUS_ADMIN_CA_FILE, and an address "
                 "that the node's certificate names"
             )
         more = "" if len(self._urls) > 1 else " To try another node of the cluster, use --admin URL"
-        return NoResponseError(f"{self.silent}: is the node running, and is --admin its address?{more}")
+        return NoResponseError(f"{self.skipped}: is the node running, and is --admin its address?{more}")
 
 
 def _refusal(response: http.client.HTTPResponse) -> str:

@@ -56,9 +56,9 @@ def list_replicas(client: AdminClient, form: Format, show_all: bool) -> None:
     # Unlike /v1/replicas, the status names the nodes that did not respond.
     response = client.get("/v1/status?all=true" if show_all else "/v1/status")
     show(items(field(response, "replicas")), form, _all if show_all else _replicas)
-    silent = [text(name) for name in items(field(response, "silent"))]
-    if silent:
-        click.echo(f"{', '.join(silent)} did not respond: replicas connected there are not shown", err=True)
+    unreachable = [text(name) for name in items(field(response, "silent"))]
+    if unreachable:
+        click.echo(f"{', '.join(unreachable)} did not respond: replicas connected there are not shown", err=True)
 
 
 def _replicas(response: object) -> Report:

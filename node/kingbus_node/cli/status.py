@@ -90,7 +90,7 @@ def _check(client: AdminClient, form: Format) -> NoReturn:
             {"state": state, "text": error.message}, form, f"{state.capitalize()}: {break_first_line(error.message)}"
         )
         sys.exit(code)
-    health = Health(field(response, "verdict"), skipped=client.silent)
+    health = Health(field(response, "verdict"), skipped=client.skipped)
     lines = [health.headline, *(f"- {line}" for line in health.details)]
     print_result({"state": health.state, "text": health.text}, form, "\n".join(lines))
     sys.exit({"healthy": 0, "degraded": 1}.get(health.state, 2))
@@ -162,8 +162,10 @@ def report(response: object) -> Report:
     replicas = items(field(response, "replicas"))
     here = [replica for replica in replicas if field(replica, "connected") is not False]
     add_connected(made, here)
-    silent = [text(name) for name in items(field(response, "silent"))]
-    no_response = {"No response": f"{', '.join(silent)}: replicas connected there are not shown"} if silent else {}
+    unreachable = [text(name) for name in items(field(response, "silent"))]
+    no_response = (
+        {"No response": f"{', '.join(unreachable)}: replicas connected there are not shown"} if unreachable else {}
+    )
     if missing := _missing([replica for replica in replicas if field(replica, "connected") is False]) | no_response:
         made.pairs(missing)
     return made

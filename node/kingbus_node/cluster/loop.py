@@ -56,7 +56,7 @@ LONGEST_SCALING: Final = 20
 """The maximum election timeout, as a multiple of the configured one."""
 _BEATS: Final = 8
 _CHECK_SECONDS: Final = 0.5
-_SILENCE: Final = 3.0
+_PEER_TIMEOUT: Final = 3.0
 _COMMIT_SLICE: Final = 512
 _INLINE_BYTES: Final = 128 << 10
 """More unsynced bytes go to the sync thread, so that the loop receives the next ones meanwhile."""
@@ -638,11 +638,11 @@ class Loop:
 
     def _beat(self, now: float) -> None:
         self._next_beat = now + self._beat_interval
-        silence = max(_SILENCE, 3 * self.raft.settings.election_timeout)
+        timeout = max(_PEER_TIMEOUT, 3 * self.raft.settings.election_timeout)
         with self.lock:
             standing = self.raft.standing()
         for link in list(self.links.values()):
-            if now - link.last_received > silence:
+            if now - link.last_received > timeout:
                 self._drop(link, LinkError(f"the peer has not responded for {now - link.last_received:.1f} s"))
             else:
                 with self._sending:

@@ -37,14 +37,14 @@ class LastPoll:
     @property
     def present(self) -> ServerStatus | None:
         """The server's status, if the last poll succeeded and is not stale."""
-        return self.status if self.error is None and self.silent_for < _FRESH else None
+        return self.status if self.error is None and self.age < _FRESH else None
 
     @property
     def failed(self) -> bool:
         return self.error is not None and self.error != _NOT_YET
 
     @property
-    def silent_for(self) -> float:
+    def age(self) -> float:
         """Seconds since the last successful poll began."""
         return time.monotonic() - self.at
 

@@ -221,9 +221,9 @@ class TopologyReconciler:
         """Start an automatic failover if neither the nodes nor the best candidate can reach the source."""
         source, failover = self._servers.source(), self._servers.config.source.failover
         poll = self._servers.polls.get(source)
-        if poll is None or poll.silent_for < failover.after or self._work.status().state is SourceState.CONNECTED:
+        if poll is None or poll.age < failover.after or self._work.status().state is SourceState.CONNECTED:
             return
-        gone = f"{source} has been unreachable for {poll.silent_for:.0f} s"
+        gone = f"{source} has been unreachable for {poll.age:.0f} s"
         if self._servers.state.flavor is not Flavor.MYSQL:
             raise Declined(HTTPStatus.CONFLICT, f"{gone}. Automatic failover needs MySQL: run `kingbus source promote`")
         if not self._servers.is_protected():
@@ -232,12 +232,12 @@ class TopologyReconciler:
         target = self._best()
         if target is None:
             raise Declined(HTTPStatus.CONFLICT, f"{gone}, and no candidate can be promoted")
-        reached, silent = self._ask_voters(source)
+        reached, unanswered = self._ask_voters(source)
         if reached is not None:
             logger.warning("%s, but node %s reaches it: transferring the leadership there", gone, reached)
             self._cluster.transfer(reached, time.monotonic() + _HANDOVER)
             return
-        if silent:
+        if unanswered:
             raise Declined(HTTPStatus.CONFLICT, f"{gone}, but no other node confirms that: not failing over")
         with self._servers.connect(target) as server:
             if server.reaches(source):
@@ -264,7 +264,7 @@ class TopologyReconciler:
         """Ask the other voters whether they reach the source. Return the name of one that does, if any, and whether
         none of them answered. Raises Declined if the server responds but refuses the login.
         """
-        silent, own = True, self._cluster.address
+        unanswered, own = True, self._cluster.address
         for member in (one for one in self._cluster.members() if one.address != own and one.role == "voter"):
             with contextlib.suppress(rpc.UnansweredError):
                 response = rpc.call(self._cluster, member, _REACH, str(source), _REACH_SECONDS)
@@ -273,8 +273,8 @@ class TopologyReconciler:
                 if isinstance(response, str):
                     text = f"{source} refuses the login: {response}. If it was replaced, run `kingbus source promote`"
                     raise Declined(HTTPStatus.CONFLICT, text)
-                silent = silent and response is not False
-        return None, silent
+                unanswered = unanswered and response is not False
+        return None, unanswered
 
     def _reaches(self, request: object) -> object:
         """Return whether a managed server responds with the source's identity, or the error if it refuses the login."""

@@ -57,7 +57,7 @@ _SLOWEST_RETRY: Final = 5.0
 _POLL_INTERVAL: Final = 0.05
 REFUSING: Final = 3.0
 """Seconds of refusals after which a switch to a new source is abandoned."""
-SILENT: Final = 15.0
+FIRST_EVENT_TIMEOUT: Final = 15.0
 _LASTED: Final = 10.0
 
 
@@ -238,7 +238,7 @@ class LeaderWork:
             leader_term.check()
             now, status = time.monotonic(), self.status()
             refused = (refused or now) if status.state is SourceState.REFUSED else None
-            if now - begun >= SILENT or (refused is not None and now - refused >= REFUSING):
+            if now - begun >= FIRST_EVENT_TIMEOUT or (refused is not None and now - refused >= REFUSING):
                 return status.error or f"no events were received from it for {now - begun:.0f} s"
             time.sleep(_POLL_INTERVAL)  # there is no event to wait on, so poll
         return None

@@ -462,7 +462,7 @@ class Leadership:
         fit = []
         for member in configuration.members:
             progress = self.progress.get(member.address)
-            if progress is None or not progress.incarnation or self._is_silent(progress):
+            if progress is None or not progress.incarnation or self._is_unresponsive(progress):
                 continue
             if progress.incarnation in configuration.retired and not configuration.is_voter(member.address):
                 continue  # it is about to take a new incarnation: see ``Raft.dismiss``
@@ -485,9 +485,9 @@ class Leadership:
             self.change(configuration)
 
     def _is_unreachable(self, voter: str) -> bool:
-        return voter != self._raft.address and self._is_silent(self.progress[voter])
+        return voter != self._raft.address and self._is_unresponsive(self.progress[voter])
 
-    def _is_silent(self, progress: Progress) -> bool:
+    def _is_unresponsive(self, progress: Progress) -> bool:
         return not progress.connected or self._raft.now - progress.contact > self._raft.settings.election_timeout
 
     def _leave(self) -> None:
@@ -516,7 +516,7 @@ class Leadership:
             raise ChangeRefusedError(f"{chosen} is already the leader")
         if not raft.configuration.is_voter(chosen):
             raise ChangeRefusedError(f"{chosen} is not a voter of the cluster")
-        if self._is_silent(self.progress[chosen]):
+        if self._is_unresponsive(self.progress[chosen]):
             raise ChangeRefusedError(f"{chosen} is not connected to the leader")
         if not self.counts(chosen):
             raise ChangeRefusedError(f"{chosen} has an empty data directory: wait until it has caught up")
@@ -548,7 +548,7 @@ class Leadership:
             and (p := self.progress.get(member.address))
             and self.counts(member.address)
             and not p.full
-            and not self._is_silent(p)
+            and not self._is_unresponsive(p)
         ]
         return max(candidates)[3] if candidates else None
 
@@ -586,7 +586,7 @@ class Leadership:
             and m.priority > mine.priority
             and self.counts(m.address)
             and not (p := self.progress[m.address]).full
-            and not self._is_silent(p)
+            and not self._is_unresponsive(p)
             and p.match >= raft.commit_index
         ]
         if not better:

@@ -41,7 +41,7 @@ INTERVAL: Final = 1.0
 _TIMEOUT: Final = 30.0
 TIGHT: Final = 1.5
 """Multiple of ``storage.min_free_bytes`` below which binlogs are kept only for connected replicas."""
-_SILENCE: Final = 10.0
+_ARCHIVE_GRACE: Final = 10.0
 """Seconds without knowing the archive's progress after which low disk space may force a purge anyway."""
 CLOCK_INTERVAL: Final = 60.0
 """Seconds between queries of the source's clock when nothing is due for purging. They keep the clock metric current,
@@ -194,7 +194,7 @@ class RetentionController:
             return decision
         if archived is not None:
             self._log.drop_segments_before(min(decision.cut, archived))  # keeps the last archived entry, for comparison
-        elif time.monotonic() - self._known < _SILENCE:
+        elif time.monotonic() - self._known < _ARCHIVE_GRACE:
             return decision
         if decision.cut <= (archived or 0) + 1:
             return decision

@@ -29,7 +29,7 @@ class _Host:
     count: int = 0
     last: float = 0.0
     logged: float = float("-inf")
-    silent: int = 0
+    unlogged: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,9 +66,9 @@ class Attempts:
             known.last = now
             delay = _delay(known.count)
             if now - known.logged < _LOG_SECONDS:
-                known.silent += 1
+                known.unlogged += 1
                 return Penalty(delay, log=False, unlogged=0)
-            unlogged, known.silent, known.logged = known.silent, 0, now
+            unlogged, known.unlogged, known.logged = known.unlogged, 0, now
             return Penalty(delay, log=True, unlogged=unlogged)
 
     def delay(self, host: str) -> float:

@@ -80,7 +80,7 @@ class _Worker:
     process: subprocess.Popen[bytes] | None = None
     control: ControlSocket | None = None
     ready: bool = False
-    silent: int = 0  # checks since the worker's last message
+    missed: int = 0  # checks since the worker's last message
     started: float = 0.0
     restart_at: float = 0.0
 
@@ -295,8 +295,8 @@ class Supervisor:
         self._next_check = time.monotonic() + _CHECK_INTERVAL
         self._end_misrouted_queries()
         for worker in self._workers:
-            worker.silent += 1
-            if worker.process is not None and worker.silent == (_KILL_MISSES if worker.ready else _STARTUP_MISSES):
+            worker.missed += 1
+            if worker.process is not None and worker.missed == (_KILL_MISSES if worker.ready else _STARTUP_MISSES):
                 logger.error("serve process %d is not responding; killing it", worker.process.pid)
                 worker.process.kill()
 
@@ -385,7 +385,7 @@ class Supervisor:
                 for worker in self._workers:  # first process pending logins and disconnects
                     self._attend(worker, selectors.EVENT_READ)
             ready = [worker for worker in self._workers if worker.ready]
-            ready = [worker for worker in ready if worker.silent < _SUSPECT_MISSES] or ready
+            ready = [worker for worker in ready if worker.missed < _SUSPECT_MISSES] or ready
             if listener is None or not ready or not self._accepting:
                 return
             try:
@@ -465,7 +465,7 @@ class Supervisor:
                 process.stdin.close()
         ours.setblocking(False)
         worker.process, worker.control, worker.started = process, ControlSocket(ours), time.monotonic()
-        worker.silent = 0
+        worker.missed = 0
         self._selector.register(worker.control, selectors.EVENT_READ, worker)
         logger.debug("serve process %d started in slot %d", process.pid, worker.slot)
 
@@ -484,7 +484,7 @@ class Supervisor:
             self._reap(worker)
 
     def _take(self, worker: _Worker, message: Message) -> None:
-        worker.silent = 0
+        worker.missed = 0
         match text_of(message, "op"):
             case "alive":
                 pass

@@ -482,8 +482,8 @@ class _Archived:
     def fetch(self, index: int) -> None:
         try:
             response = self._worker.request("fetch", _FETCH_SECONDS, entry=index, within=_FETCH_SECONDS)
-        except MySQLError as silence:
-            raise LaterError(str(silence)) from silence
+        except MySQLError as exc:
+            raise LaterError(str(exc)) from exc
         if text := text_of(response, "later"):
             raise LaterError(text)
 

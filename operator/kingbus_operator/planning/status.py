@@ -362,8 +362,8 @@ def _long_without_leader(observed: Observed, present: Json, now: str) -> list[Pr
     healthy = _by_type(present).get("QuorumHealthy", {})
     if quorum(observed) is not None or healthy.get("status") != "False":
         return []
-    silent = datetime.fromisoformat(now) - datetime.fromisoformat(str(healthy["lastTransitionTime"]))
-    if silent < _NO_LEADER_TIMEOUT:
+    elapsed = datetime.fromisoformat(now) - datetime.fromisoformat(str(healthy["lastTransitionTime"]))
+    if elapsed < _NO_LEADER_TIMEOUT:
         return []
     return _deaf_to_us(observed) or _volumes_unreachable(observed)
 

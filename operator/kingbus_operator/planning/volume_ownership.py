@@ -181,13 +181,13 @@ def needed(observed: Observed) -> list[ClaimView]:
     own = own_cluster(observed)
     if not own or is_new(observed) or chosen(observed) is not None or remains(observed) is not None:
         return []
-    holders, silent = _holders(own, observed), _silent(own, observed)
-    voters = _last_voters(holders) if holders else silent.keys()
+    holders, unreachable = _holders(own, observed), _unreachable_volumes(own, observed)
+    voters = _last_voters(holders) if holders else unreachable.keys()
     there = [name for name in voters & holders.keys() if holders[name].role != "learner"]
-    return [] if len(there) > len(voters) // 2 else [silent[name] for name in sorted(voters & silent.keys())]
+    return [] if len(there) > len(voters) // 2 else [unreachable[name] for name in sorted(voters & unreachable.keys())]
 
 
-def _silent(cluster: str, observed: Observed) -> dict[str, ClaimView]:
+def _unreachable_volumes(cluster: str, observed: Observed) -> dict[str, ClaimView]:
     """Return, by pod name, the unreachable volumes that may hold the cluster."""
     return {
         claim.name.removeprefix("data-"): claim
@@ -198,12 +198,12 @@ def _silent(cluster: str, observed: Observed) -> dict[str, ClaimView]:
 
 
 def _remains(cluster: str, observed: Observed) -> Remains | None:
-    holders, silent = _holders(cluster, observed), _silent(cluster, observed).keys()
+    holders, unreachable = _holders(cluster, observed), _unreachable_volumes(cluster, observed).keys()
     if not holders:
-        return None if silent else Remains((), 0)
+        return None if unreachable else Remains((), 0)
     voters = _last_voters(holders)
     misplaced = {name for name in voters & holders.keys() if holders[name].role == "learner"}
-    hopeful = voters & (holders.keys() | silent) - misplaced
+    hopeful = voters & (holders.keys() | unreachable) - misplaced
     best = sorted(holders, key=lambda name: (-holders[name].last_term, -holders[name].last_index, name))
     lost = len(hopeful) <= len(voters) // 2
     elsewhere = sorted(voters) if all("." in name for name in voters) else ()  # pod names have no dot

@@ -340,7 +340,7 @@ def test_another_source_is_named_by_the_log_when_something_has_come_of_it(setup:
 
 
 def test_one_that_does_not_answer_changes_nothing(setup: Setup, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(leader, "SILENT", 0.5)
+    monkeypatch.setattr(leader, "FIRST_EVENT_TIMEOUT", 0.5)
     setup.cluster.lead(1)
     eventually(setup.holds_all, "the log to hold the source's file")
     before = list(setup.cluster.entries)

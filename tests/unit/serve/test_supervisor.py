@@ -302,10 +302,10 @@ def test_who_is_silent_for_a_while_gets_nobody_new_and_lives_on(node: Node) -> N
     before = workers()
     (slot,) = (one for one in node.supervisor._workers if one.process and one.process.pid == before[0])
     os.kill(before[0], signal.SIGSTOP)
-    until(lambda: slot.silent >= 3, "its silence to be noticed")
+    until(lambda: slot.missed >= 3, "its silence to be noticed")
     clients = [node.connect() for _ in range(2)]
     os.kill(before[0], signal.SIGCONT)
-    until(lambda: slot.silent == 0, "a sign of life")
+    until(lambda: slot.missed == 0, "a sign of life")
     assert [answers(client) for client in clients] == [True, True]
     assert workers() == before
 

@@ -209,14 +209,14 @@ def _plan(response: object) -> Report:
 
 
 def _cut_off(made: Report, response: object) -> Report:
-    lost, silent = items(field(response, "cut_off")), [text(name) for name in items(field(response, "silent"))]
+    lost, unreachable = items(field(response, "cut_off")), [text(name) for name in items(field(response, "silent"))]
     if lost:
         made.pairs({"Cut off": "these disconnected replicas will get error 1236 if they reconnect:"})
         add_replicas(made, lost)
     else:
         made.pairs({"Cut off": "no known replica"})
-    if silent:
-        made.pairs({"No response": f"{', '.join(silent)}: replicas known only to these nodes are not shown"})
+    if unreachable:
+        made.pairs({"No response": f"{', '.join(unreachable)}: replicas known only to these nodes are not shown"})
     return made
 
 
