@@ -21,7 +21,7 @@ from kingbus_node.cluster.transport import transport
 from kingbus_node.cluster.transport.hello import Hello
 from kingbus_node.raft.errors import NotLeaderError, UndecidedError
 from kingbus_node.store.entry import Entry, Kind, Meta
-from kingbus_node.util.errors import Declined
+from kingbus_node.util.errors import CommandRejected
 
 STREAM = "kitchen"
 
@@ -78,9 +78,9 @@ def test_the_leader_does_it_and_its_answer_or_refusal_comes_back(kitchens: list[
         kitchen.order(kitchen.stir)
     assert leader.told == ["bread", "stirred"] * 3
     assert [other.told for other in others] == [[], []]
-    leader.refusal = Declined(HTTPStatus.CONFLICT, "no flour", missing="500 g")
+    leader.refusal = CommandRejected(HTTPStatus.CONFLICT, "no flour", missing="500 g")
     for kitchen in kitchens:
-        with pytest.raises(Declined, match="no flour") as declined:
+        with pytest.raises(CommandRejected, match="no flour") as declined:
             kitchen.order(kitchen.bake, ["bread"])
         assert (declined.value.status, declined.value.extra) == (HTTPStatus.CONFLICT, {"missing": "500 g"})
         with pytest.raises(LookupError):  # on the leader, too, or nobody would notice
@@ -97,7 +97,7 @@ def test_nobody_is_told_to_do_it_again_when_it_may_have_been_done(kitchens: list
             kitchen.order(kitchen.bake, ["bread"])
         assert leaderless.value.later
         leader.refusal = UndecidedError(None)
-        with pytest.raises(Declined, match="may have taken effect") as declined:
+        with pytest.raises(CommandRejected, match="may have taken effect") as declined:
             kitchen.order(kitchen.bake, ["bread"])
         assert not isinstance(declined.value, LeaderlessError)
         assert not declined.value.later
@@ -131,7 +131,7 @@ def test_a_leader_that_hangs_is_waited_for_until_there_is_another_one(kitchens: 
         answer = pool.submit(follower.order, follower.bake, ["bread"])
         assert asked.wait(30)
         leader.node.cluster.transfer(third.node.name, soon())
-        with pytest.raises(Declined, match="may have taken effect"):
+        with pytest.raises(CommandRejected, match="may have taken effect"):
             answer.result(30)
 
 
@@ -150,7 +150,7 @@ def test_a_leader_with_a_token_takes_no_orders_from_a_node_with_another_or_none(
     for kitchen, proof in ((leader, "one"), (follower, ""), (third, "another")):
         kitchen.order = ByLeader(kitchen.node.cluster, STREAM, 60.0, {"bake": kitchen.bake}, partial(str, proof))
     for kitchen in (follower, third):
-        with pytest.raises(Declined, match="admin token is different or missing") as declined:
+        with pytest.raises(CommandRejected, match="admin token is different or missing") as declined:
             kitchen.order(kitchen.bake, ["bread"])
         assert declined.value.status == HTTPStatus.FORBIDDEN
     assert leader.told == []
@@ -188,7 +188,7 @@ def test_a_node_without_threads_left_asks_nobody_and_lives_on(
 def test_a_leader_of_an_older_release_is_to_be_asked_directly(kitchens: list[Kitchen]) -> None:
     _, follower, _ = kitchens
     stranger = ByLeader(follower.node.cluster, "unheard-of", 10.0, {"bake": follower.bake})
-    with pytest.raises(Declined, match=r"send it there directly: .* serves no streams") as declined:
+    with pytest.raises(CommandRejected, match=r"send it there directly: .* serves no streams") as declined:
         stranger(follower.bake, ["bread"])
     assert not declined.value.later
 
@@ -206,7 +206,7 @@ def test_who_cannot_answer_in_a_way_that_is_understood_is_told_of(kitchens: list
 
     for behaviour, words in ((nonsense, "cannot parse the response"), (dies, "is truncated after")):
         leader.node.cluster.serve_streams(STREAM, behaviour)
-        with pytest.raises(Declined, match=words):
+        with pytest.raises(CommandRejected, match=words):
             follower.order(follower.bake, ["bread"])
 
 
@@ -223,7 +223,7 @@ def test_two_nodes_that_each_take_the_other_for_the_leader_do_not_play_ball(
 
     rpc.register(other.node.cluster, STREAM, noted)
     monkeypatch.setattr(Cluster, "leader", property(lambda _: other.node.name))
-    with pytest.raises(Declined, match="is no longer the leader: try again"):
+    with pytest.raises(CommandRejected, match="is no longer the leader: try again"):
         one.order(one.bake, ["bread"])
     assert asked.is_set()
     assert other.told == []

@@ -23,7 +23,7 @@ from kingbus_node.retention.controller import RetentionController
 from kingbus_node.retention.policy import NOTHING, RetentionPolicy
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.store.reader import LogReader
-from kingbus_node.util.errors import Declined
+from kingbus_node.util.errors import CommandRejected
 
 
 @pytest.fixture
@@ -101,7 +101,7 @@ def test_a_purge_on_a_follower_is_done_by_the_leader_and_seen_where_it_was_asked
     story.replicas[other.name] = []
     assert orders[follower.name].purge_for_client(None, 1.0) is None
     for node in (leader, follower):
-        with pytest.raises(Declined, match=r"there is no binlog binlog\.000001") as declined:
+        with pytest.raises(CommandRejected, match=r"there is no binlog binlog\.000001") as declined:
             orders[node.name].purge_for_client("binlog.000001", None)
         assert declined.value.status == HTTPStatus.NOT_FOUND
     assert orders[leader.name].purge_for_client("binlog.000006", None) == PurgeOutcome("binlog.000006", 1, 0)

@@ -51,7 +51,7 @@ from kingbus_node.store.reader import LogReader
 from kingbus_node.store.scrub import Corruptions, Scrub
 from kingbus_node.store.transfer import CopyError
 from kingbus_node.util.certificates import first_end
-from kingbus_node.util.errors import Declined
+from kingbus_node.util.errors import CommandRejected
 
 if TYPE_CHECKING:  # only a node with an archive imports these
     from kingbus_node.archive.client import Archive
@@ -249,13 +249,13 @@ class NodeBackend:
 
     def begin_from_archive(self, request: BootstrapRequest, wait: float | None = None) -> BootstrapResult:
         if self.bootstrapper is None:
-            raise Declined(HTTPStatus.CONFLICT, "archive.url is not set in this configuration")
+            raise CommandRejected(HTTPStatus.CONFLICT, "archive.url is not set in this configuration")
         return self.bootstrapper(request, wait)
 
     def repair(self, segment: str) -> RepairResult:
         try:
             return RepairResult(segment, self.cluster.repair(int(Path(segment).stem)))
         except CopyError as error:
-            raise Declined(HTTPStatus.CONFLICT, str(error)) from error
+            raise CommandRejected(HTTPStatus.CONFLICT, str(error)) from error
         except StoreError as error:
-            raise Declined(HTTPStatus.NOT_FOUND, str(error)) from error
+            raise CommandRejected(HTTPStatus.NOT_FOUND, str(error)) from error

@@ -39,7 +39,7 @@ from kingbus_node.store.entry import Flag, Kind
 from kingbus_node.store.errors import PurgedError, StoreError
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import LogState, accepted_purged
-from kingbus_node.util.errors import Declined
+from kingbus_node.util.errors import CommandRejected
 
 logger = logging.getLogger(__name__)
 
@@ -231,7 +231,7 @@ def find(reader: LogReader, when: int | None, gtid: str | None) -> BinlogPositio
     except PurgedError as error:
         raise _not_here(f"binlogs were purged during the search, try again: {error}") from error
     except StoreError as error:
-        raise Declined(HTTPStatus.SERVICE_UNAVAILABLE, f"cannot read the log: {error}") from error
+        raise CommandRejected(HTTPStatus.SERVICE_UNAVAILABLE, f"cannot read the log: {error}") from error
 
 
 def _at_time(reader: LogReader, when: int) -> BinlogPosition:
@@ -275,7 +275,7 @@ def _of_gtid(reader: LogReader, text: str) -> BinlogPosition:
     try:
         wanted, holds = one_gtid(state.flavor, text)
     except BinlogError as error:
-        raise Declined(HTTPStatus.BAD_REQUEST, f"gtid={error}") from error
+        raise CommandRejected(HTTPStatus.BAD_REQUEST, f"gtid={error}") from error
     if not holds(state.executed):
         raise _not_here(f"{wanted} has not been received from the source: see `kingbus gtid executed`")
     index = None if holds(state.purged) else reader.first_entry_where(holds)
@@ -309,8 +309,8 @@ def _transactions(reader: LogReader, file: FileInfo, index: int) -> Iterator[Bin
                 yield BinlogPosition(file.name, at, gtid_in(event, checksum), EventHeader.parse(event).timestamp)
 
 
-def _not_here(why: str) -> Declined:
-    return Declined(HTTPStatus.NOT_FOUND, why)
+def _not_here(why: str) -> CommandRejected:
+    return CommandRejected(HTTPStatus.NOT_FOUND, why)
 
 
 def _utc(when: float) -> str:

@@ -23,7 +23,7 @@ from kingbus_node.cluster.forwarding import LeaderlessError
 from kingbus_node.failover.state import Primary, Promoted
 from kingbus_node.ingest.status import SourceDetails
 from kingbus_node.util.adapters import adapter
-from kingbus_node.util.errors import Declined
+from kingbus_node.util.errors import CommandRejected
 
 _THREADS = 8
 _START_TIMEOUT = 10.0
@@ -172,7 +172,7 @@ class CommandHandlers:
 
         def begin() -> _T:
             if request.transport is None or time.monotonic() > deadline:
-                raise leaderless or Declined(
+                raise leaderless or CommandRejected(
                     HTTPStatus.SERVICE_UNAVAILABLE, "too many commands are running: nothing was done", later=True
                 )
             return work()

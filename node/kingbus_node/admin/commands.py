@@ -31,7 +31,7 @@ from kingbus_node.store.errors import LaterError
 from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.state import KEY_SETTINGS
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.errors import Declined
+from kingbus_node.util.errors import CommandRejected
 from kingbus_node.util.tokens import TokenError, TokenFile
 
 _COMMAND_TIMEOUT: Final = 180.0
@@ -43,7 +43,7 @@ _GLANCE: Final = 0.05
 
 
 class AdminCommands:
-    """The administrative commands. Thread-safe. A rejected command raises `Declined` with the reason."""
+    """The administrative commands. Thread-safe. A rejected command raises `CommandRejected` with the reason."""
 
     def __init__(
         self,
@@ -93,7 +93,7 @@ class AdminCommands:
         try:
             return hmac.new(self._token.read().encode(), self._cluster.cluster_id.encode(), "sha256").hexdigest()
         except TokenError as error:
-            raise Declined(HTTPStatus.SERVICE_UNAVAILABLE, str(error)) from error
+            raise CommandRejected(HTTPStatus.SERVICE_UNAVAILABLE, str(error)) from error
 
     # -- callable on any node
 
@@ -147,10 +147,10 @@ class AdminCommands:
         """Delete the local copies of the archived files that `purge` selects, and return the leader's bytes freed."""
         try:
             return self._by_leader(self._free_disk, to, before, dry_run)
-        except Declined as refusal:
+        except CommandRejected as refusal:
             if refusal.status != HTTPStatus.NOT_IMPLEMENTED:
                 raise
-            raise Declined(
+            raise CommandRejected(
                 HTTPStatus.NOT_IMPLEMENTED,
                 "the leader runs an older version without --keep-archived, so nothing was deleted: upgrade it, or "
                 "move the leadership with `kingbus leader transfer`",
@@ -190,7 +190,7 @@ class AdminCommands:
 
     def _set_source(self, changes: Mapping[str, Json]) -> SourceDetails:
         if "endpoints" in changes and self._config.source.failover.mode != "off":
-            raise Declined(
+            raise CommandRejected(
                 HTTPStatus.CONFLICT,
                 "cannot change the endpoints while source.failover is on: use `kingbus source promote`, which enables "
                 "semi-sync on the new source before clients write to it",
@@ -292,9 +292,9 @@ class AdminCommands:
         try:
             parsed = Address.parse(address)
         except ValueError as error:
-            raise Declined(HTTPStatus.UNPROCESSABLE_ENTITY, f"address: {error}") from error
+            raise CommandRejected(HTTPStatus.UNPROCESSABLE_ENTITY, f"address: {error}") from error
         if not parsed.port:
-            raise Declined(HTTPStatus.UNPROCESSABLE_ENTITY, f"address: {address} has no port")
+            raise CommandRejected(HTTPStatus.UNPROCESSABLE_ENTITY, f"address: {address} has no port")
         with explained():
             self._cluster.add_member(
                 name or str(parsed), str(parsed), role=role, priority=priority, deadline=_deadline()
@@ -314,7 +314,7 @@ class AdminCommands:
 
     def _free_disk(self, to: str | None, before: float | None, dry_run: bool) -> int:
         if self._config.archive.url is None:
-            raise Declined(HTTPStatus.CONFLICT, "--keep-archived needs an archive, and archive.url is not set")
+            raise CommandRejected(HTTPStatus.CONFLICT, "--keep-archived needs an archive, and archive.url is not set")
         with _archive_errors(), explained():
             return self._retention.free_disk(to, before, dry_run=dry_run)
 
@@ -324,7 +324,7 @@ def _archive_errors() -> Iterator[None]:
     try:
         yield
     except LaterError as error:
-        raise Declined(HTTPStatus.SERVICE_UNAVAILABLE, f"nothing was deleted: {error}") from error
+        raise CommandRejected(HTTPStatus.SERVICE_UNAVAILABLE, f"nothing was deleted: {error}") from error
 
 
 def _deadline() -> float:

@@ -16,7 +16,7 @@ from kingbus_node.binlog.scan import EVENT_AT, PACKET_HEADER
 from kingbus_node.store.cursor import Block
 from kingbus_node.store.errors import NoEventError, PositionPastEndError, PurgedError, UnknownFileError
 from kingbus_node.store.reader import LogReader
-from kingbus_node.util.errors import Declined
+from kingbus_node.util.errors import CommandRejected
 
 MAGIC: Final = b"\xfebin"  # the first bytes of every binlog file
 
@@ -29,13 +29,13 @@ def binlog(reader: LogReader, name: str, position: int) -> Iterator[bytes]:
     visible = reader.visible_index
     file = reader.file_by_name(name)
     if file is None:
-        raise Declined(HTTPStatus.NOT_FOUND, f"there is no binlog file {name!r}; GET /v1/binlogs lists them")
+        raise CommandRejected(HTTPStatus.NOT_FOUND, f"there is no binlog file {name!r}; GET /v1/binlogs lists them")
     try:
         index, offset = reader.locate(file.id, max(position, FIRST_POSITION))
     except (NoEventError, PositionPastEndError) as error:
-        raise Declined(HTTPStatus.BAD_REQUEST, str(error)) from error
+        raise CommandRejected(HTTPStatus.BAD_REQUEST, str(error)) from error
     except (PurgedError, UnknownFileError) as error:
-        raise Declined(HTTPStatus.NOT_FOUND, f"binlog file {name!r} has just been purged") from error
+        raise CommandRejected(HTTPStatus.NOT_FOUND, f"binlog file {name!r} has just been purged") from error
     return _pieces(reader, file.id, file.start_index, index, offset, visible)
 
 

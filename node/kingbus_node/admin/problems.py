@@ -10,7 +10,7 @@ from http import HTTPStatus
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
-from kingbus_node.util.errors import Declined
+from kingbus_node.util.errors import CommandRejected
 
 logger = logging.getLogger(__name__)
 
@@ -57,7 +57,7 @@ async def problems(request: web.Request, handler: Handler) -> web.StreamResponse
         if "Allow" in error.headers:
             response.headers["Allow"] = error.headers["Allow"]
         return response
-    except Declined as error:
+    except CommandRejected as error:
         fields: Mapping[str, object] = error.extra
         rejection = problem(error.status, str(error), title=None, **fields)
         if error.later:

@@ -15,7 +15,7 @@ from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.store.errors import UnknownLogError
 from kingbus_node.store.log import Log
-from kingbus_node.util.errors import Declined
+from kingbus_node.util.errors import CommandRejected
 
 logger = logging.getLogger(__name__)
 
@@ -43,7 +43,7 @@ class ServeBackend:
             raise UnknownLogError(f"no binlog has a name of {len(to_file)} characters")
         try:
             return self._commands.purge_for_client(to_file, before)
-        except Declined as refusal:
+        except CommandRejected as refusal:
             kind = UnknownLogError if refusal.status == HTTPStatus.NOT_FOUND else ConsensusError
             raise kind(str(refusal)) from refusal
 

@@ -23,7 +23,7 @@ from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.raft.errors import NotLeaderError, UndecidedError
 from kingbus_node.util.adapters import adapter
-from kingbus_node.util.errors import Declined
+from kingbus_node.util.errors import CommandRejected
 
 logger = logging.getLogger(__name__)
 
@@ -36,7 +36,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-class LeaderlessError(Declined):
+class LeaderlessError(CommandRejected):
     """The command was not started because no leader is available. It can be retried shortly."""
 
     def __init__(self, detail: str, leader: str | None) -> None:
@@ -47,7 +47,7 @@ class ByLeader:
     """A thread-safe callable that runs a command on the leader, from any node.
 
     A command is a method with JSON arguments and an annotated return type. It raises NotLeaderError on a follower,
-    UndecidedError if leadership is lost while it runs, and Declined to reject the request.
+    UndecidedError if leadership is lost while it runs, and CommandRejected to reject the request.
     """
 
     def __init__(
@@ -73,7 +73,7 @@ class ByLeader:
         rpc.register(cluster, stream, self._handle)
 
     def __call__(self, command: Callable[P, T], *arguments: P.args, **options: P.kwargs) -> T:
-        """Run `command` on the leader. Raises LeaderlessError, or Declined if it is rejected or the leader is lost."""
+        """Run `command` on the leader. Raises LeaderlessError, or CommandRejected if it is rejected or the leader is lost."""
         name = self._names.get(command)
         if name is None:
             raise LookupError(f"the command {command!r} is not registered for forwarding")
@@ -89,7 +89,7 @@ class ByLeader:
             why = cluster.waiting_for or cluster.suspended
             text = "this command needs a leader, and there is none" + (f": {why}" if why else "")
             if not cluster.cluster_id:  # not bootstrapped, so a retry would not help
-                raise Declined(HTTPStatus.SERVICE_UNAVAILABLE, text, leader=None)
+                raise CommandRejected(HTTPStatus.SERVICE_UNAVAILABLE, text, leader=None)
             raise LeaderlessError(text, None)
         request = [name, arguments, options, self._proof()]
         try:
@@ -97,7 +97,7 @@ class ByLeader:
         except rpc.UnfinishedError as error:
             raise _lost(str(error)) from error
         except rpc.UnsupportedRequestError as error:
-            raise Declined(
+            raise CommandRejected(
                 HTTPStatus.BAD_GATEWAY,
                 f"cannot forward the command to the leader {leader}, so send it there directly: {error}",
                 leader=leader,
@@ -109,13 +109,13 @@ class ByLeader:
                 cluster.wait_readable(index, time.monotonic() + _FOLLOW_SECONDS)
                 return adapter(self._return_types[name]).validate_python(result)
             case {"declined": [int(status), str(text), dict(extra)]}:
-                raise Declined(status, text, **extra)
+                raise CommandRejected(status, text, **extra)
             case {"leads": False, "begun": False}:
                 raise LeaderlessError(f"{leader} is no longer the leader: try again", None)
             case {"leads": False}:
                 raise _lost(f"{leader} is no longer the leader")
             case _:
-                raise Declined(
+                raise CommandRejected(
                     HTTPStatus.BAD_GATEWAY, f"cannot parse the response of {leader}: does it run another version?"
                 )
 
@@ -132,7 +132,7 @@ class ByLeader:
             result = self._commands[name](*arguments, **options)
         except NotLeaderError as error:
             return {"leads": False, "begun": isinstance(error, UndecidedError)}
-        except Declined as refusal:
+        except CommandRejected as refusal:
             return {"declined": [refusal.status, str(refusal), refusal.extra]}
         except Exception:  # an RPC boundary: log the error here, and still respond
             logger.exception("the forwarded command %s failed", name)
@@ -143,7 +143,7 @@ class ByLeader:
     def _check(self, proof: str) -> None:
         wanted = self._proof()
         if wanted and not hmac.compare_digest(wanted.encode(), proof.encode(errors="replace")):
-            raise Declined(
+            raise CommandRejected(
                 HTTPStatus.FORBIDDEN,
                 "the leader rejects commands from this node, whose admin token is different or missing: "
                 "admin.token_file must be the same on all nodes",
@@ -177,12 +177,12 @@ def leading() -> Iterator[None]:
         raise LeaderlessError(str(error), error.leader) from error
 
 
-def undecided(why: str) -> Declined:
+def undecided(why: str) -> CommandRejected:
     """Return the error for a command that was started but whose outcome is unknown."""
-    return Declined(
+    return CommandRejected(
         HTTPStatus.BAD_GATEWAY, f"{why}. The command may have taken effect, or may still: check before you repeat it"
     )
 
 
-def _lost(why: str) -> Declined:
+def _lost(why: str) -> CommandRejected:
     return undecided(f"the leader was lost while it ran the command: {why}")

@@ -64,7 +64,7 @@ from kingbus_node.store.entry import Json
 from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.state import KEY_PROMOTION, KEY_PROTECTED, KEY_WRITABLE
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.errors import Declined
+from kingbus_node.util.errors import CommandRejected
 
 logger = logging.getLogger(__name__)
 
@@ -172,7 +172,7 @@ class Failover:
             warning = self._servers.loss(former)
             if warning is not None and not lossy:
                 text = f"{warning}. To promote {target} anyway, use --accept-loss"
-                raise Declined(HTTPStatus.CONFLICT, text)
+                raise CommandRejected(HTTPStatus.CONFLICT, text)
             wanted = Promotion(0, str(target), str(former), lossy)
             wanted = replace(wanted, number=self._begin(leader_term, wanted))
         progress = self._progress(wanted.number)
@@ -185,7 +185,7 @@ class Failover:
                 leader_term.check()
             except NotLeaderError as error:  # the request is committed, so the next leader resumes it
                 raise UndecidedError(error.leader) from error
-            raise Declined(
+            raise CommandRejected(
                 HTTPStatus.GATEWAY_TIMEOUT,
                 f"the promotion is still running (current step: {progress.now}): see `kingbus source primary`",
             )
@@ -238,25 +238,25 @@ class Failover:
         return Promoted(str(target), str(former), steps, warnings=list(filter(None, warnings)))
 
     def readmit(self, name: str) -> None:
-        """Make a former source a replica of this cluster. Raises Declined, for instance for errant transactions."""
+        """Make a former source a replica of this cluster. Raises CommandRejected, for instance for errant transactions."""
         leader_term = self._cluster.leader_term()
         endpoint = self._servers.known(name)
         with explained(), self._switching.turn.take(f"{endpoint} is being made a replica"):
             if endpoint == self._servers.source():
-                raise Declined(HTTPStatus.CONFLICT, f"{endpoint} is the source, so it cannot become a replica")
+                raise CommandRejected(HTTPStatus.CONFLICT, f"{endpoint} is the source, so it cannot become a replica")
             if Promotion.of(self._servers.state.metadata) is not None:
-                raise Declined(HTTPStatus.CONFLICT, "a promotion is in progress: try again when it has finished")
+                raise CommandRejected(HTTPStatus.CONFLICT, "a promotion is in progress: try again when it has finished")
             try:
                 with self._servers.changing(endpoint) as server:
                     rejoin(self._servers, leader_term, endpoint, server)
             except LateError as error:
-                raise Declined(HTTPStatus.SERVICE_UNAVAILABLE, f"{error}: try again") from error
+                raise CommandRejected(HTTPStatus.SERVICE_UNAVAILABLE, f"{error}: try again") from error
             lack: list[Json] = [one for one in listed(self._servers.state, KEY_SKIPPED) if one != str(endpoint)]
             self._servers.record(leader_term, {KEY_SKIPPED: lack or None})
 
     def _chosen(self, to: str | None, *, tries: bool = False) -> Address:
         if not (self._servers.manages or (tries and self._servers.is_polled)):
-            raise Declined(
+            raise CommandRejected(
                 HTTPStatus.CONFLICT, "cannot promote a server: source.failover.mode is off (see docs/failover.md)"
             )
         candidates = self._servers.candidates()
@@ -264,15 +264,15 @@ class Failover:
             able = [one for one in candidates if one.able]
             if not able:
                 summary = "; ".join(f"{one.server} {one.reasons[0]}" for one in candidates) or "there are no candidates"
-                raise Declined(HTTPStatus.CONFLICT, f"no candidate can be promoted: {summary}")
+                raise CommandRejected(HTTPStatus.CONFLICT, f"no candidate can be promoted: {summary}")
             return Address.parse(able[0].server)
         target = self._servers.known(to)
         if target == self._servers.source():
-            raise Declined(HTTPStatus.CONFLICT, f"{target} is already the source")
+            raise CommandRejected(HTTPStatus.CONFLICT, f"{target} is already the source")
         chosen = next((one for one in candidates if one.server == str(target)), None)
         # Lag is no obstacle here: the promotion waits for the candidate to catch up.
         if chosen is not None and (reasons := [one for one in chosen.reasons if not one.startswith("is behind")]):
-            raise Declined(HTTPStatus.CONFLICT, f"{target} {'; '.join(reasons)}")
+            raise CommandRejected(HTTPStatus.CONFLICT, f"{target} {'; '.join(reasons)}")
         return target
 
     def _progress(self, number: int) -> Progress:
@@ -383,7 +383,7 @@ class Failover:
             for number, earlier in self._progresses.items():
                 if number < wanted.number and not earlier.over:
                     text = "a later promotion request has superseded this one: see `kingbus source primary`"
-                    earlier.refusal, earlier.over = Declined(HTTPStatus.CONFLICT, text), True
+                    earlier.refusal, earlier.over = CommandRejected(HTTPStatus.CONFLICT, text), True
             self._changed.notify_all()
         progress = self._progress(wanted.number)
         self._promoting.carry_out(leader_term, wanted, progress)
@@ -398,7 +398,7 @@ class Failover:
             work(leader_term)
         except ConsensusError as error:
             logger.debug("skipped reconciling the managed servers: %s", error)
-        except (SourceError, Declined) as error:
+        except (SourceError, CommandRejected) as error:
             return str(error)
         except Exception:
             logger.exception("unexpected error while reconciling the managed servers")

@@ -34,7 +34,7 @@ from kingbus_node.source.reader import SourceState
 from kingbus_node.store.entry import Json
 from kingbus_node.store.state import KEY_PROTECTED, KEY_WRITABLE
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.errors import Declined
+from kingbus_node.util.errors import CommandRejected
 
 logger = logging.getLogger(__name__)
 
@@ -53,7 +53,7 @@ class Progress:
     planned: bool = False
     closed: float | None = None
     opened: float | None = None
-    refusal: Declined | None = None
+    refusal: CommandRejected | None = None
     over: bool = False
     now: str = ""
 
@@ -81,7 +81,7 @@ class Promoting:
                 if self._servers.source() != target:
                     self._move(leader_term, wanted, target, progress)
                 self.open(leader_term, target, progress, wanted)
-        except Declined as refusal:
+        except CommandRejected as refusal:
             if self._servers.source() == target:
                 raise  # it is already the source, so making it writable will be retried
             logger.error("promotion failed, %s remains the source: %s", self._servers.source(), refusal)
@@ -124,7 +124,7 @@ class Promoting:
             except Disconnected as error:
                 logger.info("promotion: %s is unreachable: %s", source, error)
         if not self._servers.is_protected() and not wanted.lossy:
-            raise Declined(HTTPStatus.CONFLICT, self._servers.lost(source))
+            raise CommandRejected(HTTPStatus.CONFLICT, self._servers.lost(source))
         return False
 
     def _await_applied(
@@ -140,22 +140,22 @@ class Promoting:
         """
         held, begun = self._servers.state.executed, time.monotonic()
         if held is None:
-            raise Declined(HTTPStatus.CONFLICT, "the cluster has no transactions yet")
+            raise CommandRejected(HTTPStatus.CONFLICT, "the cluster has no transactions yet")
         while not server.await_applied(held, 1):
             leader_term.check()
             if Promotion.of(self._servers.state.metadata) != wanted:
-                raise Declined(HTTPStatus.CONFLICT, "a later promotion request has superseded this one")
+                raise CommandRejected(HTTPStatus.CONFLICT, "a later promotion request has superseded this one")
             status = server.poll()
             if status.upstream is None or status.upstream.problem:
                 why = "is no longer a replica" if status.upstream is None else status.upstream.problem
                 lacks = f" lacks {lacking}, and" if (lacking := status.lacking(held)) else ":"
-                raise Declined(HTTPStatus.CONFLICT, f"{wanted.to}{lacks} {why}")
+                raise CommandRejected(HTTPStatus.CONFLICT, f"{wanted.to}{lacks} {why}")
             back = None if gone is None else self._servers.status(gone)
             if back is not None and not back.lost(held):
                 timeout = _READY
             if timeout is not None and time.monotonic() - begun > timeout:
                 text = f"{wanted.to} is too far behind for a switchover: it lacks {status.lacking(held)}"
-                raise Declined(HTTPStatus.CONFLICT, f"{text}. Let it catch up and try again")
+                raise CommandRejected(HTTPStatus.CONFLICT, f"{text}. Let it catch up and try again")
 
     def _close(
         self, leader_term: LeaderTerm, wanted: Promotion, source: Address, former: ManagedServer, progress: Progress
@@ -175,7 +175,7 @@ class Promoting:
         except QueryError as error:
             if error.code != LOCKED or self._servers.reads(source):
                 why = former.read_only_blockers() if error.code == LOCKED else f"an error: {error}"
-                raise Declined(HTTPStatus.CONFLICT, blocked(source, why)) from error
+                raise CommandRejected(HTTPStatus.CONFLICT, blocked(source, why)) from error
             former.shut(self._servers.until())
             final = former.poll()
         opened = self._servers.state.metadata.get(KEY_WRITABLE)
@@ -189,7 +189,7 @@ class Promoting:
             return True
         if not self._servers.is_protected() and not wanted.lossy:
             text = f"the last commits on {source} did not reach the cluster, and clients may have seen them: {missing}"
-            raise Declined(HTTPStatus.CONFLICT, f"{text}. To promote without them, use --accept-loss")
+            raise CommandRejected(HTTPStatus.CONFLICT, f"{text}. To promote without them, use --accept-loss")
         former.shut(self._servers.until())
         return False
 
@@ -202,7 +202,7 @@ class Promoting:
             *filter(None, [status.backup, lost, own and f"has errant transactions: {own}"]),
         ]
         if reasons:
-            raise Declined(HTTPStatus.CONFLICT, f"{target} {'; '.join(reasons)}")
+            raise CommandRejected(HTTPStatus.CONFLICT, f"{target} {'; '.join(reasons)}")
         upstream = status.upstream or self._servers.upstream()
         stored: Json = None if upstream is None else [upstream.host, upstream.port, upstream.user, upstream.tls]
         protected = self._servers.protected_with(target)  # safe, because it has taken no writes yet
@@ -214,7 +214,7 @@ class Promoting:
         try:
             with progress.step(f"switch the cluster to {target}"):
                 self._switching.take(leader_term, {"endpoints": [str(target)]})
-        except (Declined, SourceError):
+        except (CommandRejected, SourceError):
             server.demand_nothing(self._servers.until())
             server.resume_replication(self._servers.until())
             raise
@@ -260,7 +260,7 @@ class Promoting:
                 self._work.resume()  # the reader connected before semi-sync was enabled
                 reconnected = True
             if time.monotonic() > ends:
-                raise Declined(
+                raise CommandRejected(
                     HTTPStatus.CONFLICT,
                     f"not making {target} writable, because the cluster does not acknowledge its commits: "
                     f"{now.error or now.state.value}",
@@ -280,7 +280,7 @@ class Promoting:
             ):
                 if former != self._servers.source():
                     rejoin(self._servers, leader_term, former, server)
-        except (SourceError, Declined) as error:
+        except (SourceError, CommandRejected) as error:
             text = f"{former} does not replicate from the cluster yet: {error}"
             progress.warnings.append(f"{text}. Then run `kingbus source rejoin {former}`")
 
@@ -294,5 +294,5 @@ def _await_long_writes(source: Address, server: ManagedServer) -> None:
     deadline = time.monotonic() + COMMITS
     while sessions := server.long_writes():
         if time.monotonic() > deadline:
-            raise Declined(HTTPStatus.CONFLICT, blocked(source, sessions))
+            raise CommandRejected(HTTPStatus.CONFLICT, blocked(source, sessions))
         time.sleep(_POLL)

@@ -30,7 +30,7 @@ from kingbus_node.source.settings import accepted_missing, is_stopped
 from kingbus_node.store.entry import Json
 from kingbus_node.store.state import KEY_PROTECTED, KEY_WRITABLE
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.errors import Declined
+from kingbus_node.util.errors import CommandRejected
 
 logger = logging.getLogger(__name__)
 
@@ -71,7 +71,7 @@ class TopologyReconciler:
         opened = self._servers.state.metadata.get(KEY_WRITABLE)
         if opened is False and is_stopped(self._servers.state.metadata):
             text = f"applications are not routed to {source} while replication from it is stopped"
-            raise Declined(HTTPStatus.CONFLICT, f"{text}. If it is still the source, run `kingbus source start`")
+            raise CommandRejected(HTTPStatus.CONFLICT, f"{text}. If it is still the source, run `kingbus source start`")
         is_known = opened == {"server": str(source)}  # and not marked as closing by a switchover
         if lost := self._lost_by(source, status):
             if status.access_mode is not AccessMode.CLOSED:
@@ -80,7 +80,7 @@ class TopologyReconciler:
                     connection.shut(self._servers.until())
                     connection.stop_writes(self._servers.until())
             text = f"{source} has lost transactions that it sent to the cluster (restored from a backup?): {lost}"
-            raise Declined(HTTPStatus.CONFLICT, f"{text}. It is fenced: run `kingbus source promote`")
+            raise CommandRejected(HTTPStatus.CONFLICT, f"{text}. It is fenced: run `kingbus source promote`")
         if status.access_mode is AccessMode.OPEN:
             known: dict[str, Json] = {KEY_WRITABLE: {"server": str(source)}, **self._servers.known_by(status)}
             self._servers.record(leader_term, known | events_of(status))
@@ -93,11 +93,11 @@ class TopologyReconciler:
                     connection.demand_acknowledgements(self._servers.until())
                 self._work.resume()  # reconnect as a semi-sync replica
         elif status.upstream is not None and str(source) not in listed(self._servers.state, KEY_NEXT_SOURCES):
-            raise Declined(
+            raise CommandRejected(
                 HTTPStatus.CONFLICT, f"not making the source {source} writable, because it is configured as a replica"
             )
         elif is_known and status.touched:
-            raise Declined(
+            raise CommandRejected(
                 HTTPStatus.CONFLICT, f"{source} was fenced or made read-only outside Kingbus: undo that, or restart it"
             )
         else:
@@ -124,7 +124,7 @@ class TopologyReconciler:
                 except SourceError as error:  # continue with the remaining servers
                     problems.append(f"{endpoint}: {error}")
         if problems:
-            raise Declined(HTTPStatus.CONFLICT, "; ".join(problems))
+            raise CommandRejected(HTTPStatus.CONFLICT, "; ".join(problems))
 
     def _fence_or_restore(self, leader_term: LeaderTerm, endpoint: Address) -> None:
         with self._servers.changing(endpoint) as server:
@@ -225,23 +225,25 @@ class TopologyReconciler:
             return
         gone = f"{source} has been unreachable for {poll.age:.0f} s"
         if self._servers.state.flavor is not Flavor.MYSQL:
-            raise Declined(HTTPStatus.CONFLICT, f"{gone}. Automatic failover needs MySQL: run `kingbus source promote`")
+            raise CommandRejected(
+                HTTPStatus.CONFLICT, f"{gone}. Automatic failover needs MySQL: run `kingbus source promote`"
+            )
         if not self._servers.is_protected():
             text = f"{gone}, and was not protected: to fail over anyway, run `kingbus source promote --accept-loss`"
-            raise Declined(HTTPStatus.CONFLICT, text)
+            raise CommandRejected(HTTPStatus.CONFLICT, text)
         target = self._best()
         if target is None:
-            raise Declined(HTTPStatus.CONFLICT, f"{gone}, and no candidate can be promoted")
+            raise CommandRejected(HTTPStatus.CONFLICT, f"{gone}, and no candidate can be promoted")
         reached, unanswered = self._ask_voters(source)
         if reached is not None:
             logger.warning("%s, but node %s reaches it: transferring the leadership there", gone, reached)
             self._cluster.transfer(reached, time.monotonic() + _HANDOVER)
             return
         if unanswered:
-            raise Declined(HTTPStatus.CONFLICT, f"{gone}, but no other node confirms that: not failing over")
+            raise CommandRejected(HTTPStatus.CONFLICT, f"{gone}, but no other node confirms that: not failing over")
         with self._servers.connect(target) as server:
             if server.reaches(source):
-                raise Declined(
+                raise CommandRejected(
                     HTTPStatus.CONFLICT, f"{gone} from the cluster, but {target} reaches it: check the network"
                 )
         logger.warning("%s from all nodes and from %s: starting automatic failover to that candidate", gone, target)
@@ -262,7 +264,7 @@ class TopologyReconciler:
 
     def _ask_voters(self, source: Address) -> tuple[str | None, bool]:
         """Ask the other voters whether they reach the source. Return the name of one that does, if any, and whether
-        none of them answered. Raises Declined if the server responds but refuses the login.
+        none of them answered. Raises CommandRejected if the server responds but refuses the login.
         """
         unanswered, own = True, self._cluster.address
         for member in (one for one in self._cluster.members() if one.address != own and one.role == "voter"):
@@ -272,7 +274,7 @@ class TopologyReconciler:
                     return member.name, False
                 if isinstance(response, str):
                     text = f"{source} refuses the login: {response}. If it was replaced, run `kingbus source promote`"
-                    raise Declined(HTTPStatus.CONFLICT, text)
+                    raise CommandRejected(HTTPStatus.CONFLICT, text)
                 unanswered = unanswered and response is not False
         return None, unanswered
 

@@ -13,11 +13,11 @@ from kingbus_node.serve.users import clear_password
 from kingbus_node.source.connection import QueryError
 from kingbus_node.source.metadata import known_identity
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.errors import Declined
+from kingbus_node.util.errors import CommandRejected
 
 
 def rejoin(servers: Servers, leader_term: LeaderTerm, endpoint: Address, server: ManagedServer) -> None:
-    """Make the server a read-only replica of the cluster. Raises `Declined`, for instance for errant transactions.
+    """Make the server a read-only replica of the cluster. Raises `CommandRejected`, for instance for errant transactions.
     An old source is fenced first. Any other server keeps its clients, and is changed only after all checks passed.
     """
     leader_term.check()
@@ -53,7 +53,7 @@ def _check_history(servers: Servers, endpoint: Address, status: ServerStatus) ->
     if lost := why_not_replica(status, servers.state):
         raise _refusal(f"{endpoint} {lost}")
     if errant := servers.own(status):
-        raise Declined(
+        raise CommandRejected(
             HTTPStatus.CONFLICT,
             f"{endpoint} has errant transactions: {errant}. If it was a protected source, no client saw "
             "them commit. docs/failover.md explains how to inspect them and rebuild the server",
@@ -73,5 +73,5 @@ def _upstream(servers: Servers, endpoint: Address) -> tuple[Upstream, str]:
     raise _refusal(f"cannot configure replication on {endpoint}: {missing}. Make it a replica yourself")
 
 
-def _refusal(text: str) -> Declined:
-    return Declined(HTTPStatus.CONFLICT, text)
+def _refusal(text: str) -> CommandRejected:
+    return CommandRejected(HTTPStatus.CONFLICT, text)

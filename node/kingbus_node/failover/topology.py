@@ -38,7 +38,7 @@ from kingbus_node.store.entry import Json
 from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.state import KEY_CLUSTER_UUID, KEY_PROMOTION, KEY_PROTECTED, LogState
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.errors import Declined
+from kingbus_node.util.errors import CommandRejected
 
 _GLANCE: Final = 0.005
 _POLL_WAIT: Final = 3.0
@@ -120,15 +120,15 @@ class Servers:
         return poll.at < self._acted.get(endpoint, 0.0)
 
     def known(self, name: str) -> Address:
-        """Return the address of the managed server with this name. Raises Declined if there is none."""
+        """Return the address of the managed server with this name. Raises CommandRejected if there is none."""
         try:
             endpoint = Address.parse(name)
         except ValueError as error:
-            raise Declined(HTTPStatus.UNPROCESSABLE_ENTITY, f"{name}: {error}") from error
+            raise CommandRejected(HTTPStatus.UNPROCESSABLE_ENTITY, f"{name}: {error}") from error
         servers = self.settings().servers
         if endpoint not in servers:
             names = ", ".join(map(str, servers))
-            raise Declined(
+            raise CommandRejected(
                 HTTPStatus.NOT_FOUND,
                 f"{endpoint} is not one of the managed servers ({names}): add it to source.failover.candidates",
             )

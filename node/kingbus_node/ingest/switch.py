@@ -39,7 +39,7 @@ from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import UnknownLogError
 from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.state import KEY_CLUSTER_UUID, KEY_SETTINGS, KEY_WRITABLE, LogState
-from kingbus_node.util.errors import Declined
+from kingbus_node.util.errors import CommandRejected
 
 logger = logging.getLogger(__name__)
 
@@ -71,7 +71,7 @@ class Turn:
                 other, begun = self._under_way
                 lasts = time.monotonic() - begun
                 if lasts >= MAX_QUEUE_TIME:
-                    raise Declined(
+                    raise CommandRejected(
                         HTTPStatus.SERVICE_UNAVAILABLE,
                         f"{other} (for {lasts:.0f} s so far): try again when it has finished",
                     )
@@ -86,7 +86,7 @@ class Turn:
 
 
 class Switching:
-    """The runner of source switches. Thread-safe. Raises `Declined`, or errors that `explained` converts to it."""
+    """The runner of source switches. Thread-safe. Raises `CommandRejected`, or errors that `explained` converts to it."""
 
     def __init__(
         self,
@@ -132,7 +132,7 @@ class Switching:
         switched = settings.switched(self._config, metadata, changes)
         wanted = settings.effective(self._config, {KEY_SETTINGS: switched}).endpoints
         if wanted != (current,) and (current in configured.servers or wanted != configured.endpoints):
-            raise Declined(
+            raise CommandRejected(
                 HTTPStatus.CONFLICT,
                 f"source.failover is on, and a switch would leave {current} writable. Use `kingbus source promote "
                 f"{wanted[0]}`, or set source.failover.mode to off first",
@@ -169,10 +169,12 @@ class Switching:
         switch = settings.Switch(wanted, result.endpoint, accept_purged, reset_log, force)
         why = self._work.take(switch, leader_term, COMMIT_TIMEOUT)
         if why is not None:
-            raise Declined(HTTPStatus.CONFLICT, f"cannot replicate from the new source: {why}. Nothing was changed")
+            raise CommandRejected(
+                HTTPStatus.CONFLICT, f"cannot replicate from the new source: {why}. Nothing was changed"
+            )
 
     def _checked(self, changes: Mapping[str, Json], *, force: bool, accept_purged: bool, reset_log: bool) -> Survey:
-        """Check the new source, or raise `Declined`. The result lists missing GTIDs only with `force`."""
+        """Check the new source, or raise `CommandRejected`. The result lists missing GTIDs only with `force`."""
         state = self._log.state
         stored = settings.switched(self._config, state.metadata, changes)
         wanted = settings.effective(self._config, {KEY_SETTINGS: stored})
@@ -190,13 +192,13 @@ class Switching:
             if result.lacking != before:
                 before, moved = result.lacking, time.monotonic()
             if result.without_gtid and not force:
-                raise Declined(
+                raise CommandRejected(
                     HTTPStatus.CONFLICT,
                     f"{result.endpoint} has transactions without a GTID, starting at {result.without_gtid}, which "
                     "replicas would never get. See docs/operations.md, KingbusSourceRefused",
                 )
             if result.purged and not accept_purged:
-                raise Declined(
+                raise CommandRejected(
                     HTTPStatus.CONFLICT,
                     f"{result.endpoint} has purged binary logs that Kingbus needs (missing: {result.purged}). "
                     "Switch to a server that still has them, or skip them with --accept-purged; replicas that lack "
@@ -210,7 +212,7 @@ class Switching:
             now = time.monotonic()
             if now - moved >= STUCK or now - begun >= CATCH_UP:
                 if again := reused(self._log, wanted, replica, result):
-                    raise Declined(
+                    raise CommandRejected(
                         HTTPStatus.CONFLICT,
                         f"{result.endpoint} lacks {result.lacking}, and has reused {again} for a different transaction: "
                         "it was written to after a restore, so the missing transactions cannot be replayed to it. "
@@ -218,7 +220,7 @@ class Switching:
                         missing=result.lacking,
                     )
                 at = f"It is at {result.position}. " if result.position else ""
-                raise Declined(
+                raise CommandRejected(
                     HTTPStatus.CONFLICT,
                     f"{result.endpoint} lacks {result.lacking}, which the log holds. {at}"
                     "Let it catch up. If it was restored and has had no writes since, replay the transactions from "
@@ -236,7 +238,7 @@ class Switching:
             return
         for reader in self._replicas():
             if reader.server_id == result.info.server_id:
-                raise Declined(
+                raise CommandRejected(
                     HTTPStatus.CONFLICT,
                     f"{result.endpoint} {OWN_REPLICA}. If {reader.user} from {reader.host} is a different replica "
                     f"with the same server_id {reader.server_id}, run `kingbus replicas kill {reader.identity}`, "
@@ -246,29 +248,29 @@ class Switching:
 
 @contextlib.contextmanager
 def explained() -> Iterator[None]:
-    """Convert a command's errors to `Declined`. NotLeaderError and LateError pass through, for the caller to handle."""
+    """Convert a command's errors to `CommandRejected`. NotLeaderError and LateError pass through, for the caller to handle."""
     try:
         yield
     except (NotLeaderError, LateError):
         raise
     except ConfigError as error:
-        raise Declined(HTTPStatus.UNPROCESSABLE_ENTITY, "; ".join(error.problems)) from error
+        raise CommandRejected(HTTPStatus.UNPROCESSABLE_ENTITY, "; ".join(error.problems)) from error
     except ChangeRefusedError as error:
-        raise Declined(HTTPStatus.CONFLICT, str(error)) from error
+        raise CommandRejected(HTTPStatus.CONFLICT, str(error)) from error
     except UnknownLogError as error:
-        raise Declined(HTTPStatus.NOT_FOUND, str(error)) from error
+        raise CommandRejected(HTTPStatus.NOT_FOUND, str(error)) from error
     except (DeadlineError, PurgeUnfinishedError) as error:
-        raise Declined(HTTPStatus.GATEWAY_TIMEOUT, str(error)) from error
+        raise CommandRejected(HTTPStatus.GATEWAY_TIMEOUT, str(error)) from error
     except SourceRefused as error:
-        raise Declined(HTTPStatus.CONFLICT, str(error)) from error
+        raise CommandRejected(HTTPStatus.CONFLICT, str(error)) from error
     except Disconnected as error:
-        raise Declined(HTTPStatus.BAD_GATEWAY, f"cannot query the server: {error}") from error
+        raise CommandRejected(HTTPStatus.BAD_GATEWAY, f"cannot query the server: {error}") from error
     except SourceError as error:
-        raise Declined(HTTPStatus.BAD_GATEWAY, str(error)) from error
+        raise CommandRejected(HTTPStatus.BAD_GATEWAY, str(error)) from error
     except (ConsensusFailedError, ConsensusClosedError) as error:
         raise undecided(str(error)) from error
     except ConsensusError as error:
-        raise Declined(HTTPStatus.SERVICE_UNAVAILABLE, str(error)) from error
+        raise CommandRejected(HTTPStatus.SERVICE_UNAVAILABLE, str(error)) from error
 
 
 def _place(state: LogState) -> LogEnd | None:

@@ -50,7 +50,7 @@ from kingbus_node.store.state import (
     LogState,
 )
 from kingbus_node.store.transfer import stage
-from kingbus_node.util.errors import Declined
+from kingbus_node.util.errors import CommandRejected
 
 logger = logging.getLogger(__name__)
 
@@ -79,16 +79,18 @@ class Bootstrap:
         shutil.rmtree(self._folder, ignore_errors=True)
 
     def begin(self, request: BootstrapRequest, wait: float | None = None) -> BootstrapResult:
-        """Return the result, or after `wait` seconds the progress (``fetching``): then call again. Raises Declined."""
+        """Return the result, or after `wait` seconds the progress (``fetching``): then call again. Raises CommandRejected."""
         if self._config.raft.listen is None:
-            raise Declined(HTTPStatus.CONFLICT, _ALONE)
+            raise CommandRejected(HTTPStatus.CONFLICT, _ALONE)
         with self._lock:
             if self._work is None or (self._work[0] != request and self._work[1].done()):
                 self._work = request, Future()
                 threading.Thread(target=self._run, args=self._work, name="bootstrap", daemon=True).start()
             begun, outcome = work = self._work
         if begun != request:
-            raise Declined(HTTPStatus.CONFLICT, "a different bootstrap is running: restart the node to cancel it")
+            raise CommandRejected(
+                HTTPStatus.CONFLICT, "a different bootstrap is running: restart the node to cancel it"
+            )
         if not futures.wait([outcome], _PROGRESS_AFTER if wait is None else wait).done:
             return BootstrapResult("", str(self._cluster.incarnation), fetching=True, progress=self.progress)
         with self._lock:
@@ -109,7 +111,7 @@ class Bootstrap:
             logger.warning("cannot bootstrap from the archive: %s", error)
             shutil.rmtree(self._folder, ignore_errors=True)
             known = isinstance(error, StoreError | OSError)
-            outcome.set_exception(Declined(HTTPStatus.CONFLICT, str(error)) if known else error)
+            outcome.set_exception(CommandRejected(HTTPStatus.CONFLICT, str(error)) if known else error)
 
     def _bootstrap(self, request: BootstrapRequest) -> BootstrapResult:
         config, cluster = self._config, self._cluster
@@ -152,13 +154,13 @@ class Bootstrap:
         return BootstrapResult(created.cluster_id, str(created.disk), warnings=warnings)
 
     def _at_rest(self, catalog: ArchiveCatalog, before: ObjectMetadata | None) -> ObjectMetadata:
-        """Return the newest object. Raises Declined if the archive has grown since `before`, or earlier (rule 3)."""
+        """Return the newest object. Raises CommandRejected if the archive has grown since `before`, or earlier (rule 3)."""
         name, newest = catalog.parts[-1].name, catalog.newest()
         if newest is None:
             raise ObjectError(f"archive {name} is empty")
         if name in self._alive or before not in (None, newest):
             self._alive.add(name)
-            raise Declined(
+            raise CommandRejected(
                 HTTPStatus.CONFLICT,
                 f"archive {name} has grown, so its cluster is still running: refusing to bootstrap a second one. If "
                 "all its nodes have been permanently lost since, restart this node and try again",
@@ -173,7 +175,7 @@ class Bootstrap:
         bucket.create(name, owner + f"of {self._cluster.name}".encode())
         time.sleep(_SETTLED)
         if not (found := bucket.read(name, _CLAIM)).startswith(owner):
-            raise Declined(
+            raise CommandRejected(
                 HTTPStatus.CONFLICT,
                 f"a cluster was already bootstrapped from this archive, on {found.decode(errors='replace')!r}: add "
                 f"this node to it. If all its disks are permanently lost, delete {name} in {bucket.url} and try again",

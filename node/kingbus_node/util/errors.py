@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 
-class Declined(Exception):
+class CommandRejected(Exception):
     """A command was rejected, for a reason that is shown to the client.
 
     :param status: the HTTP status code

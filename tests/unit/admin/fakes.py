@@ -28,7 +28,7 @@ from kingbus_node.failover.state import Primary, Promoted, Step
 from kingbus_node.ingest.status import Source, SourceDetails, SourceSettings
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.store.entry import Json
-from kingbus_node.util.errors import Declined
+from kingbus_node.util.errors import CommandRejected
 
 REPLICA = Replica(
     id="w0-7",
@@ -110,7 +110,7 @@ class FakeNode:
 
     def binlog(self, name: str, position: int) -> Iterator[bytes]:
         if name != "binlog.000001":
-            raise Declined(404, f"there is no binlog file {name!r}")
+            raise CommandRejected(404, f"there is no binlog file {name!r}")
         return iter([b"\xfebin", str(position).encode()])
 
     def report_corruption(self, corruptions: Sequence[Mapping[str, Json]]) -> None:
@@ -124,7 +124,7 @@ class FakeNode:
 
     def repair(self, segment: str) -> RepairResult:
         if segment not in self.mendable:
-            raise Declined(409, "nobody has an intact copy: no other member is connected")
+            raise CommandRejected(409, "nobody has an intact copy: no other member is connected")
         self.mended.append(segment)
         return RepairResult(segment, "node-2")
 
@@ -188,7 +188,7 @@ class FakeOrders:
     """Notes what it was told."""
 
     told: list[tuple[object, ...]] = field(default_factory=list)
-    refusal: Declined | None = None
+    refusal: CommandRejected | None = None
 
     def _note(self, *order: object) -> None:
         if self.refusal is not None:

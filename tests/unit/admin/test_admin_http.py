@@ -30,7 +30,7 @@ from kingbus_node.config.schema import AdminSettings, AdminTls
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.ingest.status import Source
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.errors import Declined
+from kingbus_node.util.errors import CommandRejected
 
 
 def test_status_has_the_documented_shape() -> None:
@@ -307,7 +307,7 @@ def test_a_body_must_be_json_and_say_so() -> None:
 
 
 def test_a_refusal_is_told_with_its_facts() -> None:
-    orders = FakeOrders(refusal=Declined(409, "it lacks 2 transactions", missing="u:7-8"))
+    orders = FakeOrders(refusal=CommandRejected(409, "it lacks 2 transactions", missing="u:7-8"))
     with serving(FakeNode(), orders=orders) as server:
         answer = ask(server, "/v1/source/switch", method="POST", body={"endpoints": ["db2:1"]})
     assert answer.status == 409

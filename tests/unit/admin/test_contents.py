@@ -9,14 +9,14 @@ from unit.store.samples import UUID, reading, started, write
 
 from kingbus_node.admin.binlog_search import Contents, find
 from kingbus_node.store.log import Log
-from kingbus_node.util.errors import Declined
+from kingbus_node.util.errors import CommandRejected
 
 
 def test_an_empty_log_has_no_files_and_nothing_is_found_in_it(tmp_path: Path) -> None:
     with reading(Log.open(tmp_path)) as reader:
         assert Contents(reader).listed() == []
         for question in ((1_700_000_000, None), (None, f"{UUID}:1")):
-            with pytest.raises(Declined, match="there is no binlog file yet") as refused:
+            with pytest.raises(CommandRejected, match="there is no binlog file yet") as refused:
                 find(reader, *question)
             assert refused.value.status == 404
 
@@ -31,7 +31,7 @@ def test_files_whose_heads_say_nothing_are_listed_by_what_the_log_knows(tmp_path
         assert (first.first_time, first.last_time) == (None, 1_700_000_003)
         assert contents.listed() == [first, second]
         for gtid in ("x", "0-1-1", f"{UUID}:1-2", ""):
-            with pytest.raises(Declined, match="expected a single mysql GTID"):
+            with pytest.raises(CommandRejected, match="expected a single mysql GTID"):
                 find(reader, None, gtid)
-        with pytest.raises(Declined, match="2106-02-07T06:28:15Z or later"):
+        with pytest.raises(CommandRejected, match="2106-02-07T06:28:15Z or later"):
             find(reader, 10**17, None)

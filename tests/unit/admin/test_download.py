@@ -11,7 +11,7 @@ from kingbus_node.admin.download import MAGIC, binlog
 from kingbus_node.store.entry import CONTINUATION, Entry, Kind
 from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
-from kingbus_node.util.errors import Declined
+from kingbus_node.util.errors import CommandRejected
 
 MAX_PACKET = 0xFFFFFF
 
@@ -65,7 +65,7 @@ def test_from_a_position_on_the_files_head_comes_first(tmp_path: Path) -> None:
         assert whole(reader, "binlog.000001", at) == head + content[at:]
         assert whole(reader, "binlog.000001", source.position) == head
         for position in (at + 1, source.position + 1):
-            with pytest.raises(Declined) as refused:
+            with pytest.raises(CommandRejected) as refused:
                 binlog(reader, "binlog.000001", position)
             assert refused.value.status == 400
 
@@ -95,6 +95,6 @@ def test_a_file_that_is_written_meanwhile_ends_where_it_was_asked_for(tmp_path: 
 
 def test_a_file_that_is_not_there_is_404(tmp_path: Path) -> None:
     log, _ = started(tmp_path)
-    with reading(log) as reader, pytest.raises(Declined, match="there is no binlog file 'other'") as refused:
+    with reading(log) as reader, pytest.raises(CommandRejected, match="there is no binlog file 'other'") as refused:
         binlog(reader, "other", 4)
     assert refused.value.status == 404

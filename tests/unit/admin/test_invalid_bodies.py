@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from kingbus_node.admin import bodies
-from kingbus_node.util.errors import Declined
+from kingbus_node.util.errors import CommandRejected
 
 
 @pytest.mark.parametrize(
@@ -43,6 +43,6 @@ def test_the_message_names_the_field_and_what_was_expected(model, body, message)
     async def read():
         return json.dumps(body).encode()
 
-    with pytest.raises(Declined) as refused:
+    with pytest.raises(CommandRejected) as refused:
         asyncio.run(bodies.read_body(SimpleNamespace(content_type="application/json", read=read), model))
     assert (refused.value.status, str(refused.value)) == (422, message)

@@ -35,7 +35,7 @@ from kingbus_node.store.entry import Entry, Json, Kind, Meta
 from kingbus_node.store.log import Log
 from kingbus_node.store.transfer import Staged, offers, stage
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.errors import Declined
+from kingbus_node.util.errors import CommandRejected
 
 ORDER = BootstrapRequest(from_archive=True, cluster_id="new", voters=3)
 
@@ -93,7 +93,7 @@ def test_it_has_the_whole_transactions_and_none_of_the_members(lost: Lost) -> No
         assert (cluster.cluster_id, len(cluster.members()), cluster.awaited_voters) == ("new", 1, 3)
         assert offers(log)[-1].last_index > end.index, "others can copy it"
         assert not is_stopped(log.state.metadata)
-        with pytest.raises(Declined, match="already belongs to a running cluster"):
+        with pytest.raises(CommandRejected, match="already belongs to a running cluster"):
             node.begin(BootstrapRequest(from_archive=True))
 
 
@@ -111,7 +111,7 @@ def test_the_new_cluster_may_be_lost_after_its_first_parcel(lost: Lost, monkeypa
     assert first.snapshot == lost.log.state.to_json(), "it goes on where the old one ends"
     with lost.node("third") as (node, log, _):
         # it may be waiting for its voters
-        with pytest.raises(Declined, match="already bootstrapped from this archive"):
+        with pytest.raises(CommandRejected, match="already bootstrapped from this archive"):
             node.begin(BootstrapRequest(from_archive=True))
         (claim,) = lost.bucket.glob("a/claim-*")
         claim.unlink()
@@ -146,7 +146,7 @@ def test_none_begins_beside_one_that_was_seen_to_store(lost: Lost, monkeypatch: 
         lost.store(lost.source.transaction())
         grown.set()
         for _ in range(2):  # also once it has stopped growing
-            with pytest.raises(Declined, match="has grown"):
+            with pytest.raises(CommandRejected, match="has grown"):
                 node.begin(ORDER)
         assert (cluster.cluster_id, log.last_index) == ("", 0)
 
@@ -177,7 +177,7 @@ def test_none_begins_with_a_hole_in_its_binlog(lost: Lost) -> None:
     parcel = sorted((lost.bucket / "a").iterdir())[-2]
     away = parcel.rename(lost.bucket.with_name("away"))
     with lost.node() as (node, _, _):
-        with pytest.raises(Declined, match="has a gap in its newest binlog"):
+        with pytest.raises(CommandRejected, match="has a gap in its newest binlog"):
             node.begin(ORDER)
         away.rename(parcel)
         assert node.begin(ORDER).cluster_id == "new"
@@ -215,10 +215,10 @@ def test_an_archive_is_taken_over_only_by_one_that_has_all_of_it(lost: Lost) -> 
         assert isinstance(fact, dict)
         stored(log.directory, catalog_in(lost.bucket, *Part.all_of(fact["parts"]), keys=Keys()))
     with lost.node("third") as (node, log, _):
-        with pytest.raises(Declined, match="that is not superseded"):
+        with pytest.raises(CommandRejected, match="that is not superseded"):
             node.begin(BootstrapRequest(from_archive=True, archive="a"))
         lost.store(lost.source.transaction())  # the old cluster was only idle
-        with pytest.raises(Declined, match="choose with --archive"):
+        with pytest.raises(CommandRejected, match="choose with --archive"):
             node.begin(BootstrapRequest(from_archive=True))
         node.begin(BootstrapRequest(from_archive=True, archive="a"))
         assert str(log.state.executed) == executed(21)
@@ -272,7 +272,7 @@ def test_none_begins_beside_one_that_has_begun_meanwhile(lost: Lost, monkeypatch
         return stage(staged)
 
     monkeypatch.setattr(bootstrap, "stage", overtaken)
-    with lost.node() as (node, _, _), pytest.raises(Declined, match="that is not superseded"):
+    with lost.node() as (node, _, _), pytest.raises(CommandRejected, match="that is not superseded"):
         node.begin(ORDER)
 
 
@@ -284,7 +284,7 @@ def test_of_two_nodes_that_are_told_one_begins_though_it_stores_nothing(lost: Lo
         (born,) = (cluster for cluster in (one, other) if cluster.cluster_id)
         assert f"disk {born.incarnation} of node-1" in str(refusal)
     with lost.node("third") as (node, log, _):
-        with pytest.raises(Declined, match=r"delete a/claim-2-\d+ in file://"):
+        with pytest.raises(CommandRejected, match=r"delete a/claim-2-\d+ in file://"):
             node.begin(ORDER)
         assert log.last_index == 0
         (claim,) = lost.bucket.glob("a/claim-*")
@@ -300,7 +300,7 @@ def test_a_claim_that_the_store_has_taken_and_then_replaced_does_not_count(
         return True
 
     monkeypatch.setattr(Bucket, "create", takes_both)
-    with lost.node() as (node, _, _), pytest.raises(Declined, match="disk 7 of node-2"):
+    with lost.node() as (node, _, _), pytest.raises(CommandRejected, match="disk 7 of node-2"):
         node.begin(ORDER)
 
 

@@ -19,7 +19,7 @@ from unit.admin.servers import serving
 from kingbus_node.cli import main
 from kingbus_node.cli.kubectl import ELSEWHERE, parser
 from kingbus_node.config.schema import AdminTls
-from kingbus_node.util.errors import Declined
+from kingbus_node.util.errors import CommandRejected
 
 BIN = Path(sys.executable).parent
 
@@ -150,7 +150,7 @@ def test_the_spec_names_the_source_that_was_switched_to(kubectl: Kubectl) -> Non
 
 
 def test_a_source_that_is_refused_changes_nothing(kubectl: Kubectl) -> None:
-    kubectl.node.refusal = Declined(HTTPStatus.CONFLICT, "it lacks transactions")
+    kubectl.node.refusal = CommandRejected(HTTPStatus.CONFLICT, "it lacks transactions")
     done = kubectl.run("source", "switch", "db2:3307")
     assert (done.returncode, "it lacks transactions" in done.stderr) == (1, True)
     assert kubectl.patches() == [{"paused": True, "source": NEW}, {"paused": False, "source": OLD}]

@@ -19,7 +19,7 @@ from unit.cli.runner import run
 from kingbus_node.admin.views import BinlogPosition, Copying, Member, Replica
 from kingbus_node.cli import main
 from kingbus_node.cli.binlogs import commands as binlogs_commands
-from kingbus_node.util.errors import Declined
+from kingbus_node.util.errors import CommandRejected
 
 KEPT = Path(__file__).parent / "outputs"
 
@@ -207,7 +207,9 @@ def test_adding_members_that_are_there_says_that_nothing_happened(url: str, orde
 
 
 def test_a_refusal_is_one_sentence_on_standard_error(url: str, orders: FakeOrders) -> None:
-    orders.refusal = Declined(409, "db2:3306 does not hold all that the log holds: it lacks u:7-8", missing="u:7-8")
+    orders.refusal = CommandRejected(
+        409, "db2:3306 does not hold all that the log holds: it lacks u:7-8", missing="u:7-8"
+    )
     code, out, err = run(url, "source", "switch", "db2:3306")
     assert (code, out) == (1, "")
     assert err == f"Error: {url}: db2:3306 does not hold all that the log holds: it lacks u:7-8\n"
@@ -273,7 +275,7 @@ ESCAPES = "\u202eblocked\x1b]0;owned\x07\x1b[2J\x9b31m\rSwitched.\nAll is well."
 
 @pytest.mark.parametrize("terminal", [True, False])
 def test_a_refusal_in_the_words_of_a_source_moves_no_cursor(url: str, orders: FakeOrders, terminal: bool) -> None:
-    orders.refusal = Declined(409, ESCAPES)
+    orders.refusal = CommandRejected(409, ESCAPES)
     code, _, err = run(url, "source", "switch", "db2:3306", terminal=terminal)
     assert (code, err) == (
         1,

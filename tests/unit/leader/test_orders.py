@@ -38,7 +38,7 @@ from kingbus_node.store.entry import Entry, Kind
 from kingbus_node.store.errors import UnknownLogError
 from kingbus_node.store.state import KEY_SETTINGS, LogState
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.errors import Declined
+from kingbus_node.util.errors import CommandRejected
 
 UUID = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
 HELD = GtidSet.parse(f"{UUID}:1-9")
@@ -261,7 +261,7 @@ def test_a_switch_leaves_the_old_source_first_and_asks_the_new_one(bench: Bench)
 
 def test_a_new_source_that_cannot_be_read_after_all_is_not_switched_to(bench: Bench) -> None:
     before, bench.work.why_not = bench.settings, "connection refused"
-    with pytest.raises(Declined, match="cannot replicate from the new source: connection refused") as refused:
+    with pytest.raises(CommandRejected, match="cannot replicate from the new source: connection refused") as refused:
         bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=False)
     assert refused.value.status == 409
     assert bench.settings == before
@@ -280,7 +280,7 @@ def test_a_new_source_may_catch_up_while_it_is_asked(bench: Bench, monkeypatch: 
 def test_one_that_lacks_something_is_refused_with_what_it_lacks_and_nothing_changes(bench: Bench) -> None:
     bench.answers = [replace(FOUND, lacking=f"{UUID}:8-9")]
     before = bench.settings
-    with pytest.raises(Declined, match=f"db2:3306 lacks {UUID}:8-9") as refused:
+    with pytest.raises(CommandRejected, match=f"db2:3306 lacks {UUID}:8-9") as refused:
         bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=False)
     assert (refused.value.status, refused.value.extra) == (409, {"missing": f"{UUID}:8-9"})
     assert bench.settings == before
@@ -300,7 +300,7 @@ def test_a_mariadb_that_replicates_may_be_our_own_replica_and_force_knows_better
     bench.readers.apply_message(0, {"op": "dump", "id": reader, "server_id": FOUND.info.server_id})
     mariadb = replace(FOUND.info, flavor=Flavor.MARIADB, replicates=True)
     bench.answers = [replace(FOUND, info=mariadb)]
-    with pytest.raises(Declined, match=r"If cdc from 10\.0\.0\.9.* `kingbus replicas kill server-2`"):
+    with pytest.raises(CommandRejected, match=r"If cdc from 10\.0\.0\.9.* `kingbus replicas kill server-2`"):
         bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=False)
     bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=True)
     for nobodys in (replace(mariadb, replicates=False), replace(FOUND.info, replicates=True)):
@@ -311,7 +311,7 @@ def test_a_mariadb_that_replicates_may_be_our_own_replica_and_force_knows_better
 def test_one_that_has_purged_what_is_needed_is_refused_even_by_force(bench: Bench) -> None:
     bench.answers = [replace(FOUND, purged=f"{UUID}:10-12")]
     for force in (False, True):
-        with pytest.raises(Declined, match="has purged binary logs that Kingbus needs") as refused:
+        with pytest.raises(CommandRejected, match="has purged binary logs that Kingbus needs") as refused:
             bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=force)
         assert refused.value.status == 409
     bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=False, accept_purged=True)
@@ -329,7 +329,7 @@ def test_what_keeps_the_new_source_from_answering_is_told(
     bench: Bench, error: Exception, status: int, told: str
 ) -> None:
     bench.answers = [error]
-    with pytest.raises(Declined, match=told) as refused:
+    with pytest.raises(CommandRejected, match=told) as refused:
         bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=True)
     assert refused.value.status == status
     assert bench.work.told[-1] == "resume"
@@ -337,7 +337,7 @@ def test_what_keeps_the_new_source_from_answering_is_told(
 
 def test_a_source_whose_last_entries_cannot_be_committed_is_not_left(bench: Bench) -> None:
     bench.work.settles = False
-    with pytest.raises(Declined, match="check that there is a quorum") as refused:
+    with pytest.raises(CommandRejected, match="check that there is a quorum") as refused:
         bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=True)
     assert refused.value.status == 504
     assert bench.settings["endpoints"] == ["db1:3306"]
@@ -360,7 +360,7 @@ def test_whoever_comes_while_the_source_is_being_switched_is_told_so(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The switch would undo the other command, or that command would invalidate the switch's checks."""
-    refusals: list[Declined] = []
+    refusals: list[CommandRejected] = []
 
     def others_come() -> None:
         for order in (
@@ -368,7 +368,9 @@ def test_whoever_comes_while_the_source_is_being_switched_is_told_so(
             lambda: bench.orders.set_source({"semi_sync": False}),
             lambda: bench.orders.switch_source({"endpoints": ["db3:3306"]}, force=True),
         ):
-            with pytest.raises(Declined, match=r"the source is being switched \(for 0 s so far\): try") as refused:
+            with pytest.raises(
+                CommandRejected, match=r"the source is being switched \(for 0 s so far\): try"
+            ) as refused:
                 order()
             refusals.append(refused.value)
 
@@ -406,19 +408,19 @@ def test_of_two_orders_at_once_both_are_carried_out(bench: Bench, monkeypatch: p
 
 
 def test_settings_that_cannot_be_used_are_422_with_the_key(bench: Bench) -> None:
-    with pytest.raises(Declined, match=r"source\.endpoints\.0: 'no where'") as refused:
+    with pytest.raises(CommandRejected, match=r"source\.endpoints\.0: 'no where'") as refused:
         bench.orders.switch_source({"endpoints": ["no where"]}, force=False)
     assert refused.value.status == 422
 
 
 def test_what_is_not_committed_in_time_is_said_to_be_open(bench: Bench) -> None:
     bench.cluster.commits = False
-    with pytest.raises(Declined, match="but may still be") as refused:
+    with pytest.raises(CommandRejected, match="but may still be") as refused:
         bench.orders.stop_source()
     assert refused.value.status == 504
     assert bench.work.told == ["reconsider"]  # it takes effect as soon as it is committed
     bench.cluster.commits, bench.work.settles = True, False
-    with pytest.raises(Declined, match="its last events are not committed yet"):
+    with pytest.raises(CommandRejected, match="its last events are not committed yet"):
         bench.orders.stop_source()
 
 
@@ -430,11 +432,11 @@ def test_members_are_named_by_their_address_until_they_tell_their_name(bench: Be
         ("add", "10.0.0.4:7401", "10.0.0.4:7401", "learner", 5), ("remove", "node-2"), ("transfer", None),
     ]  # fmt: skip
     for address in ("10.0.0.4", "10.0.0.4:0", "http://x"):
-        with pytest.raises(Declined, match="address: ") as refused:
+        with pytest.raises(CommandRejected, match="address: ") as refused:
             bench.orders.add_member("", address, "voter", 0)
         assert refused.value.status == 422
     bench.cluster.refusal = ChangeRefusedError("node-2 is no member")
-    with pytest.raises(Declined, match="node-2 is no member") as refused:
+    with pytest.raises(CommandRejected, match="node-2 is no member") as refused:
         bench.orders.remove_member("node-2")
     assert refused.value.status == 409
 
@@ -442,6 +444,6 @@ def test_members_are_named_by_their_address_until_they_tell_their_name(bench: Be
 def test_a_purge_tells_what_went_and_what_replicas_kept(bench: Bench) -> None:
     assert bench.orders.purge("b.000002", None) == PurgeOutcome("b.000002", 1, 3)
     assert bench.orders.purge(None, 1.0) is None
-    with pytest.raises(Declined, match=r"there is no binlog b\.9") as refused:
+    with pytest.raises(CommandRejected, match=r"there is no binlog b\.9") as refused:
         bench.orders.purge("b.9", None)
     assert refused.value.status == 404
