@@ -19,7 +19,7 @@ from support.servers.raw import dump, file_command
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
 from kingbus_node.demo.waiting import wait_until
-from security.visitors import HARMS, NOBODY, Harm, Visitor
+from security.visitors import HARMS, NOBODY, BadClient, Harm
 
 pytestmark = pytest.mark.exec_nodes
 
@@ -84,7 +84,7 @@ def bother(chain: Chain, harm: Harm, seed: int = 0) -> float:
     forget_peaks(node)
     with Witness(node.port) as witness:
         wait_until(lambda: witness.rounds or witness.problem, 90, "an honest client")
-        with Visitor(node.port, seed) as visitor:
+        with BadClient(node.port, seed) as visitor:
             harm(visitor)
             rounds = witness.rounds
             wait_until(lambda: witness.rounds > rounds + 1 or witness.problem, 90, "an honest client, meanwhile")

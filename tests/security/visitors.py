@@ -24,7 +24,7 @@ _QUERY = b"\x03"
 _SERVER_ID = 4_000_000_000
 
 
-class Visitor:
+class BadClient:
     """A client that keeps its connections open until the context ends."""
 
     def __init__(self, port: int, seed: int = 0) -> None:
@@ -74,68 +74,68 @@ def receive(sock: socket.socket) -> bytes:
     return b""
 
 
-def says_nothing(visitor: Visitor) -> None:
+def says_nothing(client: BadClient) -> None:
     """Open more idle connections than the node allows."""
     for _ in range(1500):
-        visitor.knock()
+        client.knock()
 
 
-def half_a_login(visitor: Visitor) -> None:
+def half_a_login(client: BadClient) -> None:
     login = struct.pack("<IIB23x", 0x000FA285, 1 << 24, 45) + b"repl\0\x14" + bytes(20) + b"caching_sha2_password\0"
     for _ in range(100):
-        sock = visitor.knock()
+        sock = client.knock()
         receive(sock)
-        cut = visitor.random.randrange(len(login))
-        send(sock, login[:cut], 1, length=visitor.random.choice((len(login), cut, MAX_PACKET)))
+        cut = client.random.randrange(len(login))
+        send(sock, login[:cut], 1, length=client.random.choice((len(login), cut, MAX_PACKET)))
 
 
-def garbage_instead_of_a_login(visitor: Visitor) -> None:
+def garbage_instead_of_a_login(client: BadClient) -> None:
     for _ in range(100):
-        sock = visitor.knock()
+        sock = client.knock()
         receive(sock)
-        send(sock, visitor.bytes(300), visitor.random.randrange(256))
+        send(sock, client.bytes(300), client.random.randrange(256))
 
 
-def giant_packets(visitor: Visitor) -> None:
+def giant_packets(client: BadClient) -> None:
     """Send a login and a statement whose packets never end."""
-    stranger, user = visitor.knock(), visitor.log_in()
-    for sock, begin, sequence in ((stranger, b"", 1), (user, _QUERY, 0)):
+    anonymous, user = client.knock(), client.log_in()
+    for sock, begin, sequence in ((anonymous, b"", 1), (user, _QUERY, 0)):
         for number in range(8):
             send(sock, begin + bytes(MAX_PACKET - len(begin)), sequence + number)
 
 
-def commands_that_are_cut(visitor: Visitor) -> None:
+def commands_that_are_cut(client: BadClient) -> None:
     """Send every command code with truncated or random arguments."""
     for user in (NOBODY, REPLICATION_USER):
-        sock = visitor.log_in(user)
+        sock = client.log_in(user)
         for command in range(256):
-            send(sock, bytes((command,)) + visitor.bytes(40))
+            send(sock, bytes((command,)) + client.bytes(40))
             if not receive(sock):
-                sock = visitor.log_in(user)
+                sock = client.log_in(user)
 
 
-def gtid_sets(visitor: Visitor) -> None:
+def gtid_sets(client: BadClient) -> None:
     """Send a GTID set of 100 MB, and invalid ones."""
-    sock = visitor.log_in()
+    sock = client.log_in()
     huge = gtid_command(struct.pack("<Q", 1) + bytes(16) + struct.pack("<Q", 6_000_000) + bytes(100_000_000))
     for at in range(0, len(huge), MAX_PACKET):
         send(sock, huge[at : at + MAX_PACKET], at // MAX_PACKET)
     ends = 0, 1, 5, 1 << 32, (1 << 63) - 1, 1 << 63, (1 << 64) - 1
     for _ in range(40):
-        count = visitor.random.choice((1, 2, 1 << 20, 1 << 61, (1 << 64) - 1))
-        intervals = b"".join(struct.pack("<QQ", *visitor.random.choices(ends, k=2)) for _ in range(3))
-        entries = visitor.random.choice((0, 1, 2, 1 << 40, 0x01_00_00_00_00_00_01_01))
-        sock = visitor.log_in()
+        count = client.random.choice((1, 2, 1 << 20, 1 << 61, (1 << 64) - 1))
+        intervals = b"".join(struct.pack("<QQ", *client.random.choices(ends, k=2)) for _ in range(3))
+        entries = client.random.choice((0, 1, 2, 1 << 40, 0x01_00_00_00_00_00_01_01))
+        sock = client.log_in()
         send(
             sock,
             gtid_command(
-                struct.pack("<Q", entries) + visitor.random.randbytes(16) + struct.pack("<Q", count) + intervals
+                struct.pack("<Q", entries) + client.random.randbytes(16) + struct.pack("<Q", count) + intervals
             ),
         )
         receive(sock)
 
 
-def lengths_of_dumps(visitor: Visitor) -> None:
+def lengths_of_dumps(client: BadClient) -> None:
     """Send dump commands whose length fields exceed the data."""
     for size in (0, 1, 511, 1 << 20, (1 << 32) - 1):
         for command in (
@@ -143,15 +143,15 @@ def lengths_of_dumps(visitor: Visitor) -> None:
             struct.pack("<BHII", COM_BINLOG_DUMP_GTID, 0, _SERVER_ID, 0) + struct.pack("<QI", 1 << 63, size),
             file_command("../" * (size % 1000), size, server_id=_SERVER_ID),
         ):
-            sock = visitor.log_in()
+            sock = client.log_in()
             send(sock, command)
             receive(sock)
 
 
-def takes_nothing(visitor: Visitor) -> None:
+def takes_nothing(client: BadClient) -> None:
     """Request dumps and results repeatedly, and read nothing."""
     for number in range(30):
-        sock = visitor.log_in()
+        sock = client.log_in()
         if number % 2:
             send(sock, file_command("", 4, 0, server_id=_SERVER_ID + number))
         else:
@@ -159,9 +159,9 @@ def takes_nothing(visitor: Visitor) -> None:
                 send(sock, _QUERY + b"SHOW GLOBAL VARIABLES")
 
 
-def false_acknowledgements(visitor: Visitor) -> None:
+def false_acknowledgements(client: BadClient) -> None:
     """Acknowledge positions that do not exist, as a semi-sync replica."""
-    sock = visitor.log_in()
+    sock = client.log_in()
     for name in ("@rpl_semi_sync_replica", "@rpl_semi_sync_slave"):
         send(sock, _QUERY + f"SET {name} = 1".encode())
         receive(sock)
@@ -171,18 +171,18 @@ def false_acknowledgements(visitor: Visitor) -> None:
         with contextlib.suppress(OSError):
             sock.sendall(semi_sync_ack(file, position))
     for _ in range(1000):
-        send(sock, visitor.bytes(50))
+        send(sock, client.bytes(50))
 
 
-def wrong_sequence_numbers(visitor: Visitor) -> None:
+def wrong_sequence_numbers(client: BadClient) -> None:
     for number in range(1, 256, 17):
-        sock = visitor.log_in()
+        sock = client.log_in()
         send(sock, _QUERY + b"SELECT 1", number)
         receive(sock)
         send(sock, _QUERY + b"SELECT 1", number)
 
 
-def reads_without_a_right(visitor: Visitor) -> None:
+def reads_without_a_right(client: BadClient) -> None:
     """Assert that a user without privileges can read no binlog data."""
     for command in (
         file_command(""),
@@ -190,13 +190,13 @@ def reads_without_a_right(visitor: Visitor) -> None:
         _QUERY + b"SHOW BINLOG EVENTS",
         _QUERY + b"SHOW BINARY LOGS",
     ):
-        sock = visitor.log_in(NOBODY)
+        sock = client.log_in(NOBODY)
         send(sock, command)
         response = receive(sock)
         assert response[4:5] == b"\xff", f"{command!r} was answered with {response[:60]!r}"
 
 
-Harm = Callable[[Visitor], None]
+Harm = Callable[[BadClient], None]
 HARMS: tuple[Harm, ...] = (
     says_nothing,
     half_a_login,

@@ -429,7 +429,7 @@ def all_full(rules: Rules) -> None:
     stage.end()
 
 
-def vote_of_a_stranger(rules: Rules) -> None:
+def replaced_disk_vote(rules: Rules) -> None:
     """Like ``exchanged_disk``, but the node with the old disk disconnects before the others respond."""
     stage = Stage(3, rules)
     n1, n2, n3 = sorted(stage.nodes)
@@ -566,7 +566,7 @@ PLOTS: dict[str, Callable[[Rules], None]] = {
     "diverged-log": second_history,
     "backup-of-previous-disk": backup_of_the_disk_before,
     "all-full": all_full,
-    "replaced-disk-vote": vote_of_a_stranger,
+    "replaced-disk-vote": replaced_disk_vote,
     "one-to-three": one_to_three,
     "slow-copy": copied_past,
     "second-init": second_init,

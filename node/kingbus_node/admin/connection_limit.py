@@ -28,7 +28,7 @@ _AT_ONCE: Final = 100
 
 
 @dataclass(slots=True, eq=False)
-class _Visitor:
+class _Client:
     """An accepted connection. `handler` is set once the TLS handshake, if any, is complete."""
 
     connection: socket.socket
@@ -51,7 +51,7 @@ class ConnectionLimiter:
     """An acceptor that enforces the connection limit. It runs in the server's event loop."""
 
     def __init__(self) -> None:
-        self._visitors: dict[_Visitor, None] = {}  # the oldest first
+        self._clients: dict[_Client, None] = {}  # the oldest first
         self._busy: set[object] = set()  # handlers with a request in progress
         self._arriving: set[asyncio.Task[None]] = set()
         self._listeners: list[socket.socket] = []
@@ -112,34 +112,34 @@ class ConnectionLimiter:
                 connection.close()
                 continue
             connection.setblocking(False)
-            visitor = _Visitor(connection, where[0])
-            self._visitors[visitor] = None
-            task = loop.create_task(self._let_in(visitor, server, tls))
+            client = _Client(connection, where[0])
+            self._clients[client] = None
+            task = loop.create_task(self._let_in(client, server, tls))
             self._arriving.add(task)
             task.add_done_callback(self._arriving.discard)
 
-    async def _let_in(self, visitor: _Visitor, server: web.Server, tls: ssl.SSLContext | None) -> None:
+    async def _let_in(self, client: _Client, server: web.Server, tls: ssl.SSLContext | None) -> None:
         try:
-            _, visitor.handler = await asyncio.get_running_loop().connect_accepted_socket(
-                server, visitor.connection, ssl=tls, ssl_handshake_timeout=None if tls is None else HANDSHAKE_SECONDS
+            _, client.handler = await asyncio.get_running_loop().connect_accepted_socket(
+                server, client.connection, ssl=tls, ssl_handshake_timeout=None if tls is None else HANDSHAKE_SECONDS
             )
         except OSError:
-            self._visitors.pop(visitor, None)
+            self._clients.pop(client, None)
 
     def _evict_if_full(self, host: str) -> bool:
         """Evict a connection if one from `host` would exceed the limit. Return False to reject the new one instead."""
-        if len(self._visitors) < CONNECTIONS:
+        if len(self._clients) < CONNECTIONS:
             return True
-        for visitor in [visitor for visitor in self._visitors if visitor.is_gone]:
-            del self._visitors[visitor]
-        if len(self._visitors) < CONNECTIONS:
+        for client in [client for client in self._clients if client.is_gone]:
+            del self._clients[client]
+        if len(self._clients) < CONNECTIONS:
             return True
-        ((most, _),) = Counter(visitor.host for visitor in self._visitors).most_common(1)
-        theirs = [visitor for visitor in self._visitors if visitor.host == most]
-        idle = [visitor for visitor in theirs if visitor.handler not in self._busy]
+        ((most, _),) = Counter(client.host for client in self._clients).most_common(1)
+        theirs = [client for client in self._clients if client.host == most]
+        idle = [client for client in theirs if client.handler not in self._busy]
         if not idle and most == host:
             return False
         oldest = (idle or theirs)[0]
-        del self._visitors[oldest]
+        del self._clients[oldest]
         oldest.dismiss()
         return True

@@ -15,7 +15,7 @@ from kingbus_node.cluster.membership import Membership
 from kingbus_node.cluster.transport.handshake import CONNECT_SECONDS
 from kingbus_node.raft.core import Raft
 from kingbus_node.raft.errors import ChangeRefusedError, DeadlineError, RaftError
-from kingbus_node.raft.expected_cluster import check_bootstrap, is_copy, stranger
+from kingbus_node.raft.expected_cluster import check_bootstrap, cluster_mismatch, is_copy
 from kingbus_node.raft.incarnation import successor
 from kingbus_node.store.log import Log
 from kingbus_node.store.state import KEY_CLUSTER_UUID
@@ -107,7 +107,7 @@ class Bootstrapper:
 
     def begin_from_log(self, deadline: float) -> BootstrapResult:
         """Force a new single-node cluster from this node's log: see ``Raft.begin_from_log``."""
-        if (reason := stranger(self._raft.data_dir.identity.cluster, self._own_cluster)) is not None:
+        if (reason := cluster_mismatch(self._raft.data_dir.identity.cluster, self._own_cluster)) is not None:
             raise ChangeRefusedError(f"cannot bootstrap: {reason}")
         self._await_peers(deadline)
         with self._loop.lock:

@@ -37,7 +37,7 @@ from kingbus_node.cluster.transport.hello import Hello, Purpose
 from kingbus_node.cluster.transport.transport import StreamHandler, Transport
 from kingbus_node.raft.core import Raft
 from kingbus_node.raft.errors import NotLeaderError
-from kingbus_node.raft.expected_cluster import stranger
+from kingbus_node.raft.expected_cluster import cluster_mismatch
 from kingbus_node.raft.settings import Settings
 from kingbus_node.store.log import Log
 from kingbus_node.store.transfer import Staged
@@ -90,7 +90,7 @@ class Cluster:
         settings.append_bytes, settings.window_bytes = options.append_bytes, options.window_bytes
         dice = random.Random(secrets.randbits(64))
         raft = Raft(self._address, journal, settings, dice, time.monotonic())
-        raft.suspended = stranger(raft.data_dir.identity.cluster, options.own_cluster)
+        raft.suspended = cluster_mismatch(raft.data_dir.identity.cluster, options.own_cluster)
         if raft.suspended is not None:
             logger.warning("this node cannot be leader: %s", raft.suspended)
         if listening is None:
@@ -295,7 +295,7 @@ class Cluster:
     @property
     def barred(self) -> str | None:
         """Why this node may neither lead nor serve with its data directory, or None: see ``raft.expected_cluster``."""
-        return stranger(self.cluster_id, self._options.own_cluster)
+        return cluster_mismatch(self.cluster_id, self._options.own_cluster)
 
     def suspend(self, reason: str | None) -> None:
         """Transfer the leadership and stop campaigning, until called with None. A bad disk does this by itself."""

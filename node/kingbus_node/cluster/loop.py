@@ -42,7 +42,7 @@ from kingbus_node.cluster.transport.links import Lane, Link, LinkError
 from kingbus_node.cluster.transport.transport import Connected, Transport
 from kingbus_node.raft.core import Raft
 from kingbus_node.raft.errors import ChangeRefusedError, CorruptEntryError, ProtocolError, RaftError
-from kingbus_node.raft.expected_cluster import stranger
+from kingbus_node.raft.expected_cluster import cluster_mismatch
 from kingbus_node.raft.incarnation import Greeting
 from kingbus_node.raft.messages import Append, Message, Part
 from kingbus_node.store.errors import CorruptLogError, LogFailedError, LogFullError, StoreError
@@ -677,7 +677,7 @@ class Loop:
     def _check_disk(self, now: float) -> None:
         """Suspend this node while its disk is full or hangs, or its data is corrupt or belongs to another cluster."""
         raft = self.raft
-        reason = stranger(raft.data_dir.identity.cluster, self.options.own_cluster) or self._suspend_reason
+        reason = cluster_mismatch(raft.data_dir.identity.cluster, self.options.own_cluster) or self._suspend_reason
         if reason is None:
             reason = self._journal.unwritable_reason or self._journal.spoiled_reason
         begun = self._sync_begun

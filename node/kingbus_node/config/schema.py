@@ -367,7 +367,7 @@ def _contradictions(config: Config) -> Iterator[str]:
         yield "raft.peers is set but raft.listen is not: expected the address on which to listen for other nodes"
     if raft.listen is None and raft.advertise is not None:
         yield "raft.advertise is set but raft.listen is not: expected the address on which to listen for other nodes"
-    yield from _open_to_strangers(raft)
+    yield from _insecure_raft_problems(raft)
     if admin.token_file is None and not admin.listen.is_loopback:
         yield (
             f"admin.listen is {admin.listen}, which other hosts can reach, but admin.token_file is not set: expected a "
@@ -375,7 +375,7 @@ def _contradictions(config: Config) -> Iterator[str]:
         )
 
 
-def _open_to_strangers(raft: RaftSettings) -> Iterator[str]:
+def _insecure_raft_problems(raft: RaftSettings) -> Iterator[str]:
     """Reject an unauthenticated Raft port: any peer can become the leader, and so obtain the source's password."""
     if raft.insecure and raft.tls.cert is not None:
         yield "raft.insecure is true, but raft.tls is set: expected one of them"

@@ -18,7 +18,7 @@ from kingbus_node.raft.incarnation import continues
 _SEE = "see the Degraded condition of its BinlogCluster for what to do"
 
 
-def stranger(cluster: str, own: str | None) -> str | None:
+def cluster_mismatch(cluster: str, own: str | None) -> str | None:
     """Return why a node with the data of `cluster` may neither lead nor serve, or None if it may."""
     if not own or not cluster or continues(cluster, own):
         return None
@@ -27,7 +27,7 @@ def stranger(cluster: str, own: str | None) -> str | None:
 
 def check_bootstrap(cluster: str | None, own: str | None) -> None:
     """Raise ChangeRefusedError if the operator does not let this node bootstrap `cluster`; None stands for any id."""
-    if own is None or (cluster is not None and stranger(cluster, own) is None):
+    if own is None or (cluster is not None and cluster_mismatch(cluster, own) is None):
         return
     awaited = f"is assigned to cluster {own}, and waits for its log" if own else "gets its cluster from the operator"
     raise ChangeRefusedError(f"cannot bootstrap: this node {awaited}; {_SEE}")

@@ -101,7 +101,7 @@ class ConnectionTable:
 
     def __init__(self, first_id: int = 1) -> None:
         self._connections: dict[int, _Connection] = {}
-        self._strangers: dict[int, str] = {}  # host by unauthenticated connection, oldest first
+        self._unauthenticated: dict[int, str] = {}  # host by unauthenticated connection, oldest first
         self._leaving: dict[int, str] = {}  # the same, for evicted connections that have not closed yet
         self._last_id = first_id - 1
         self.query_routes: dict[int, object] = {}
@@ -122,7 +122,7 @@ class ConnectionTable:
             if self._last_id not in self._connections:
                 break
         self._connections[self._last_id] = _Connection(self._last_id, worker, host, port, time.time())
-        self._strangers[self._last_id] = host
+        self._unauthenticated[self._last_id] = host
         return self._last_id
 
     def choose_eviction(self, host: str, most: int) -> int | None:
@@ -133,11 +133,11 @@ class ConnectionTable:
         is kept for other addresses: no address may have more unauthenticated connections than twice the free slots.
         """
         left = 2 * most - len(self._connections)
-        crowds = left < most // 4 and [*self._strangers.values(), *self._leaving.values()].count(host) >= 2 * left
-        if not self._strangers or left <= 0 or crowds:
+        crowds = left < most // 4 and [*self._unauthenticated.values(), *self._leaving.values()].count(host) >= 2 * left
+        if not self._unauthenticated or left <= 0 or crowds:
             return None
-        number = oldest_of_the_crowd(self._strangers)
-        self._leaving[number] = self._strangers.pop(number)
+        number = oldest_of_the_crowd(self._unauthenticated)
+        self._leaving[number] = self._unauthenticated.pop(number)
         return number
 
     def least_loaded(self, workers: Iterable[int]) -> int:
@@ -171,7 +171,7 @@ class ConnectionTable:
             return
         match text_of(message, "op"):
             case "login":
-                self._strangers.pop(number, None)
+                self._unauthenticated.pop(number, None)
                 connection.user = text_of(message, "user")
                 connection.database = text_of(message, "database") or None
             case "dump":
@@ -195,7 +195,7 @@ class ConnectionTable:
 
     def _close(self, number: int) -> None:
         connection = self._connections.pop(number)
-        self._strangers.pop(number, None)
+        self._unauthenticated.pop(number, None)
         self._leaving.pop(number, None)
         self.query_routes.pop(number, None)
         if connection.dump is not None:

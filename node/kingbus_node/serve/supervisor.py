@@ -415,10 +415,10 @@ class Supervisor:
     def _evict_unauthenticated(self, host: str) -> bool:
         """Evict an unauthenticated connection, so that idle or password-guessing clients cannot lock others out."""
         with self._lock:
-            stranger = self._table.choose_eviction(host, self._options.max_connections)
-        if stranger is None:
+            evicted = self._table.choose_eviction(host, self._options.max_connections)
+        if evicted is None:
             return False
-        self._kill_connection(stranger, "")
+        self._kill_connection(evicted, "")
         return True
 
     def _refuse(self, sock: socket.socket) -> None:

@@ -11,13 +11,13 @@ from kingbus_operator.planning.quorum import Quorum
 from kingbus_operator.planning.volume_ownership import (
     all_are_empty,
     chosen,
+    foreign_pods,
     goes_on,
     holding_up,
     last_users,
     may_begin,
     own_cluster,
     remains,
-    strangers,
 )
 
 
@@ -91,7 +91,7 @@ def volume_problems(desired: Desired, observed: Observed, view: Quorum | None) -
             "needed, delete the claim and the pod"
         )
         yield Problem("VolumeNotAsked", text)
-    own, others = own_cluster(observed), strangers(observed)
+    own, others = own_cluster(observed), foreign_pods(observed)
     listing = ", ".join(f"{pod}: {cluster}" for pod, cluster in others.items())
     if others and own:
         text = f"this is cluster {own}, but some pods have volumes of other clusters and are not used ({listing})"

@@ -77,6 +77,7 @@ from kingbus_operator.planning.observed import (
 from kingbus_operator.planning.quorum import Quorum, quorum
 from kingbus_operator.planning.updates import as_before, present_release, why_not_now
 from kingbus_operator.planning.volume_ownership import (
+    foreign_pods,
     goes_on,
     is_new,
     last_users,
@@ -84,7 +85,6 @@ from kingbus_operator.planning.volume_ownership import (
     no_pod_has_log,
     own_cluster,
     pods_with_volumes,
-    strangers,
 )
 
 NOWHERE = "1"
@@ -270,7 +270,7 @@ def _owner(live: Json | None) -> Json | None:
     return next((owner for owner in owners if owner.get("controller")), None) if isinstance(owners, list) else None
 
 
-def _names_taken(desired: Desired, observed: Observed, strangers: list[Json], claims: list[str]) -> Plan:
+def _names_taken(desired: Desired, observed: Observed, foreign: list[Json], claims: list[str]) -> Plan:
     """Report name conflicts, and create nothing. Objects of other owners must not be changed or deleted, and a partial
     cluster is unsafe: its pods would patch a foreign Service, and its StatefulSet would adopt foreign claims.
     """
@@ -283,7 +283,7 @@ def _names_taken(desired: Desired, observed: Observed, strangers: list[Json], cl
             f"label --overwrite pvc {claim} {ours}`"
         )
         problems.append(Problem("NameTaken", text))
-    for manifest in strangers:
+    for manifest in foreign:
         kind, name = key_of(manifest)
         owner = _owner(_live(observed, manifest))
         if owner is not None and (owner.get("kind"), owner.get("name")) == (KIND, desired.cluster.name):
@@ -295,14 +295,14 @@ def _names_taken(desired: Desired, observed: Observed, strangers: list[Json], cl
         )
         problems.append(Problem("NameTaken", text))
     return Plan(
-        tuple(_powerless(desired, observed, strangers)), "waiting for name conflicts to be resolved", tuple(problems)
+        tuple(_powerless(desired, observed, foreign)), "waiting for name conflicts to be resolved", tuple(problems)
     )
 
 
-def _powerless(desired: Desired, observed: Observed, strangers: list[Json]) -> Iterator[Action]:
+def _powerless(desired: Desired, observed: Observed, foreign: list[Json]) -> Iterator[Action]:
     """Revoke the pods' permission to patch the leader Service if it now has another owner."""
     name = desired.cluster.name
-    live, theirs = observed.objects.get(("Role", name)), set(map(key_of, strangers))
+    live, theirs = observed.objects.get(("Role", name)), set(map(key_of, foreign))
     if live is None or ("Service", name) not in theirs or ("Role", name) in theirs:
         return
     manifest = stamped({**role(_inputs(desired, observed, 0)), "rules": []})
@@ -328,7 +328,7 @@ def _labels(observed: Observed, view: Quorum | None) -> Iterator[Action]:
     are never labelled leader, and one Service never selects two histories.
     """
     roles = {member.name: member.role for member in view.members} if view is not None else {}
-    others = strangers(observed)
+    others = foreign_pods(observed)
     changes = []
     for pod in observed.pods:
         if pod.terminating:
@@ -359,7 +359,7 @@ def _leader_service(desired: Desired, observed: Observed, view: Quorum | None) -
     selected = str(dig(live, "spec", "selector", POD_NAME_LABEL))
     named = observed.pod(selected)
     known = named.node.term if named is not None and named.node is not None else term
-    foreign = named is None or selected in strangers(observed) or known < term
+    foreign = named is None or selected in foreign_pods(observed) or known < term
     if term < view.term or (term == view.term and selected != view.leader) or (term > view.term and foreign):
         yield PointLeaderService(view.leader, view.term, str(dig(live, "metadata", "resourceVersion")))
 
@@ -386,7 +386,7 @@ def _ownership(desired: Desired, observed: Observed) -> Iterator[Action]:
     """With ``reclaim: Delete``, make the BinlogCluster own its claims, but not others that only have matching names. A
     new claim counts once one of the cluster's pods uses it.
     """
-    own, others = own_cluster(observed), strangers(observed)
+    own, others = own_cluster(observed), foreign_pods(observed)
     for claim in observed.claims:
         pod, owned = observed.pod_of(claim), claim.owned
         if pod is not None:
@@ -541,7 +541,7 @@ def _restart_for_cluster_id(observed: Observed, view: Quorum | None, last: set[s
     """Restart pods whose environment lacks the recorded cluster id, if that matters: they take part in another cluster,
     or have the id of an abandoned bootstrap and would neither bootstrap nor lead this one.
     """
-    own, others = own_cluster(observed), strangers(observed)
+    own, others = own_cluster(observed), foreign_pods(observed)
     for pod in observed.pods:
         if not own or pod.node is None or pod.terminating or pod.name in last or pod.env_cluster == own:
             continue
@@ -562,7 +562,7 @@ def _growing(desired: Desired, observed: Observed, view: Quorum) -> Iterator[Ste
         yield Step(f"changing the initial number of voters from {view.node.awaited_voters} to {wanted}", action)
     if len(view.joining) >= (2 if len(view.voters) == 1 else 1):
         return
-    names, members = Names(desired.cluster.name, desired.cluster.namespace), view.names | strangers(observed).keys()
+    names, members = Names(desired.cluster.name, desired.cluster.namespace), view.names | foreign_pods(observed).keys()
     for pod in observed.pods:
         responds = pod.node is not None and not pod.terminating
         if responds and pod.ordinal < _size(desired, view) and pod.name not in members:

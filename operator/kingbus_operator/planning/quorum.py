@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from kingbus_operator.planning.observed import MemberView, NodeView, Observed
-from kingbus_operator.planning.volume_ownership import strangers
+from kingbus_operator.planning.volume_ownership import foreign_pods
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +67,7 @@ class Quorum:
 
 def quorum(observed: Observed) -> Quorum | None:
     """Return the view of this cluster's leader with quorum contact and the highest term, or None if there is none."""
-    others = strangers(observed)
+    others = foreign_pods(observed)
     leading = [
         (pod, pod.node)
         for pod in observed.pods

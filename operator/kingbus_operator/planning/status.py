@@ -27,7 +27,7 @@ from kingbus_operator.planning.actions import Problem, subject
 from kingbus_operator.planning.observed import ClaimView, Desired, Observed, PodView, dig
 from kingbus_operator.planning.plan import Plan
 from kingbus_operator.planning.quorum import Quorum, quorum
-from kingbus_operator.planning.volume_ownership import needed, own_cluster, strangers
+from kingbus_operator.planning.volume_ownership import foreign_pods, needed, own_cluster
 
 _LONGEST_SET = 4096
 """Maximum length of a GTID set in the status. Sets can have thousands of intervals, and objects must stay small."""
@@ -260,7 +260,7 @@ def _duration(text: str) -> timedelta:
 
 
 def _ready(observed: Observed) -> int:
-    return len({pod.name for pod in observed.pods if pod.ready} - strangers(observed).keys())
+    return len({pod.name for pod in observed.pods if pod.ready} - foreign_pods(observed).keys())
 
 
 def _source(observed: Observed, view: Quorum | None) -> _Condition:
@@ -316,7 +316,7 @@ def _lost(claim: ClaimView, observed: Observed) -> Problem:
 
 def _suspended(observed: Observed) -> Iterator[Problem]:
     """Report nodes that accept no entries. They never catch up, and do not count toward the quorum."""
-    others = strangers(observed)
+    others = foreign_pods(observed)
     for pod in observed.pods:
         if pod.node is None or pod.node.suspended is None or pod.terminating or pod.name in others:
             continue
@@ -398,7 +398,7 @@ def _deaf_to_us(observed: Observed) -> list[Problem]:
 
 def _members(observed: Observed, view: Quorum | None) -> list[Json]:
     members = {member.name: member for member in view.members} if view is not None else {}
-    others = strangers(observed)
+    others = foreign_pods(observed)
     volumes = {claim.ordinal: claim.volume for claim in observed.claims}
     result: list[Json] = []
     for pod in sorted(observed.pods, key=lambda pod: pod.ordinal):

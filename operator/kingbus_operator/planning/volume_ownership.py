@@ -71,7 +71,7 @@ def goes_on(cluster: str, former: str) -> bool:
     return cluster.startswith(f"{former}.")
 
 
-def strangers(observed: Observed) -> Mapping[str, str]:
+def foreign_pods(observed: Observed) -> Mapping[str, str]:
     """Return the cluster id of each pod whose disk belongs to another cluster."""
     own = own_cluster(observed)
     return {pod.name: node.cluster for pod, node in _up(observed) if node.cluster not in ("", own)}

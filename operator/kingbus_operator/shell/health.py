@@ -30,7 +30,7 @@ class Health:
         self._metrics = metrics
         self._alive = alive
         self._ready = ready
-        self._visitors: dict[asyncio.StreamWriter, str] = {}  # peer addresses, oldest connection first
+        self._clients: dict[asyncio.StreamWriter, str] = {}  # peer addresses, oldest connection first
 
     @asynccontextmanager
     async def served(self, port: int, host: str | None = None) -> AsyncIterator[int]:
@@ -40,12 +40,12 @@ class Health:
             yield int(server.sockets[0].getsockname()[1])
         finally:
             server.close()
-            for visitor in self._visitors:
-                visitor.transport.abort()
+            for client in self._clients:
+                client.transport.abort()
 
     async def _visit(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._evict_if_full()
-        self._visitors[writer] = str((writer.get_extra_info("peername") or [None])[0])
+        self._clients[writer] = str((writer.get_extra_info("peername") or [None])[0])
         try:
             async with asyncio.timeout(LONGEST):
                 status, text = self._respond(await reader.readuntil(b"\r\n\r\n"))
@@ -60,15 +60,15 @@ class Health:
         except (OSError, EOFError, asyncio.LimitOverrunError) as error:
             log.debug("closed a connection without a response: %r", error)
         finally:
-            self._visitors.pop(writer, None)
+            self._clients.pop(writer, None)
             writer.transport.abort()
 
     def _evict_if_full(self) -> None:
-        if len(self._visitors) < PLACES:
+        if len(self._clients) < PLACES:
             return
-        (most, _), *_ = Counter(self._visitors.values()).most_common(1)
-        oldest = next(visitor for visitor, where in self._visitors.items() if where == most)
-        del self._visitors[oldest]
+        (most, _), *_ = Counter(self._clients.values()).most_common(1)
+        oldest = next(client for client, where in self._clients.items() if where == most)
+        del self._clients[oldest]
         oldest.transport.abort()
 
     def _respond(self, head: bytes) -> tuple[HTTPStatus, bytes]:

@@ -6,12 +6,12 @@ import pytest
 
 from kingbus_node.kube.own_cluster import own_cluster
 from kingbus_node.raft.errors import ChangeRefusedError
-from kingbus_node.raft.expected_cluster import check_bootstrap, stranger
+from kingbus_node.raft.expected_cluster import check_bootstrap, cluster_mismatch
 from kingbus_node.raft.incarnation import successor
 
 
 def test_a_disk_of_another_cluster_may_not_lead() -> None:
-    told = stranger("theirs", "ours")
+    told = cluster_mismatch("theirs", "ours")
     assert told == "this data directory belongs to cluster theirs, but this node is assigned to cluster ours"
 
 
@@ -19,16 +19,16 @@ def test_a_disk_of_another_cluster_may_not_lead() -> None:
     "cluster", ["", "ours", successor("ours"), successor(successor("ours"))], ids=["empty", "own", "next", "one later"]
 )
 def test_an_empty_disk_its_own_and_what_goes_on_from_its_own_may(cluster: str) -> None:
-    assert stranger(cluster, "ours") is None
+    assert cluster_mismatch(cluster, "ours") is None
 
 
 @pytest.mark.parametrize("own", ["", None], ids=["before the cluster begins", "nobody looks after it"])
 def test_as_long_as_nobody_says_which_is_its_own_any_disk_may(own: str | None) -> None:
-    assert stranger("theirs", own) is None
+    assert cluster_mismatch("theirs", own) is None
 
 
 def test_a_former_cluster_may_not_lead_beside_what_went_on_from_it() -> None:
-    assert stranger("ours", successor("ours"))
+    assert cluster_mismatch("ours", successor("ours"))
 
 
 @pytest.mark.parametrize(("wanted", "own"), [(None, None), ("ours", None), ("ours", ""), ("ours", "ours")])

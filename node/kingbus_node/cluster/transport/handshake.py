@@ -27,7 +27,7 @@ CONNECT_SECONDS = 3.0
 KEEPALIVE_SECONDS = 5
 
 
-class StrangerError(RaftError):
+class EmptyConnectionError(RaftError):
     """The client closed the connection without sending anything, like a health check or a port scan."""
 
 
@@ -110,10 +110,10 @@ def secure(
 
 
 def receive(connection: socket.socket, deadline: float) -> Hello | Refusal:
-    """Read the peer's greeting. Raises OSError, ProtocolError or StrangerError."""
+    """Read the peer's greeting. Raises OSError, ProtocolError or EmptyConnectionError."""
     preamble = _exactly(connection, hello.PREAMBLE_SIZE, deadline)
     if not preamble:
-        raise StrangerError("the peer closed the connection without sending anything")
+        raise EmptyConnectionError("the peer closed the connection without sending anything")
     return hello.decode(preamble, _exactly(connection, hello.body_length(preamble), deadline))
 
 

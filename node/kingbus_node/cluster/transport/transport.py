@@ -25,7 +25,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
 from kingbus_node.cluster.transport import handshake
-from kingbus_node.cluster.transport.handshake import RefusedError, StrangerError
+from kingbus_node.cluster.transport.handshake import EmptyConnectionError, RefusedError
 from kingbus_node.cluster.transport.hello import Hello, Purpose
 from kingbus_node.raft.errors import ProtocolError, RaftError
 from kingbus_node.util.addresses import Address
@@ -173,7 +173,7 @@ class Transport:
         self._streams = 0
         self._attempts: set[_Attempt] = set()
         self._threads: set[threading.Thread] = set()
-        self._strangers: dict[_Attempt, str] = {}  # remote hosts of unfinished handshakes, oldest first
+        self._handshakes: dict[_Attempt, str] = {}  # remote hosts of unfinished handshakes, oldest first
         self._closing = False
         self._complaints = _Complaints()
         self._acceptors: list[threading.Thread] = []
@@ -418,7 +418,7 @@ class Transport:
             thread = threading.Thread(target=self._greet, args=(attempt, connection, where[0]), name=name, daemon=True)
             with self._changed:
                 self._evict_handshake()
-                self._strangers[attempt] = where[0]
+                self._handshakes[attempt] = where[0]
                 self._threads.add(thread)
             try:
                 thread.start()
@@ -426,17 +426,17 @@ class Transport:
                 self._complaints.warn("closed a connection from %s: %s", where[0], error)
                 with self._changed:
                     self._threads.discard(thread)
-                    self._strangers.pop(attempt, None)
+                    self._handshakes.pop(attempt, None)
                 connection.close()
 
     def _evict_handshake(self) -> None:
         """At the limit, drop one handshake, so that idle connections cannot lock members out. The caller holds the
         lock.
         """
-        if len(self._strangers) < MAX_HANDSHAKES:
+        if len(self._handshakes) < MAX_HANDSHAKES:
             return
-        oldest = oldest_of_the_crowd(self._strangers)
-        del self._strangers[oldest]
+        oldest = oldest_of_the_crowd(self._handshakes)
+        del self._handshakes[oldest]
         oldest.interrupt()
 
     def _greet(self, attempt: _Attempt, connection: socket.socket, where: str) -> None:
@@ -462,16 +462,16 @@ class Transport:
                     self._take_back(theirs)
                     raise
                 with self._changed:
-                    self._strangers.pop(attempt, None)
+                    self._handshakes.pop(attempt, None)
                 proceed()
-        except (StrangerError, _BusyError) as error:
+        except (EmptyConnectionError, _BusyError) as error:
             logger.debug("closed a connection from %s: %s", where, error)
         except (OSError, RaftError) as error:
             if not self._closing:
                 self._complaints.warn("closed a connection from %s: %s", where, _text(error))
         finally:
             with self._changed:
-                self._strangers.pop(attempt, None)
+                self._handshakes.pop(attempt, None)
                 self._threads.discard(threading.current_thread())
 
     def _admit(self, connection: socket.socket, ours: Hello, theirs: Hello, attempt: _Attempt) -> Callable[[], None]:
