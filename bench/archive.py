@@ -92,7 +92,7 @@ def restore(pool: Pool, store: ObjectStore, log: Report) -> None:
         options = {"sync-binlog": syncs, "innodb-flush-log-at-trx-commit": syncs}
         ours, theirs = pool.server(_MYSQL, options), pool.server(_MYSQL, options)
         begun = time.monotonic()
-        with restoring(node, pool.folder / "restore.log") as port:
+        with restoring(node, pool.directory / "restore.log") as port:
             replicate(ours, Upstream(port))
             wait_caught_up(source, ours, 900)
             took = time.monotonic() - begun
@@ -225,8 +225,8 @@ def crowd(pool: Pool, store: ObjectStore, log: Report) -> None:
 
 def files(pool: Pool, _store: ObjectStore, report: Report) -> None:
     """Time a node's start with one binlog, and with 100,000 synthetic ones, each in its own object in a directory."""
-    (folder := pool.folder / "bucket").mkdir()
-    archive = {"url": f"file://{folder}", "interval": "100ms"}
+    (directory := pool.directory / "bucket").mkdir()
+    archive = {"url": f"file://{directory}", "interval": "100ms"}
     node = pool.node(pool.server(_MYSQL), {"archive": archive})
     wait_stored(node)
     node.command("POST", "/v1/source/stop")
@@ -265,7 +265,7 @@ def main() -> None:
     parser.add_argument("what", nargs="*", help=", ".join(known))
     chosen, log = parser.parse_args(), teller()
     with own_pool("store") as outer:
-        store = ObjectStore(outer.folder)
+        store = ObjectStore(outer.directory)
         try:
             store.start()
             for name in chosen.what or known:

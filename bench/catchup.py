@@ -34,9 +34,9 @@ class _Round:
     events: int
 
 
-def _catch_up(server: Server, folder: Path) -> _Round:
+def _catch_up(server: Server, directory: Path) -> _Round:
     last, end = end_of(server)
-    nodes = Nodes(folder)
+    nodes = Nodes(directory)
     try:
         settle()  # after the nodes have started, because a VM host soon reclaims free memory
         response, processor = nodes.command("fetch", port=server.port, last=last, end=end)

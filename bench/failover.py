@@ -104,11 +104,11 @@ def main() -> None:
     rounds = parser.parse_args().rounds
     binaries = ensure("mysql-9.7")
     with tempfile.TemporaryDirectory(prefix="kingbus-failover-") as work:
-        folder = Path(work)
+        directory = Path(work)
         with (
-            Server(binaries, folder / "source", server_id=1) as source,
-            Server(binaries, folder / "replica", server_id=2) as replica,
-            ClusterProcess(source, folder) as cluster,
+            Server(binaries, directory / "source", server_id=1) as source,
+            Server(binaries, directory / "replica", server_id=2) as replica,
+            ClusterProcess(source, directory) as cluster,
         ):
             failover = Failover(source, replica, cluster)
             for name, lose, wanted in (("killed (SIGKILL)", NodeProcess.kill, 2.0), ("handed over", hand_over, 0.3)):

@@ -107,14 +107,16 @@ class Observer:
 class Stage:
     """A leader with a log of many megabytes, and its observer."""
 
-    def __init__(self, pool: Pool, folder: Path, megabytes: int, *, election_timeout: float = ELECTION_TIMEOUT) -> None:
+    def __init__(
+        self, pool: Pool, directory: Path, megabytes: int, *, election_timeout: float = ELECTION_TIMEOUT
+    ) -> None:
         source = pool.server("mysql-8.4")
         workload = Workload(source).create()
         workload.blobs((1_000_000,) * megabytes)
         port = ReservedPort()
         self.node = NodeProcess(
             source,
-            folder / "leader",
+            directory / "leader",
             settings={"raft": {"election_timeout": election_timeout}},
             place=Place(priority=10),
         )
@@ -122,7 +124,7 @@ class Stage:
         self.node.start(ready=False)
         self.node.command("POST", "/v1/init", {})
         wait_until(self._leads, _TIMEOUT, "the node to lead", found=self.node.log_tail)
-        self.observer = Observer(folder / "observer", port.number, election_timeout)
+        self.observer = Observer(directory / "observer", port.number, election_timeout)
         self.node.command("POST", "/v1/members", {"address": self.observer.cluster.address, "role": "learner"})
         wait_until(self.node.is_ready, _TIMEOUT, "the node to serve", found=self.node.log_tail)
         Chain(pool, workload, self.node).wait_node()
@@ -217,9 +219,9 @@ def main() -> None:
     if chosen.read:
         _read(int(chosen.read[0]), int(chosen.read[1]), greedy=chosen.greedy)
         return
-    with tempfile.TemporaryDirectory(prefix="kingbus-heartbeats-") as folder:
-        pool = Pool(Path(folder))
-        stage = Stage(pool, Path(folder), chosen.megabytes)
+    with tempfile.TemporaryDirectory(prefix="kingbus-heartbeats-") as directory:
+        pool = Pool(Path(directory))
+        stage = Stage(pool, Path(directory), chosen.megabytes)
         try:
             _compare(stage, chosen.readers, chosen.seconds)
         finally:

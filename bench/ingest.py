@@ -116,13 +116,13 @@ def fill_rows(server: Server, megabytes: int) -> None:
 WORKLOADS = {"small": fill_small, "rows": fill_rows}
 
 
-def tool_seconds(server: Server, folder: Path) -> tuple[float, float, float]:
+def tool_seconds(server: Server, directory: Path) -> tuple[float, float, float]:
     """Fetch all files with the server's own mysqlbinlog.
 
     Return the elapsed seconds, the CPU seconds, and the elapsed seconds including a sync of the files.
     """
     command = [
-        str(server.binaries.binlog), "--no-defaults", "--raw", f"--result-file={folder}/", "--host=127.0.0.1",
+        str(server.binaries.binlog), "--no-defaults", "--raw", f"--result-file={directory}/", "--host=127.0.0.1",
         f"--port={server.port}", f"--user={REPLICATION_USER}", "--to-last-log", "--read-from-remote-server",
     ]  # fmt: skip
     mysql = server.flavor is Flavor.MYSQL
@@ -131,16 +131,16 @@ def tool_seconds(server: Server, folder: Path) -> tuple[float, float, float]:
     start, before = time.perf_counter(), resource.getrusage(resource.RUSAGE_CHILDREN)
     subprocess.run([*command, server.binary_logs()[0]], env=environment, check=True)
     took, after = time.perf_counter() - start, resource.getrusage(resource.RUSAGE_CHILDREN)
-    for path in folder.iterdir():
+    for path in directory.iterdir():
         with path.open("rb") as file:
             os.fsync(file.fileno())
     durable = time.perf_counter() - start
     return took, after.ru_utime - before.ru_utime + after.ru_stime - before.ru_stime, durable
 
 
-def source_settings(port: int, folder: Path) -> SourceSettings:
-    """Return the settings for a local test server, and write its password file into `folder`."""
-    password = folder / "password"
+def source_settings(port: int, directory: Path) -> SourceSettings:
+    """Return the settings for a local test server, and write its password file into `directory`."""
+    password = directory / "password"
     password.write_text(REPLICATION_PASSWORD)
     return SourceSettings.model_validate(
         {
@@ -183,10 +183,10 @@ def end_of(server: Server) -> tuple[str, int]:
     return str(last["Log_name"]), int(str(last["File_size"]))
 
 
-def ingest_seconds(server: Server, folder: Path) -> tuple[float, float, int]:
+def ingest_seconds(server: Server, directory: Path) -> tuple[float, float, int]:
     """Ingest the whole binlog. Return the seconds until it is committed, the CPU seconds and the number of events."""
-    settings = source_settings(server.port, folder)
-    log = Log.open(folder / "log")
+    settings = source_settings(server.port, directory)
+    log = Log.open(directory / "log")
     node = lead_alone(log)
     processor = time.process_time()
     try:
@@ -197,9 +197,9 @@ def ingest_seconds(server: Server, folder: Path) -> tuple[float, float, int]:
         log.close()
 
 
-def measure(workload: str, release: str, megabytes: int, folder: Path) -> Result:
+def measure(workload: str, release: str, megabytes: int, directory: Path) -> Result:
     """Fill a server, and read its binlog in each way."""
-    with tempfile.TemporaryDirectory(dir=folder) as work:
+    with tempfile.TemporaryDirectory(dir=directory) as work:
         options = _OPTIONS if release.startswith("mysql") else _MARIADB_OPTIONS
         with Server(ensure(release), Path(work) / "server", server_id=1, options=options) as server:
             WORKLOADS[workload](server, megabytes)

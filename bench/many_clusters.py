@@ -125,18 +125,18 @@ def _usage(process: int) -> tuple[float, int]:
     return (int(fields[11]) + int(fields[12])) / _TICKS, int(fields[21]) * os.sysconf("SC_PAGE_SIZE") >> 20
 
 
-async def _measure(folder: Path, clusters: int, calm: float) -> None:
-    with control_plane(ensure(), folder) as plane:
+async def _measure(directory: Path, clusters: int, calm: float) -> None:
+    with control_plane(ensure(), directory) as plane:
         await install_crd(plane.admin)
-        (folder / "kubeconfig").write_text(kubeconfig(await operator_account(plane)))
+        (directory / "kubeconfig").write_text(kubeconfig(await operator_account(plane)))
         where = {f"c{number}": f"team-{number // _EACH}" for number in range(clusters)}
         async with Api(plane.admin) as api:
             await _make(api, where)
             port = ReservedPort()
             options = f"run --image kingbus:1 --identity one --namespace {NAMESPACE} --port {port.number}"
             command = [sys.executable, "-m", "bench.many_clusters", "--operator", *options.split()]
-            with (folder / "operator.log").open("wb") as log:
-                environment = {**os.environ, "KUBECONFIG": str(folder / "kubeconfig")}
+            with (directory / "operator.log").open("wb") as log:
+                environment = {**os.environ, "KUBECONFIG": str(directory / "kubeconfig")}
                 operator = subprocess.Popen(command, stdout=log, stderr=log, env=environment)
             try:
                 made = await _until(api, {"Pending", "Progressing", "Running"}, where, lambda _: asyncio.sleep(1))
@@ -152,7 +152,7 @@ async def _measure(folder: Path, clusters: int, calm: float) -> None:
             finally:
                 operator.terminate()
                 operator.wait(60)
-                print((folder / "operator.log").read_text()[-2000:])
+                print((directory / "operator.log").read_text()[-2000:])
 
 
 if __name__ == "__main__":

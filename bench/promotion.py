@@ -78,11 +78,11 @@ def commits(port: int, clients: int) -> float:
         return (ledger.evidence["OK"] - before) / (time.monotonic() - begun)
 
 
-def beside(binaries: ServerBinaries, folder: Path, cleanup: ExitStack) -> Server:
+def beside(binaries: ServerBinaries, directory: Path, cleanup: ExitStack) -> Server:
     """Start the baseline: a source that waits for a MySQL semi-sync replica."""
     options = {_SEMI_SYNC: "semisync_source.so;semisync_replica.so", "loose-rpl-semi-sync-replica-enabled": "ON"}
     source, replica = (
-        cleanup.enter_context(Server(binaries, folder / f"beside-{number}", server_id=number, options=options))
+        cleanup.enter_context(Server(binaries, directory / f"beside-{number}", server_id=number, options=options))
         for number in (11, 12)
     )
     source.sql(*accounts(source.binaries))
@@ -98,12 +98,12 @@ def main() -> int:
     chosen = parser.parse_args()
     release = "mysql-9.7" if chosen.flavor is Flavor.MYSQL else "mariadb-10.11"
     with tempfile.TemporaryDirectory(prefix="kingbus-bench-") as name, ExitStack() as cleanup:
-        folder, binaries = Path(name), ensure(release)
-        managed = Managed(binaries, folder, "manual", cleanup)
+        directory, binaries = Path(name), ensure(release)
+        managed = Managed(binaries, directory, "manual", cleanup)
         Ledger.create(managed.servers[0])
         promotions(managed, chosen.rounds)
         if chosen.flavor is Flavor.MYSQL:
-            other = beside(binaries, folder, cleanup)
+            other = beside(binaries, directory, cleanup)
             Ledger.create(other)
             for clients in _CLIENTS:
                 source = managed.source()

@@ -134,9 +134,9 @@ def read(port: int, request: Request) -> tuple[int, float]:
         return total, time.perf_counter() - start
 
 
-def measure(workload: str, release: str, megabytes: int, folder: Path) -> Iterator[Result]:
+def measure(workload: str, release: str, megabytes: int, directory: Path) -> Iterator[Result]:
     """Fill a server, let a node fetch its binlog, and read from both."""
-    with tempfile.TemporaryDirectory(dir=folder) as work:
+    with tempfile.TemporaryDirectory(dir=directory) as work:
         options = _OPTIONS if release.startswith("mysql") else _MARIADB_OPTIONS
         with Server(ensure(release), Path(work) / "server", server_id=1, options=options) as server:
             WORKLOADS[workload](server, megabytes)

@@ -190,8 +190,8 @@ def main() -> None:
         return
     control = Path("/proc/sys/net/ipv4/tcp_congestion_control").read_text().strip()
     print(f"100 Mbit/s, round trips of 60 ms (next) and 150 ms (far), 0.1 % loss, 2 ms jitter, TCP with {control}")
-    with tempfile.TemporaryDirectory(prefix="kingbus-sites-") as folder, far_apart() as sites:
-        pool = Pool(Path(folder))
+    with tempfile.TemporaryDirectory(prefix="kingbus-sites-") as directory, far_apart() as sites:
+        pool = Pool(Path(directory))
         try:
             made = ensemble(pool, sites)
             took = sorted(commit_seconds(made, 50))

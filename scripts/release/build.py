@@ -27,7 +27,7 @@ NAME = f"kingbus-{VERSION}"
 _MACHINES = {"x86_64": "amd64", "aarch64": "arm64"}
 
 
-def distributions(folder: Path) -> None:
+def distributions(directory: Path) -> None:
     """Build the wheel and the source distribution."""
     code = "from setuptools import build_meta as b; b.build_sdist('../made'); b.build_wheel('../made')"
     with tempfile.TemporaryDirectory() as new:
@@ -45,27 +45,27 @@ def distributions(folder: Path) -> None:
         command = [sys.executable, "-c", code]
         subprocess.run(command, cwd=tree, env=environment, umask=0o022, check=True, stdout=subprocess.DEVNULL)
         (wheel,) = made.glob("*.whl")
-        shutil.copyfile(wheel, folder / wheel.name)
+        shutil.copyfile(wheel, directory / wheel.name)
         with tarfile.open(made / f"{NAME}.tar.gz") as archive:
             archive.extractall(made, filter="data")
-        pack(made / NAME, NAME, folder / f"{NAME}.tar.gz")
+        pack(made / NAME, NAME, directory / f"{NAME}.tar.gz")
 
 
-def manifests(folder: Path, repository: str) -> None:
+def manifests(directory: Path, repository: str) -> None:
     """Write the chart, the manifest for `kubectl apply`, the CRD, and this version's changelog."""
     with tempfile.TemporaryDirectory() as new:
         chart = Path(new, "kingbus")
         shutil.copytree(ROOT / "deploy/helm/kingbus", chart)
         values = chart / "values.yaml"
         values.write_text(_replaced(values.read_text(), "repository: kingbus", f"repository: {repository}", 1))
-        pack(chart, "kingbus", folder / f"{NAME}-chart.tgz")
+        pack(chart, "kingbus", directory / f"{NAME}-chart.tgz")
     operator = (ROOT / "deploy/kustomize/operator.yaml").read_text()
     crd = (ROOT / "crds/binlogclusters.yaml").read_text()
     namespace = (ROOT / "deploy/kustomize/namespace.yaml").read_text()
     operator = _replaced(operator, f": kingbus:{VERSION}", f": {repository}:{VERSION}", 2)
-    (folder / f"{NAME}-install.yaml").write_text("---\n".join((namespace, crd, operator)))
-    (folder / f"{NAME}-crds.yaml").write_text(crd)
-    (folder / f"{NAME}-changes.md").write_text(changes())
+    (directory / f"{NAME}-install.yaml").write_text("---\n".join((namespace, crd, operator)))
+    (directory / f"{NAME}-crds.yaml").write_text(crd)
+    (directory / f"{NAME}-changes.md").write_text(changes())
 
 
 def changes() -> str:
@@ -77,16 +77,16 @@ def changes() -> str:
     raise ToolMissing(f"expected a section `## {VERSION}` in CHANGELOG.md: write what has changed")
 
 
-def image(folder: Path, repository: str, base: str | None) -> None:
+def image(directory: Path, repository: str, base: str | None) -> None:
     """Write the image as an OCI archive, and its SBOM."""
     buildah = Buildah()
     buildah.build(base)
     name = f"{NAME}-image-{_MACHINES.get(platform.machine(), platform.machine())}"
-    with tempfile.TemporaryDirectory(dir=folder) as new:
+    with tempfile.TemporaryDirectory(dir=directory) as new:
         layout = Path(new, "image")
         buildah.layout(layout, f"{repository}:{VERSION}")
-        (folder / f"{name}.cdx.json").write_text(materials(layout, repository))
-        pack(layout, "", folder / f"{name}.tar")
+        (directory / f"{name}.cdx.json").write_text(materials(layout, repository))
+        pack(layout, "", directory / f"{name}.tar")
 
 
 def materials(layout: Path, repository: str) -> str:
@@ -111,13 +111,13 @@ def pack(source: Path, inside: str, file: Path) -> None:
         file.write_bytes(gzip.compress(file.read_bytes(), mtime=0))
 
 
-def sums(folder: Path) -> None:
+def sums(directory: Path) -> None:
     """Write SHA256SUMS for all release files, for `sha256sum -c`."""
     lines = []
-    for path in sorted(folder.glob(f"{NAME}*")):
+    for path in sorted(directory.glob(f"{NAME}*")):
         with path.open("rb") as file:
             lines.append(f"{hashlib.file_digest(file, 'sha256').hexdigest()}  {path.name}\n")
-    (folder / "SHA256SUMS").write_text("".join(lines))
+    (directory / "SHA256SUMS").write_text("".join(lines))
 
 
 def _replaced(text: str, old: str, new: str, times: int) -> str:
@@ -132,23 +132,23 @@ def main() -> int:
     parser.add_argument("--only-python", action="store_true", help="build only the wheel and the source distribution")
     options = parser.parse_args()
     repository = f"{os.environ.get('REGISTRY', '').rstrip('/')}/kingbus".lstrip("/")
-    folder: Path = options.folder.resolve()
-    folder.mkdir(parents=True, exist_ok=True)
-    for old in (*folder.glob("kingbus-*"), *folder.glob("SHA256SUMS")):
+    directory: Path = options.folder.resolve()
+    directory.mkdir(parents=True, exist_ok=True)
+    for old in (*directory.glob("kingbus-*"), *directory.glob("SHA256SUMS")):
         old.unlink()
     try:
-        distributions(folder)
+        distributions(directory)
         if not options.only_python:
-            manifests(folder, repository)
-            image(folder, repository, options.base)
-            sums(folder)
+            manifests(directory, repository)
+            image(directory, repository, options.base)
+            sums(directory)
     except ToolMissing as error:
         print(error, file=sys.stderr)
         return 1
     except subprocess.CalledProcessError as error:
         print(f"{Path(error.cmd[0]).name} failed with {error.returncode}: its reason is above", file=sys.stderr)
         return 1
-    print(*sorted(str(path) for path in folder.iterdir()), sep="\n")
+    print(*sorted(str(path) for path in directory.iterdir()), sep="\n")
     return 0
 
 

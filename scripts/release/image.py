@@ -22,7 +22,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from support.paths import ROOT
-from support.tools import ToolMissing, cache_folder
+from support.tools import ToolMissing, cache_directory
 
 from kingbus_node.demo.servers.packages import PackageError, system_mirrors, unpack
 from kingbus_node.demo.servers.releases import locked
@@ -61,8 +61,8 @@ class Buildah:
             raise ToolMissing(
                 "buildah takes root: run this as root (for `make image` a Docker that answers does as well)"
             )
-        self._tools = cache_folder() / f"buildah-{_TOOLS_SUITE}"
-        self._storage = cache_folder() / "images"
+        self._tools = cache_directory() / f"buildah-{_TOOLS_SUITE}"
+        self._storage = cache_directory() / "images"
         with locked(self._tools.with_suffix(".lock")):
             if not self._tools.is_dir():
                 partial = self._tools.with_suffix(".new")
@@ -101,32 +101,32 @@ class Buildah:
         """Return the name of the base image, a minimal Debian with Python. Build it if it is missing."""
         if self.has(_BASE):
             return _BASE
-        folder = self._storage / "base"
-        shutil.rmtree(folder, ignore_errors=True)
-        folder.mkdir(parents=True)
+        directory = self._storage / "base"
+        shutil.rmtree(directory, ignore_errors=True)
+        directory.mkdir(parents=True)
         mirrors = system_mirrors()
         if not mirrors:
             raise ToolMissing("no Debian mirror in the apt configuration to make a base image from")
         keyring = [f"--keyring={_KEYRING}"] if _KEYRING.is_file() else ["--no-check-gpg"]
         command = [str(self._tools / "usr/sbin/debootstrap"), "--variant=minbase", *keyring]
-        command += ["--include=ca-certificates,python3,python3-venv", _BASE_SUITE, str(folder), mirrors[0].uri]
+        command += ["--include=ca-certificates,python3,python3-venv", _BASE_SUITE, str(directory), mirrors[0].uri]
         environment = {**os.environ, "DEBOOTSTRAP_DIR": str(self._tools / "usr/share/debootstrap")}
         _log(f"making a base image of Debian {_BASE_SUITE}")
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL, env=environment)
-        (folder / "usr/bin/python").symlink_to("python3")
+        (directory / "usr/bin/python").symlink_to("python3")
         wastes = ["var/cache/apt/archives/*.deb", "var/lib/apt/lists/*_*"]
         wastes += ["etc/hostname", "etc/resolv.conf", "var/log/*.log"]  # these describe the build machine
-        for waste in (file for pattern in wastes for file in folder.glob(pattern)):
+        for waste in (file for pattern in wastes for file in directory.glob(pattern)):
             waste.unlink()
         container = self.run("from", "scratch")
         try:
-            self.run("add", "--quiet", container, str(folder), "/")
+            self.run("add", "--quiet", container, str(directory), "/")
             path = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
             self.run("config", "--env", f"PATH={path}", "--cmd", "python3", container)
             self.run("commit", "--quiet", *self.policy(), container, _BASE)
         finally:
             self.run("rm", container)
-            shutil.rmtree(folder)
+            shutil.rmtree(directory)
         return _BASE
 
     def build(self, base: str | None = None, *options: str, sources: Path = ROOT, name: str = NAME) -> str:
@@ -153,9 +153,9 @@ class Buildah:
         file.unlink(missing_ok=True)
         self.run("push", "--quiet", *self.policy(), name, f"docker-archive:{file}:{name}")
 
-    def layout(self, folder: Path, name: str) -> None:
+    def layout(self, directory: Path, name: str) -> None:
         """Write the image as an OCI image layout, in which it is called `name`."""
-        self.run("push", "--quiet", *self.policy(), "--format", "oci", NAME, f"oci:{folder}:{name}")
+        self.run("push", "--quiet", *self.policy(), "--format", "oci", NAME, f"oci:{directory}:{name}")
 
     def inspect(self) -> Mapping[str, object]:
         """Return the image's OCI configuration."""

@@ -52,9 +52,9 @@ def _read(layout: Path) -> tuple[Mapping[str, object], dict[str, str]]:
         with tarfile.open(blob(layer["digest"])) as archive:
             for member in archive:
                 path = member.name.removeprefix("./")
-                folder, _, file = path.rpartition("/")
+                directory, _, file = path.rpartition("/")
                 if file.startswith(".wh."):  # deleted in this layer
-                    gone = f"{folder}/{file.removeprefix('.wh.')}"
+                    gone = f"{directory}/{file.removeprefix('.wh.')}"
                     files = {name: text for name, text in files.items() if not f"{name}/".startswith(f"{gone}/")}
                 elif member.isfile() and (path in (_STATUS, _SYSTEM) or _METADATA.search(path)):
                     content = archive.extractfile(member)

@@ -31,11 +31,11 @@ class JavaTool:
     restarts_allowed = 0
     """How often the tool may exit and be started again, as a service manager would do."""
 
-    def __init__(self, pool, source, folder):
-        self._pool, self._source, self._folder = pool, source, folder
+    def __init__(self, pool, source, directory):
+        self._pool, self._source, self._directory = pool, source, directory
         self._command, self._version = java_tool(*self.program)
         self._process = None
-        self._output, self._errors = folder / "tool.out", folder / "tool.err"
+        self._output, self._errors = directory / "tool.out", directory / "tool.err"
         self._bytes_read = 0
         self._tables = defaultdict(dict)
 
@@ -52,7 +52,7 @@ class JavaTool:
     def _launch(self):
         with self._output.open("ab") as output, self._errors.open("ab") as errors:
             self._process = subprocess.Popen(
-                self._command, stdin=subprocess.DEVNULL, stdout=output, stderr=errors, cwd=self._folder
+                self._command, stdin=subprocess.DEVNULL, stdout=output, stderr=errors, cwd=self._directory
             )
 
     def has_exited(self):
@@ -63,7 +63,7 @@ class JavaTool:
         self._launch()
 
     def _write_settings(self, text):
-        path = self._folder / "settings"
+        path = self._directory / "settings"
         path.write_text(text)
         return str(path)
 
@@ -151,8 +151,8 @@ class ShopJob {
 """
 
     def arguments(self, recipes):
-        (self._folder / "ShopJob.java").write_text(self._JOB.replace("RECIPE", *recipes.blocks("Flink CDC", "java")))
-        (self._folder / "config.yaml").write_text(*recipes.blocks("Flink CDC", "yaml"))
+        (self._directory / "ShopJob.java").write_text(self._JOB.replace("RECIPE", *recipes.blocks("Flink CDC", "java")))
+        (self._directory / "config.yaml").write_text(*recipes.blocks("Flink CDC", "yaml"))
         return []
 
 
@@ -189,8 +189,8 @@ class SeededReplica:
     takes_snapshot = True
     tests_restart = False
 
-    def __init__(self, pool, source, folder):
-        self._folder = folder
+    def __init__(self, pool, source, directory):
+        self._directory = directory
         self._replica = pool.server(source.binaries.release.name)
         self._client, self._dump = (
             ("mysql", "mysqldump") if source.flavor is Flavor.MYSQL else ("mariadb", "mariadb-dump")
@@ -200,7 +200,7 @@ class SeededReplica:
         return f"{self._dump} {name_of(self._replica).split()[1]}"
 
     def start(self, recipes):
-        (self._folder / "cdc.cnf").write_text(*recipes.blocks("mysqldump", "ini"))
+        (self._directory / "cdc.cnf").write_text(*recipes.blocks("mysqldump", "ini"))
         self._run(self._adapt(*recipes.blocks(self._dump, "sh")))
         load = f"{self._client} --no-defaults --host=127.0.0.1 --port={self._replica.port} --user=root"
         self._run(load, self._adapt(*recipes.blocks(self._dump, "sql")))
@@ -211,7 +211,7 @@ class SeededReplica:
     def _run(self, command, stdin=""):
         path = f"{self._replica.binaries.binlog.parent}{os.pathsep}{os.environ['PATH']}"
         done = subprocess.run(
-            ["bash", "-ec", command], input=stdin, cwd=self._folder, env={**os.environ, "PATH": path},
+            ["bash", "-ec", command], input=stdin, cwd=self._directory, env={**os.environ, "PATH": path},
             capture_output=True, text=True, timeout=120, check=False,
         )  # fmt: skip
         assert done.returncode == 0, f"{command}\n{done.stderr}"

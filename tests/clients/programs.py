@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from importlib.metadata import version
 from pathlib import Path
 
-from kingbus_node.demo.servers.releases import cache_folder, locked
+from kingbus_node.demo.servers.releases import cache_directory, locked
 
 _HERE = Path(__file__).parent
 _BUILD_SECONDS = 1800
@@ -47,35 +47,37 @@ def python_mysql_replication() -> Program:
 
 def go_mysql(program: str) -> Program:
     """Return the reader that uses go-mysql's `syncer` (replication.BinlogSyncer) or `canal`."""
-    folder = _built("go", _build_go)
+    directory = _built("go", _build_go)
     module = re.search(r"go-mysql (v\S+)", (_HERE / "go" / "go.mod").read_text())
     assert module is not None
     name = {"syncer": "go-mysql syncer", "canal": "go-mysql's canal package"}[program]
-    return Program(name, module[1], (str(folder / "reader"),), lambda settings: _json({**settings, "program": program}))
+    return Program(
+        name, module[1], (str(directory / "reader"),), lambda settings: _json({**settings, "program": program})
+    )
 
 
 def mysql_binlog_connector_java() -> Program:
     """Return the reader that uses osheroff/mysql-binlog-connector-java, as Maxwell does."""
-    folder = _built("java/binlog", _build_java)
+    directory = _built("java/binlog", _build_java)
     found = _version_in_pom("binlog", r"<artifactId>mysql-binlog-connector-java</artifactId>\s*<version>([^<]+)<")
-    return Program("mysql-binlog-connector-java", found, _java(folder, "kingbus.clients.BinlogReader"), _properties)
+    return Program("mysql-binlog-connector-java", found, _java(directory, "kingbus.clients.BinlogReader"), _properties)
 
 
 def debezium() -> Program:
     """Return the reader that uses Debezium's embedded engine with its MySQL connector."""
-    folder = _built("java/debezium", _build_java)
+    directory = _built("java/debezium", _build_java)
     found = _version_in_pom("debezium", r"<debezium.version>([^<]+)<")
-    return Program("Debezium MySQL connector", found, _java(folder, "kingbus.clients.DebeziumReader"), _properties)
+    return Program("Debezium MySQL connector", found, _java(directory, "kingbus.clients.DebeziumReader"), _properties)
 
 
 def java_tool(project: str, main: str, version_property: str) -> tuple[tuple[str, ...], str]:
     """Build a Maven project; return the command that runs its class `main`, and a version from its pom.xml."""
-    folder = _built(f"java/{project}", _build_java)
-    return _java(folder, main), _version_in_pom(project, rf"<{version_property}.version>([^<]+)<")
+    directory = _built(f"java/{project}", _build_java)
+    return _java(directory, main), _version_in_pom(project, rf"<{version_property}.version>([^<]+)<")
 
 
-def _java(folder: Path, main: str) -> tuple[str, ...]:
-    path = f"{folder}/target/classes:{folder}/target/dependency/*"
+def _java(directory: Path, main: str) -> tuple[str, ...]:
+    path = f"{directory}/target/classes:{directory}/target/dependency/*"
     options = (
         "-Xmx512m",
         "-XX:+UseSerialGC",
@@ -108,27 +110,27 @@ def _built(project: str, build: Callable[[Path], None]) -> Path:
     files = sorted(path for path in source.rglob("*") if path.is_file())
     digest = hashlib.sha256(b"".join(path.read_bytes() for path in files)).hexdigest()[:16]
     name = project.replace("/", "-")
-    folder = cache_folder().parent / "clients" / f"{name}-{digest}"
-    with locked(folder.parent / f"{name}.lock"):
-        if not folder.is_dir():
-            partial = folder.with_name(folder.name + ".partial")
+    directory = cache_directory().parent / "clients" / f"{name}-{digest}"
+    with locked(directory.parent / f"{name}.lock"):
+        if not directory.is_dir():
+            partial = directory.with_name(directory.name + ".partial")
             shutil.rmtree(partial, ignore_errors=True)
             shutil.copytree(source, partial)
             build(partial)
-            partial.rename(folder)
-    return folder
+            partial.rename(directory)
+    return directory
 
 
-def _build_go(folder: Path) -> None:
-    _run(("go", "build", "-trimpath", "-o", "reader", "."), folder)
+def _build_go(directory: Path) -> None:
+    _run(("go", "build", "-trimpath", "-o", "reader", "."), directory)
 
 
-def _build_java(folder: Path) -> None:
-    _run(("mvn", "-q", "-B", "package"), folder)
+def _build_java(directory: Path) -> None:
+    _run(("mvn", "-q", "-B", "package"), directory)
 
 
-def _run(command: tuple[str, ...], folder: Path) -> None:
+def _run(command: tuple[str, ...], directory: Path) -> None:
     done = subprocess.run(
-        command, cwd=folder, capture_output=True, text=True, errors="replace", timeout=_BUILD_SECONDS, check=False
+        command, cwd=directory, capture_output=True, text=True, errors="replace", timeout=_BUILD_SECONDS, check=False
     )
     assert done.returncode == 0, f"{' '.join(command)} failed with {done.returncode}:\n{done.stdout}{done.stderr}"

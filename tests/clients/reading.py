@@ -98,12 +98,12 @@ class Running:
 
 
 @contextmanager
-def reading(program: Program, settings: ReaderSettings, folder: Path, read: Read | None = None) -> Iterator[Running]:
+def reading(program: Program, settings: ReaderSettings, directory: Path, read: Read | None = None) -> Iterator[Running]:
     """Run a program inside the context. To resume, pass the output of its previous run as `read`."""
     name = uuid4().hex[:8]
-    output, errors = folder / f"{name}.out", folder / f"{name}.err"
+    output, errors = directory / f"{name}.out", directory / f"{name}.err"
     with output.open("wb") as out, errors.open("wb") as err:
-        process = subprocess.Popen(program.command, stdin=subprocess.PIPE, stdout=out, stderr=err, cwd=folder)
+        process = subprocess.Popen(program.command, stdin=subprocess.PIPE, stdout=out, stderr=err, cwd=directory)
     try:
         assert process.stdin is not None
         process.stdin.write(program.encode(settings).encode())

@@ -39,9 +39,9 @@ def create_source_account(source):
 
 def add_node_user(node):
     """Add the page's user to the users file of a running node, which reloads it."""
-    (node.folder / "cdc.pw").write_text(NODE_PASSWORD)
-    (node.folder / "cdc-at-source.pw").write_text(SOURCE_PASSWORD)
-    users, changed = node.folder / "users.yaml", node.folder / "users.new"
+    (node.directory / "cdc.pw").write_text(NODE_PASSWORD)
+    (node.directory / "cdc-at-source.pw").write_text(SOURCE_PASSWORD)
+    users, changed = node.directory / "users.yaml", node.directory / "users.new"
     (entry,) = blocks(PAGE, "## Accounts", "yaml")
     changed.write_text(yaml.safe_dump(yaml.safe_load(users.read_text()) + yaml.safe_load(entry)))
     changed.replace(users)

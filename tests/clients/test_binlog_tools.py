@@ -172,11 +172,11 @@ def test_it_prints_what_comes_for_as_long_as_it_runs(
 
 
 @contextmanager
-def backup(chain: Chain, folder: Path, first: str) -> Iterator[None]:
+def backup(chain: Chain, directory: Path, first: str) -> Iterator[None]:
     """A backup of raw files that goes on until the end of the block."""
     command = [*remote(chain.source.binaries, chain.node.port), "--raw", "--stop-never"]
     word = "--connection-server-id" if chain.source.flavor is Flavor.MYSQL else "--stop-never-slave-server-id"
-    process = subprocess.Popen([*command, f"{word}=7777", f"--result-file={folder}/", first], env=environment())
+    process = subprocess.Popen([*command, f"{word}=7777", f"--result-file={directory}/", first], env=environment())
     try:
         yield
     finally:

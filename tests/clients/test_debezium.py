@@ -19,17 +19,17 @@ pytestmark = [pytest.mark.thorough, pytest.mark.timeout(600)]
 every_release = pytest.mark.parametrize("release", ["mysql-8.0", "mysql-8.4", "mysql-9.7"])
 
 
-def connector(folder: Path, port: int, until: str, **more: str) -> ReaderSettings:
-    """The connector's properties, with offsets and the history of the schema in `folder`."""
+def connector(directory: Path, port: int, until: str, **more: str) -> ReaderSettings:
+    """The connector's properties, with offsets and the history of the schema in `directory`."""
     properties = {
         "name": "orders",
         "connector.class": "io.debezium.connector.mysql.MySqlConnector",
         "topic.prefix": "orders",
         "offset.storage": "org.apache.kafka.connect.storage.FileOffsetBackingStore",
-        "offset.storage.file.filename": str(folder / "offsets"),
+        "offset.storage.file.filename": str(directory / "offsets"),
         "offset.flush.interval.ms": "0",
         "schema.history.internal": "io.debezium.storage.file.history.FileSchemaHistory",
-        "schema.history.internal.file.filename": str(folder / "history"),
+        "schema.history.internal.file.filename": str(directory / "history"),
         "database.hostname": "127.0.0.1",
         "database.port": str(port),
         "database.user": REPLICATION_USER,

@@ -122,7 +122,7 @@ def keep_archived_is_never_a_purge(_mixed: MixedCluster, leader: VersionedNode, 
     # One of the two is the release, which lacks the option. Whichever it is, it has to refuse.
     names = binlog_names(leader.port)
     command = ["binlogs", "purge", "--to", names[-1], "--keep-archived"]
-    node = ["--admin", f"http://127.0.0.1:{follower.admin_port}", "--token-file", str(follower.folder / "token")]
+    node = ["--admin", f"http://127.0.0.1:{follower.admin_port}", "--token-file", str(follower.directory / "token")]
     done = CliRunner().invoke(main, [*command, *node])
     assert done.exit_code == 1
     assert "runs an older version without --keep-archived, so nothing was deleted" in done.output

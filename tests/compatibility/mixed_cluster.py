@@ -37,7 +37,7 @@ class MixedCluster:
         source.sql(*accounts(source.binaries))
         self.workload = Workload(source).create()
         self._settings: dict[str, dict[str, object]] = {
-            "source": failover_settings(pool.folder, self._servers, [source.port, replica.port], "manual"),
+            "source": failover_settings(pool.directory, self._servers, [source.port, replica.port], "manual"),
             "storage": {"segment_bytes": SEGMENT_BYTES},
             "raft": {"election_timeout": "5s"},  # the tests choose the leader, also on a busy machine
         }
@@ -136,5 +136,5 @@ class MixedCluster:
         assert differences(self.source, self.replica) == []
 
     def _new_node(self, version: Version) -> VersionedNode:
-        directory = self._pool.folder / f"node-{next(self._numbers)}"
+        directory = self._pool.directory / f"node-{next(self._numbers)}"
         return VersionedNode(self._servers[0], directory, version, self._settings)

@@ -47,17 +47,17 @@ def record(pool: Pool) -> Manifest:
     options = {**semi_sync.OPTIONS[Flavor.MYSQL], **UTC, "bind-address": f"127.0.0.1,{SOURCE_HOST}"}
     source = pool.server(MYSQL, options, SOURCE_PORT)
     for kind in ARCHIVES:
-        (pool.folder / f"archive-{kind}").mkdir()
-    nodes = recorded_nodes(source, pool.folder, Version.OLD)
+        (pool.directory / f"archive-{kind}").mkdir()
+    nodes = recorded_nodes(source, pool.directory, Version.OLD)
     cluster = cluster_of(pool, source, nodes).start()
 
     # A cluster has one archive, so a separate node writes the encrypted one.
     settings: dict[str, dict[str, object]] = {
         "source": {"server_id": 900_200, "semi_sync": False},
         "storage": {"segment_bytes": "64KiB"},
-        "archive": archive_settings(pool.folder, "encrypted"),
+        "archive": archive_settings(pool.directory, "encrypted"),
     }
-    encrypting = VersionedNode(source, pool.folder / "encrypting", Version.OLD, settings)
+    encrypting = VersionedNode(source, pool.directory / "encrypting", Version.OLD, settings)
     cluster_of(pool, source, [encrypting]).start()
 
     semi_sync.wait_for_node(source)
@@ -99,7 +99,7 @@ def record(pool: Pool) -> Manifest:
         transactions=transactions,
         binlogs=binlog_digests(source.port),
         tables={name: [table.rows, table.checksum] for name, table in table_sums(source).items()},
-        archive_objects={kind: len(list(_files(pool.folder, f"archive-{kind}/**/*"))) for kind in ARCHIVES},
+        archive_objects={kind: len(list(_files(pool.directory, f"archive-{kind}/**/*"))) for kind in ARCHIVES},
     )
 
 
@@ -129,7 +129,7 @@ def _without_owner(member: tarfile.TarInfo) -> tarfile.TarInfo:
 def main() -> None:
     with own_pool("recording") as pool:
         manifest = record(pool)
-        pack(pool.folder)
+        pack(pool.directory)
     MANIFEST.write_text(json.dumps(asdict(manifest), indent=2) + "\n")
 
 

@@ -9,7 +9,7 @@ import pytest
 import yaml
 from support.servers.archives import kingbus, restoring
 from support.servers.fixtures import Pool
-from support.tools import cache_folder
+from support.tools import cache_directory
 
 from compatibility.observe import MYSQL, TIMEOUT, binlog_digests, call, has_copied_log, local_status, query, verify_log
 from compatibility.recording import ARCHIVES, SOURCE_PORT, UTC, Manifest, archive_settings, extract, recorded_nodes
@@ -35,10 +35,10 @@ class StoppedSource:
 
 def test_released_cluster_starts_with_same_identity_gtids_and_binlogs(pool: Pool) -> None:
     expected = Manifest.load()
-    extract(pool.folder)
-    cluster = cluster_of(pool, StoppedSource(), recorded_nodes(StoppedSource(), pool.folder, Version.NEW))
+    extract(pool.directory)
+    cluster = cluster_of(pool, StoppedSource(), recorded_nodes(StoppedSource(), pool.directory, Version.NEW))
     # The Raft addresses are fixed, so test runs on one machine take turns.
-    with locked(cache_folder() / "released-cluster.lock"), cluster:
+    with locked(cache_directory() / "released-cluster.lock"), cluster:
         # Append to the released segments before they are verified.
         call(cluster.wait_leader(), "PUT", "/v1/source", {"server_id": 4711})
         for node in cluster.nodes:
@@ -56,11 +56,11 @@ def test_released_cluster_starts_with_same_identity_gtids_and_binlogs(pool: Pool
 @pytest.mark.parametrize("kind", ARCHIVES)
 def test_released_archive_lists_verifies_and_restores(pool: Pool, kind: str) -> None:
     expected = Manifest.load()
-    extract(pool.folder)
-    host = NodeProcess(StoppedSource(), pool.folder)  # never started: the commands only read its configuration
-    config = pool.folder / "kingbus.yaml"
-    config.write_text(yaml.safe_dump({"archive": archive_settings(pool.folder, kind)}))
-    (pool.folder / "users.yaml").write_text(
+    extract(pool.directory)
+    host = NodeProcess(StoppedSource(), pool.directory)  # never started: the commands only read its configuration
+    config = pool.directory / "kingbus.yaml"
+    config.write_text(yaml.safe_dump({"archive": archive_settings(pool.directory, kind)}))
+    (pool.directory / "users.yaml").write_text(
         yaml.safe_dump([{"user": REPLICATION_USER, "password": REPLICATION_PASSWORD}])
     )
 
@@ -73,7 +73,7 @@ def test_released_archive_lists_verifies_and_restores(pool: Pool, kind: str) -> 
     assert "Can be restored: any backup" in verified.stdout
 
     server = pool.server(MYSQL, {**UTC, "server-id": 2})  # the recorded source had server id 1
-    with restoring(host, pool.folder / "restore.log") as port:
+    with restoring(host, pool.directory / "restore.log") as port:
         assert binlog_digests(port) == expected.binlogs
         replicate(server, Upstream(port))
         wait_until(

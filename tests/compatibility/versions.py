@@ -14,7 +14,7 @@ from pathlib import Path
 from support.paths import ROOT
 from support.servers.fixtures import Pool
 from support.servers.processes import children
-from support.tools import cache_folder
+from support.tools import cache_directory
 
 from kingbus_node.demo.nodes.cluster_process import ClusterProcess
 from kingbus_node.demo.nodes.node_process import Listening, NodeProcess, Settings
@@ -46,7 +46,7 @@ def released_code() -> Path:
 
     Raises RuntimeError if the repository lacks the commit.
     """
-    target = cache_folder() / f"kingbus-node-{RELEASE}"
+    target = cache_directory() / f"kingbus-node-{RELEASE}"
     with locked(target.with_suffix(".lock")):
         if target.is_dir():
             return target
@@ -76,7 +76,7 @@ class VersionedNode(NodeProcess):
         self.alone = False
 
     def __repr__(self) -> str:
-        return f"<{self.name} ({self.version} code) port={self.port} admin={self.admin_port} {self.folder}>"
+        return f"<{self.name} ({self.version} code) port={self.port} admin={self.admin_port} {self.directory}>"
 
     def configuration(self) -> dict[str, dict[str, object]]:
         # With a command prefix, the base class would open the admin API on all addresses. The token makes forwarded
@@ -102,7 +102,7 @@ class VersionedNode(NodeProcess):
 
 def cluster_of(pool: Pool, source: Listening, nodes: list[VersionedNode]) -> ClusterProcess:
     """Return a cluster of `nodes`, not started yet. The pool kills them and reports their logs."""
-    cluster = ClusterProcess(source, pool.folder, size=0)
+    cluster = ClusterProcess(source, pool.directory, size=0)
     cluster.nodes += nodes
     pool._nodes += nodes
     return cluster

@@ -23,15 +23,15 @@ def test_the_wheel_brings_a_node_that_runs_as_the_unit_says(tmp_path: Path) -> N
     places = {"/opt/kingbus": f"{tmp_path}/opt", "/usr/local/bin": f"{tmp_path}/bin", "/etc/kingbus": f"{tmp_path}/etc"}
 
     def here(text: str) -> str:
-        for folder, instead in places.items():
-            text = text.replace(folder, instead)
+        for directory, instead in places.items():
+            text = text.replace(directory, instead)
         return text
 
     kept = {name: value for name, value in os.environ.items() if not name.startswith(("KINGBUS_", "PYTHON", "MAKE"))}
     environment = {**kept, "PATH": f"{tmp_path}/bin:{kept['PATH']}", "PIP_NO_COMPILE": "1"}  # half of the time
 
-    def run(command: list[str], folder: Path) -> str:
-        done = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
+    def run(command: list[str], directory: Path) -> str:
+        done = subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False)
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
 

@@ -20,16 +20,16 @@ IMAGE = f"registry.example.com/team/kingbus:{VERSION}"
 
 def test_the_same_sources_make_the_same_bytes_and_manifests_that_pull_the_image(tmp_path: Path) -> None:
     made = [tmp_path / "once", tmp_path / "again"]
-    for folder, mask in zip(made, (0o022, 0o077), strict=True):
-        folder.mkdir()
+    for directory, mask in zip(made, (0o022, 0o077), strict=True):
+        directory.mkdir()
         before = os.umask(mask)
         try:
-            build.distributions(folder)
-            build.manifests(folder, IMAGE.rpartition(":")[0])
-            build.sums(folder)
+            build.distributions(directory)
+            build.manifests(directory, IMAGE.rpartition(":")[0])
+            build.sums(directory)
         finally:
             os.umask(before)
-    once, again = ((folder / "SHA256SUMS").read_text() for folder in made)
+    once, again = ((directory / "SHA256SUMS").read_text() for directory in made)
     assert once == again
     assert len(once.splitlines()) == 6
     subprocess.run(["sha256sum", "--strict", "-c", "SHA256SUMS"], cwd=made[0], check=True)
@@ -44,11 +44,11 @@ def test_the_same_sources_make_the_same_bytes_and_manifests_that_pull_the_image(
     assert {item["kind"] for item in by_kubectl} >= {"Namespace", "CustomResourceDefinition", "ClusterRole"}
 
 
-def layer(folder: Path, files: dict[str, str]) -> str:
+def layer(directory: Path, files: dict[str, str]) -> str:
     """A blob with these files; its digest."""
-    digest = f"{len(list(folder.iterdir())):064}"
-    content = folder.parent / "content"
-    with tarfile.open(folder / digest, "w:gz") as archive:
+    digest = f"{len(list(directory.iterdir())):064}"
+    content = directory.parent / "content"
+    with tarfile.open(directory / digest, "w:gz") as archive:
         for name, text in files.items():
             content.write_text(text)
             archive.add(content, name)

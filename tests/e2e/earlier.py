@@ -8,7 +8,7 @@ import tarfile
 from pathlib import Path
 
 from scripts.release.image import ROOT
-from support.tools import cache_folder
+from support.tools import cache_directory
 
 IMAGE = "localhost/kingbus:0.1.0"
 COMMIT = "3321e335e94bec49b1a06e4ec674e5f5a75a4ffc"
@@ -17,13 +17,13 @@ CHART = "deploy/helm/kingbus"
 
 def sources() -> Path | None:
     """Return a cached directory with its files, or None if the history lacks its commit."""
-    folder = cache_folder() / f"kingbus-{COMMIT[:12]}"
-    if not folder.is_dir():
+    directory = cache_directory() / f"kingbus-{COMMIT[:12]}"
+    if not directory.is_dir():
         done = subprocess.run(["git", "-C", ROOT, "archive", COMMIT], capture_output=True, check=False)
         if done.returncode:
             return None
-        new = folder.with_suffix(".new")
+        new = directory.with_suffix(".new")
         with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
             archive.extractall(new, filter="data")
-        new.rename(folder)
-    return folder
+        new.rename(directory)
+    return directory

@@ -106,7 +106,7 @@ def shell(script: str, stage: Stage, port: int, text: str = "") -> None:
 def _without_registry(stage, volume, pod, server, client):
     """Replace MySQL's image, which the local cluster cannot pull, with ours and a volume of this machine's MySQL."""
     common = {"accessModes": ["ReadOnlyMany"], "storageClassName": ""}
-    programs = {"path": str(stage.source.binaries.folder / "root"), "type": "Directory"}
+    programs = {"path": str(stage.source.binaries.directory / "root"), "type": "Directory"}
     spec = {**common, "capacity": {"storage": "1Gi"}, "hostPath": programs}
     stage.apply({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": volume}, "spec": spec})
     _claim(stage, "mysql", {**common, "volumeName": volume, "resources": {"requests": {"storage": "1Gi"}}})

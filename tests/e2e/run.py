@@ -34,7 +34,7 @@ from support.tools.fetch import fetch_all
 
 from e2e import earlier
 from e2e.local import programs
-from e2e.local.cluster import Cluster, folder
+from e2e.local.cluster import Cluster, cluster_directory
 from e2e.local.node import CONTROL_PLANE, NodeFailed
 
 NEXT = f"{NAME}-next"
@@ -57,7 +57,7 @@ class Unusable(Exception):
 def _local() -> Cluster:
     if os.geteuid() != 0:
         raise Unusable("expected root, or Docker and kind, or E2E_USE_KUBECONFIG=1 and KUBECONFIG")
-    return Cluster(folder(), programs.ensure())
+    return Cluster(cluster_directory(), programs.ensure())
 
 
 def _kind() -> bool:

@@ -51,12 +51,12 @@ class Databases:
         self.where = where
         self._client = binaries.server.with_name("mysql")
         self.probe = [str(self._client), "-h127.0.0.1", f"-u{APPLICATION}", "-e", "SELECT 1"]
-        template = next(binaries.folder.glob("template-*"))
+        template = next(binaries.directory.glob("template-*"))
         self.key = (template / "public_key.pem").read_text().rstrip("\0")
         options = " ".join(f"--{name}={value}" for name, value in BEGIN_CLOSED[Flavor.MYSQL].items())
         script = SCRIPT.format(template=template, server=binaries.server, options=options)
         kubectl("create", "namespace", where)
-        kubectl("apply", "-n", where, "-f", "-", text=json.dumps(self._manifests(binaries.folder, script)))
+        kubectl("apply", "-n", where, "-f", "-", text=json.dumps(self._manifests(binaries.directory, script)))
 
     def _manifests(self, programs: Path, script: str) -> Json:
         labels = {"app": "mysql"}

@@ -25,7 +25,7 @@ from support.servers.repeating import repeating
 from support.servers.workload import Workload
 from support.tools import helm
 
-from e2e.local.cluster import Cluster, folder
+from e2e.local.cluster import Cluster, cluster_directory
 from kingbus_node.demo.servers.compare import differences, table_sums
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.replication import Upstream, executed, replicate, status, wait_caught_up
@@ -537,7 +537,7 @@ def local() -> Cluster:
     """Return the `e2e.local` cluster on which the tests run."""
     program = shutil.which("kube-apiserver")
     assert program is not None, "the programs are on the PATH that `e2e.run` sets"
-    return Cluster(folder(), Path(program).parent)
+    return Cluster(cluster_directory(), Path(program).parent)
 
 
 def environment(name: str, variables: Mapping[str, str] = os.environ) -> str:

@@ -18,8 +18,8 @@ from kingbus_node.demo.workload.ledger import TABLE, Ledger
 
 @pytest.fixture(scope="module", params=[MYSQL, pytest.param(MYSQL_8_0, marks=pytest.mark.long)])
 def shared_stage(request, module_pool, tmp_path_factory):
-    folder = tmp_path_factory.mktemp("stage")
-    stage = Stage.start(module_pool, request.param, folder, nodes=1, options={"performance-schema": "ON"})
+    directory = tmp_path_factory.mktemp("stage")
+    stage = Stage.start(module_pool, request.param, directory, nodes=1, options={"performance-schema": "ON"})
     Ledger.create(stage.servers[0])
     stage.servers[0].sql(f"INSERT INTO {TABLE} VALUES (0, 0)")
     yield stage
@@ -143,7 +143,7 @@ def test_a_source_that_is_not_read_is_not_protected(stage):
 def test_a_refused_readmit_leaves_a_replica_online(begin):
     stage = begin(MYSQL, nodes=1)
     candidate = stage.servers[1]
-    (stage.cluster.nodes[0].folder / "users.yaml").write_text("- {user: someone_else, password: other}\n")
+    (stage.cluster.nodes[0].directory / "users.yaml").write_text("- {user: someone_else, password: other}\n")
     candidate.sql("STOP REPLICA", "RESET REPLICA ALL")
     with application(candidate) as reader:
         with pytest.raises(Refusal, match="Make it a replica yourself"):

@@ -209,9 +209,9 @@ def test_without_an_end_to_its_statement_it_would(
     assert late_leader(begin, monkeypatch, tmp_path)
 
 
-def pausing(monkeypatch: pytest.MonkeyPatch, folder: Path, at: str | None = None) -> Path:
+def pausing(monkeypatch: pytest.MonkeyPatch, directory: Path, at: str | None = None) -> Path:
     """Return a trigger file. A node deletes it and pauses before it makes a server writable, or sends it `at`."""
-    pause = folder / "pause"
+    pause = directory / "pause"
     monkeypatch.setenv("PYTHONPATH", str(UNGUARDED))
     monkeypatch.setenv("FAILOVER_PAUSE", str(pause))
     if at is not None:

@@ -23,9 +23,9 @@ from kingbus_node.failover.server.status import AccessMode
 from kingbus_node.util.addresses import Address
 
 
-def managed(server: Server, folder: Path) -> ManagedServer:
+def managed(server: Server, directory: Path) -> ManagedServer:
     """Connect with the cluster's admin account."""
-    password, endpoint = folder / "password", Address("127.0.0.1", server.port)
+    password, endpoint = directory / "password", Address("127.0.0.1", server.port)
     password.write_text(ADMINISTRATORS_PASSWORD)
     settings = SourceSettings(
         endpoints=(endpoint,), user=ADMINISTRATOR, password_file=password, public_key_file=server.public_key

@@ -86,10 +86,10 @@ def test_a_file_beyond_4_gib_is_the_sources_and_replicas_pass_it(chain: Chain, t
     assert sizes[big] > BEYOND
     chain.wait_node(PATIENCE)
     assert listed(node.port) == sizes
-    folder = tmp_path / "fetched"
-    fetch_files(source.binaries, node.port, folder, [big])
-    assert digest(folder / big) == digest(source.data / big)
-    shutil.rmtree(folder)
+    directory = tmp_path / "fetched"
+    fetch_files(source.binaries, node.port, directory, [big])
+    assert digest(directory / big) == digest(source.data / big)
+    shutil.rmtree(directory)
 
     all_of_it = chain.replica(options=REPLICA[source.flavor])
     wait_caught_up(source, all_of_it, PATIENCE)

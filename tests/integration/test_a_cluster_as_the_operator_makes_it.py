@@ -178,7 +178,7 @@ def _data(secret: Object) -> dict[str, str]:
 
 @pytest.fixture(scope="module")
 def deployed(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Deployed]:
-    folder = tmp_path_factory.mktemp("pods")
+    directory = tmp_path_factory.mktemp("pods")
     source = module_pool.server("mysql-8.4")
     body: Object = {
         "metadata": {"namespace": NAMES.namespace, "name": NAMES.cluster, "uid": "u"},
@@ -194,10 +194,10 @@ def deployed(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Ite
     own = certificates(None, datetime.now(UTC))
     made = objects(Inputs(Cluster.parse(body), "kingbus", 3, own, TOKEN, source_key=True))
     mysql, raft, admin = ({pod: ReservedPort() for pod in PODS} for _ in range(3))
-    deployed = Deployed(folder, own, source, mysql, raft, admin, made, {})
+    deployed = Deployed(directory, own, source, mysql, raft, admin, made, {})
     text = str(mapping(find(made, "ConfigMap", "orders-config")["data"])["kingbus.yaml"])
     assert DATA_DIR in text
-    deployed.mount("config", {"kingbus.yaml": text.replace(CONFIG_DIR, str(folder))})
+    deployed.mount("config", {"kingbus.yaml": text.replace(CONFIG_DIR, str(directory))})
     deployed.mount("tls", _data(find(made, "Secret", "orders-tls")))
     deployed.mount("admin", _data(find(made, "Secret", "orders-admin")))
     deployed.mount("source", credentials(source))
@@ -209,10 +209,10 @@ def deployed(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Ite
         "/tmp",
         *(f"{CONFIG_DIR}/{name}" for name in ("config", "tls", "admin", "source", "users")),
     }
-    arguments = [argument.replace(CONFIG_DIR, str(folder)) for argument in _strings(container["args"])]
+    arguments = [argument.replace(CONFIG_DIR, str(directory)) for argument in _strings(container["args"])]
     with ExitStack() as stack:
         for pod in PODS:
-            log = stack.enter_context((folder / f"{pod}.log").open("wb"))
+            log = stack.enter_context((directory / f"{pod}.log").open("wb"))
             process = subprocess.Popen(
                 [sys.executable, "-m", "kingbus_node.cli", *arguments],
                 env=deployed.environment(pod), stdin=subprocess.DEVNULL, stdout=log, stderr=log,

@@ -43,7 +43,7 @@ def lose(nodes: Sequence[NodeProcess]) -> None:
     for node in nodes:
         node.kill()
     for node in nodes:
-        node.data.rename(tempfile.mkdtemp(dir=node.folder))
+        node.data.rename(tempfile.mkdtemp(dir=node.directory))
         node.alone = False
         node.launch()
     for node in nodes:

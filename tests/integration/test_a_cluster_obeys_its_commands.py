@@ -313,7 +313,7 @@ def test_a_node_is_added_and_removed_while_rows_flow(pool: Pool) -> None:
     leader = ensemble.leader
     with ensemble.workload.in_background():
         joining = NodeProcess(
-            ensemble.source, leader.folder.parent / "node-4", name="node-4",
+            ensemble.source, leader.directory.parent / "node-4", name="node-4",
             settings=SETTINGS,
         )  # fmt: skip
         joining.alone = False

@@ -52,7 +52,7 @@ def join(ensemble: Ensemble, number: int, joined: ExitStack) -> None:
     first = ensemble.cluster.nodes[0]
     name = f"node-{number}"
     settings = {"raft": RAFT, "storage": STORAGE}
-    node = NodeProcess(ensemble.source, first.folder.parent / name, name=name, settings=settings)
+    node = NodeProcess(ensemble.source, first.directory.parent / name, name=name, settings=settings)
     node.alone = False
     ensemble.cluster.nodes.append(node)
     joined.callback(node.kill)

@@ -22,7 +22,7 @@ def test_a_restored_node_begins_anew_by_itself_and_cleans_up(pool: Pool) -> None
     ensemble.settle()
     node = ensemble.follower
     node.stop()
-    copy = node.folder / "copy"
+    copy = node.directory / "copy"
     shutil.copytree(node.data, copy)
     node.start()
     ensemble.workload.small()

@@ -141,7 +141,9 @@ def test_a_copy_of_a_cluster_writes_over_nothing_and_says_so(pool: Pool, store: 
     archive = store.settings(gate.port, url="s3://binlogs/copied")
     chain = with_history(pool, Flavor.MYSQL, archive)
     own = dict(archive)
-    copy = NodeProcess(chain.source, pool.folder / "copy", settings={"archive": own, "source": {"server_id": 800_000}})
+    copy = NodeProcess(
+        chain.source, pool.directory / "copy", settings={"archive": own, "source": {"server_id": 800_000}}
+    )
     chain.node.stop()
     shutil.copytree(chain.node.data, copy.data)
     chain.node.start()
@@ -233,17 +235,21 @@ def test_the_last_moment_is_not_that_at_which_the_cluster_caught_up(pool: Pool, 
 
 
 def test_a_store_that_never_answers_is_told(pool: Pool, tmp_path: Path) -> None:
-    (folder := tmp_path / "shared").mkdir()
-    archive: dict[str, object] = {"url": f"file://{folder}", "interval": "200ms"}
+    (directory := tmp_path / "shared").mkdir()
+    archive: dict[str, object] = {"url": f"file://{directory}", "interval": "200ms"}
     chain = Chain.start(pool, Flavor.MARIADB, settings={"archive": archive})
     wait_stored(chain.node)
     chain.node.stop()
-    (newest := max(folder.glob("*/0*"))).unlink()
+    (newest := max(directory.glob("*/0*"))).unlink()
     os.mkfifo(newest)  # who opens it waits for ever, as on a mount whose server is gone
     wait_verdict(chain.node.start(), "is not responding")
     chain.node.stop()
-    archive |= {"url": "s3://binlogs/typo", "endpoint": "http://127.0.0.1:port", "credentials_file": str(folder / "c")}
-    (folder / "c").write_text("[default]\naws_access_key_id = a\naws_secret_access_key = b\n")
+    archive |= {
+        "url": "s3://binlogs/typo",
+        "endpoint": "http://127.0.0.1:port",
+        "credentials_file": str(directory / "c"),
+    }
+    (directory / "c").write_text("[default]\naws_access_key_id = a\naws_secret_access_key = b\n")
     wait_verdict(chain.node.start(), "archive.endpoint is not a valid URL")
 
 
@@ -268,7 +274,7 @@ def test_a_new_disk_knows_all_binlogs_while_the_store_is_away(
     new = cluster.followers(cluster.wait_leader())[0]
     gate.fate = lambda _: Fate.THROTTLED
     new.kill()
-    new.data.rename(new.folder / "lost")
+    new.data.rename(new.directory / "lost")
     chain, files = Chain(pool, workload, new.start()), workload.source.binary_logs()
 
     def listed() -> list[str]:
@@ -312,7 +318,7 @@ def test_cold_objects_do_not_stop_a_restore_from_a_newer_backup(
     chain.node.stop()
     gate.cold = {f"/binlogs/cold-{flavor}/{name}" for name in cold}
 
-    log = pool.folder / "restore.log"
+    log = pool.directory / "restore.log"
     with restoring(chain.node, log) as port:
         replicate(backup, Upstream(port))
         wait_applied(backup, executed(chain.source))

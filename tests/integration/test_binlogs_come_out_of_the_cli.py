@@ -27,8 +27,8 @@ def kingbus(chain: Chain, *arguments: str) -> bytes:
 def closed_files(chain: Chain) -> list[Path]:
     """The source's own files that it will not write to any more."""
     names = [text(row[0]) for row in chain.source.sql("SHOW BINARY LOGS")][:-1]
-    (folder,) = {path.parent for path in chain.source.folder.rglob(names[0])}
-    return [folder / name for name in names]
+    (directory,) = {path.parent for path in chain.source.directory.rglob(names[0])}
+    return [directory / name for name in names]
 
 
 def events_of(chain: Chain, file: str, *more: str) -> list[dict[str, object]]:

@@ -97,7 +97,7 @@ def test_the_mysql_client_logs_in(setting: Setting, user: str, tls: str) -> None
 @pytest.mark.parametrize("tls", ["--skip-ssl", "--ssl", ""])
 def test_the_mariadb_client_logs_in(setting: Setting, release: str, user: str, tls: str) -> None:
     binaries = ensure(release)
-    plugins = f"--plugin-dir={binaries.folder / 'root/usr/lib/mysql/plugin'}"
+    plugins = f"--plugin-dir={binaries.directory / 'root/usr/lib/mysql/plugin'}"
     options = [plugins, tls] if tls else [plugins]
     if setting.source.flavor is Flavor.MYSQL:
         # Only a MariaDB server may prove itself by the password instead of by a certificate that the client can check.
@@ -134,7 +134,7 @@ def test_the_binlog_tool_fetches_over_tls(setting: Setting, user: str, tmp_path:
     binaries = setting.source.binaries
     tls = ["--ssl-mode=REQUIRED"] if setting.source.flavor is Flavor.MYSQL else ["--ssl"]
     if setting.source.flavor is Flavor.MARIADB and user == "stored_sha2":
-        tls.append(f"--plugin-dir={binaries.folder / 'root/usr/lib/mysql/plugin'}")
+        tls.append(f"--plugin-dir={binaries.directory / 'root/usr/lib/mysql/plugin'}")
     program = binaries.binlog.name
     said = setting.run(
         binaries,

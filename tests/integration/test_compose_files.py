@@ -119,13 +119,13 @@ def running(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Iter
     source.sql(*(statement for part in "\n".join(lines).split(";") if (statement := part.strip())))
     raft, serve, admin = ({node: ReservedPort() for node in NODES} for _ in range(3))
     mounted = Path(yaml.safe_load((COMPOSE / "node" / "kingbus.yaml").read_text())["source"]["public_key_file"])
-    folder = tmp_path_factory.mktemp("compose")
+    directory = tmp_path_factory.mktemp("compose")
     inherited = {name: value for name, value in os.environ.items() if not name.startswith("KINGBUS_")}
     with ExitStack() as stack:
         processes = {}
         for node in NODES:
             elsewhere = {
-                "KINGBUS_NODE__DATA_DIR": str(folder / node),
+                "KINGBUS_NODE__DATA_DIR": str(directory / node),
                 "KINGBUS_RAFT__LISTEN": f"127.0.0.1:{raft[node].number}",
                 "KINGBUS_RAFT__ADVERTISE": f"127.0.0.1:{raft[node].number}",
                 "KINGBUS_SERVE__LISTEN": f"127.0.0.1:{serve[node].number}",
@@ -134,7 +134,7 @@ def running(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Iter
                 "KINGBUS_ADMIN__LISTEN": f"127.0.0.1:{admin[node].number}",
             }
             environment = inherited | mapping(services()[node]["environment"]) | elsewhere
-            log = stack.enter_context((folder / f"{node}.log").open("wb"))
+            log = stack.enter_context((directory / f"{node}.log").open("wb"))
             processes[node] = subprocess.Popen(
                 [sys.executable, "-m", "kingbus_node.cli", "node", "--config", str(COMPOSE / "node" / "kingbus.yaml")],
                 env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log,
@@ -147,7 +147,7 @@ def running(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Iter
             what = f"{node} to be ready"
             wait_until(
                 lambda node=node: running.ready(node),  # type: ignore[misc]
-                180, what, interval=0.1, found=lambda node=node: (folder / f"{node}.log").read_text(),  # type: ignore[misc]
+                180, what, interval=0.1, found=lambda node=node: (directory / f"{node}.log").read_text(),  # type: ignore[misc]
             )  # fmt: skip
         yield running
 

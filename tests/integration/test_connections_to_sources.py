@@ -118,9 +118,9 @@ def test_the_best_that_a_mariadb_source_offers_is_used(release: str, pool: Pool,
     reads(source, "compression: the first of a list that is offered")
 
 
-def certificate(folder: Path, hosts: list[str]) -> Options:
-    """Server options for a certificate for these names, of a CA in `folder`."""
-    files = Authority(folder / "tls").issue("server", hosts)
+def certificate(directory: Path, hosts: list[str]) -> Options:
+    """Server options for a certificate for these names, of a CA in `directory`."""
+    files = Authority(directory / "tls").issue("server", hosts)
     for path in (files.ca, files.cert, files.key):
         path.chmod(0o644)  # a server that is started by root runs as another user
     return {"ssl-ca": str(files.ca), "ssl-cert": str(files.cert), "ssl-key": str(files.key)}
@@ -194,11 +194,11 @@ def test_an_account_that_needs_a_certificate_is_let_in_with_one(
     reads(ingest.source, "TLS: REQUIRE X509")
 
 
-def ingest_of(pool: Pool, folder: Path, release: str, options: Options) -> Ingest:
-    folder.mkdir(exist_ok=True)
+def ingest_of(pool: Pool, directory: Path, release: str, options: Options) -> Ingest:
+    directory.mkdir(exist_ok=True)
     source = pool.server(release, options)
     Workload(source).create().small(5)
-    return Ingest(folder / "ingest", source)
+    return Ingest(directory / "ingest", source)
 
 
 @pytest.mark.parametrize("demand", ["", "ALTER USER repl@'%' REQUIRE SSL", "SET GLOBAL require_secure_transport = ON"])
@@ -240,6 +240,6 @@ def test_a_source_that_has_forgotten_the_account_is_told_the_password_if_it_is_k
 def test_a_wrong_password_is_told_as_such_by_a_source_that_is_known(pool: Pool, tmp_path: Path) -> None:
     source = pool.server("mysql-8.4")
     ingest = Ingest(tmp_path / "ingest", source)
-    (ingest.folder / "password").write_text("wrong")
+    (ingest.directory / "password").write_text("wrong")
     with ingest.running() as running:
         assert "Access denied for user 'repl'" in (running.wait_for(SourceState.REFUSED).error or "")

@@ -64,7 +64,7 @@ def test_a_node_with_small_segments_and_many_small_files(pool: Pool, flavor: Fla
 def following(chain: Chain) -> Iterator[subprocess.Popen[bytes]]:
     """mysqlbinlog or mariadb-binlog that stays with the node and writes SQL of what it gets."""
     command = [*remote(chain.source.binaries, chain.node.port), "--stop-never", "--verbose", "binlog.000001"]
-    path = chain.node.folder / "following.sql"
+    path = chain.node.directory / "following.sql"
     with path.open("wb") as output, subprocess.Popen(command, stdout=output, env=environment()) as process:
         yield process
         process.kill()
@@ -73,7 +73,7 @@ def following(chain: Chain) -> Iterator[subprocess.Popen[bytes]]:
 def test_a_tool_that_stays_gets_what_comes(chain: Chain, following: subprocess.Popen[bytes]) -> None:
     chain.workload.everything()
     chain.source.sql("INSERT INTO w.rows_ VALUES (-1, 0, 'the last of all', NULL)")
-    path = chain.node.folder / "following.sql"
+    path = chain.node.directory / "following.sql"
 
     def came() -> bool:
         chain.workload.small()  # the tool buffers what it writes: later events push earlier ones out

@@ -37,7 +37,7 @@ def on_a_small_disk(node: NodeProcess, copy: Path | None = None, size: int = SMA
     """The node, started again on a file system of its own with little room; with what is in `copy`, if it is given."""
     assert os.geteuid() == 0, "file systems can be mounted by root only: run as root, or leave out -m 'not namespaces'"
     node.kill()
-    aside = node.folder / "aside"
+    aside = node.directory / "aside"
     node.data.rename(aside)
     node.data.mkdir()
     subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={size}", "tmpfs", str(node.data)], check=True)
@@ -145,7 +145,7 @@ def test_a_log_that_was_set_aside_makes_room_for_that_of_the_cluster(pool: Pool)
     ensemble.workload.blobs((4 << 20,) * 3)
     ensemble.settle()
     node.stop()
-    copy = node.folder / "copy"
+    copy = node.directory / "copy"
     shutil.copytree(node.data, copy)
     node.start()
     ensemble.workload.blobs((4 << 20,) * 3)

@@ -33,11 +33,11 @@ def create_account(server, *alternatives):
     server.sql(f"CREATE OR REPLACE USER someone@'%' IDENTIFIED VIA {via}", "GRANT ALL ON *.* TO someone@'%'")
 
 
-def log_in(server, folder, password, **settings):
+def log_in(server, directory, password, **settings):
     """Return the account that the server has admitted."""
-    (folder / "password").write_text(password)
+    (directory / "password").write_text(password)
     endpoint = Address("127.0.0.1", server.port)
-    values = SourceSettings(endpoints=(endpoint,), user="someone", password_file=folder / "password", **settings)
+    values = SourceSettings(endpoints=(endpoint,), user="someone", password_file=directory / "password", **settings)
     with closing(SourceConnection.open(endpoint, values, Wakeup())) as connection:
         return connection.query("SELECT CURRENT_USER()")[0][0]
 

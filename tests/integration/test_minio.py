@@ -45,9 +45,9 @@ def bucket(minio, **changes):
     return Bucket(ArchiveSettings.model_validate(minio.settings(**changes)))
 
 
-def credentials(folder, key, secret):
-    (folder / "wrong").write_text(f"[default]\naws_access_key_id = {key}\naws_secret_access_key = {secret}\n")
-    return {"credentials_file": folder / "wrong"}
+def credentials(directory, key, secret):
+    (directory / "wrong").write_text(f"[default]\naws_access_key_id = {key}\naws_secret_access_key = {secret}\n")
+    return {"credentials_file": directory / "wrong"}
 
 
 MISTAKES = {
@@ -67,7 +67,7 @@ MISTAKES = {
 def test_a_store_error_is_one_line_with_its_cause(minio, tmp_path, mistake):
     changes, cause = MISTAKES[mistake]
     wrong = bucket(minio, **changes(minio, tmp_path))
-    for request in (wrong.probe, wrong.folders, lambda: wrong.read("a/1", 1), lambda: wrong.numbers("a", 0)):
+    for request in (wrong.probe, wrong.directories, lambda: wrong.read("a/1", 1), lambda: wrong.numbers("a", 0)):
         with pytest.raises(BucketError, match=cause) as refusal:
             request()
         assert "\n" not in str(refusal.value)
@@ -208,7 +208,7 @@ def test_archive_free_disk_outage_purge_restore_and_recovery(pool, minio):
     chain.wait_node()
     wait_stored(node)
     restored = pool.server("mysql-8.4")
-    with restoring(node, pool.folder / "restore.log") as port:
+    with restoring(node, pool.directory / "restore.log") as port:
         replicate(restored, Upstream(port))
         wait_applied(restored, executed(source))
     restored.kill()

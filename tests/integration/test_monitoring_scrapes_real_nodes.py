@@ -79,16 +79,16 @@ class Watched:
 
 @pytest.fixture(scope="module")
 def watched(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Watched]:
-    folder = tmp_path_factory.mktemp("certificates")
-    make(folder, ["127.0.0.1"])
-    shown = {"cert": str(folder / "127.0.0.1" / CERTIFICATE), "key": str(folder / "127.0.0.1" / KEY)}
+    directory = tmp_path_factory.mktemp("certificates")
+    make(directory, ["127.0.0.1"])
+    shown = {"cert": str(directory / "127.0.0.1" / CERTIFICATE), "key": str(directory / "127.0.0.1" / KEY)}
     ensemble = Ensemble.start(
         module_pool, Flavor.MYSQL, options=OPTIONS[Flavor.MYSQL], settings={**SETTINGS, "serve": {"tls": shown}}
     )
     ensemble.replica(ensemble.follower)
     targets = [f"127.0.0.1:{node.admin_port}" for node in ensemble.cluster.nodes]
-    folder = tmp_path_factory.mktemp("prometheus") / "prometheus"
-    with prometheus.running(folder, {"orders": targets}, MONITORING / "rules.yaml") as running:
+    directory = tmp_path_factory.mktemp("prometheus") / "prometheus"
+    with prometheus.running(directory, {"orders": targets}, MONITORING / "rules.yaml") as running:
         watched = Watched(ensemble, running)
         watched.shows("count(kingbus_replica_lag_seconds)", 1)
         ensemble.workload.everything()

@@ -48,7 +48,7 @@ CLUSTER_UUID = "11111111-2222-3333-4444-555555555555"
 class Origin:
     """A real server, and logs of its files."""
 
-    def __init__(self, server: Server, folder: Path) -> None:
+    def __init__(self, server: Server, directory: Path) -> None:
         self.server = server
         self.names = server.binary_logs()
         self.files = {name: list(events_of((server.data / name).read_bytes())) for name in self.names}
@@ -61,7 +61,9 @@ class Origin:
             self.purged = text(server.value("SELECT @@gtid_purged")).replace("\n", "")
             source: Json = {"server_uuid": text(server.value("SELECT @@server_uuid"))}
             facts = {"cluster_uuid": CLUSTER_UUID, "source": source, "purged": self.purged}
-        self.logs = [Served(folder / str(target), server.flavor, target=target, metadata=facts) for target in TARGETS]
+        self.logs = [
+            Served(directory / str(target), server.flavor, target=target, metadata=facts) for target in TARGETS
+        ]
         for log in self.logs:
             log.settings = replace(log.settings, server_id=server.server_id)
             for name in self.names:

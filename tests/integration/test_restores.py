@@ -34,9 +34,9 @@ PAGE = "docs/restore.md"
 DUMP = {Flavor.MYSQL: "### From mysqldump", Flavor.MARIADB: "### From mariadb-dump"}
 
 
-def typed(folder: Path, text: str, server: Server) -> str:
+def typed(directory: Path, text: str, server: Server) -> str:
     """With this machine's addresses and folders in the place of the page's, in a shell that knows its `replay`."""
-    port, shell = ReservedPort(), Shell(folder, server)
+    port, shell = ReservedPort(), Shell(directory, server)
     text = f"{blocks(PAGE, '## Replay the binlogs')[0]}\n{text}".replace("/var/lib/mysql", str(server.data))
     text = re.sub(r"-h (source|restored|127.0.0.1)", f"--no-defaults -h 127.0.0.1 -P {server.port} -u root", text)
     text = text.replace("--sql", f"--listen 127.0.0.1:{port.number} --sql")
@@ -46,19 +46,19 @@ def typed(folder: Path, text: str, server: Server) -> str:
         shell.end()
 
 
-def refusal(folder: Path, server: Server, end: str = "") -> str:
+def refusal(directory: Path, server: Server, end: str = "") -> str:
     """The errors with which `replay` fails, without the statement that a client may quote."""
     before = executed(server)
-    told = typed(folder, f"! replay {end}", server)
+    told = typed(directory, f"! replay {end}", server)
     assert executed(server) == before
     return "\n".join(re.findall(r"^(?:ERROR|Error).*", told, flags=re.MULTILINE))
 
 
 def archiving(pool: Pool, source: Server) -> NodeProcess:
     """A node with an archive that the page's commands find in the pool's folder."""
-    (pool.folder / "bucket").mkdir()
-    settings = {"archive": {"url": f"file://{pool.folder}/bucket", "interval": "100ms"}}
-    (pool.folder / "kingbus.yaml").write_text(yaml.safe_dump(settings))
+    (pool.directory / "bucket").mkdir()
+    settings = {"archive": {"url": f"file://{pool.directory}/bucket", "interval": "100ms"}}
+    (pool.directory / "kingbus.yaml").write_text(yaml.safe_dump(settings))
     node = pool.node(source, settings)
     wait_stored(node)  # the commit time of a MariaDB transaction is known only if the archive was already running
     return node
@@ -69,7 +69,7 @@ class Accident:
 
     def __init__(self, pool: Pool, store: ObjectStore, flavor: Flavor) -> None:
         self.flavor = flavor
-        self.folder = pool.folder / flavor
+        self.folder = pool.directory / flavor
         self.folder.mkdir()
         self.source = source = pool.server(SOURCE[flavor])
         source.sql("CREATE DATABASE shop", "CREATE TABLE shop.orders (id SERIAL)", "CREATE TABLE shop.log (id SERIAL)")
@@ -103,9 +103,9 @@ class Accident:
     def type(self, text: str, server: Server, backup: str = "") -> str:
         return typed(self.folder, text.replace("/backup/mysql", str(self.folder / backup)), server)
 
-    def server(self, folder: Path, options: Options | None = None) -> Server:
+    def server(self, directory: Path, options: Options | None = None) -> Server:
         """A new one, which is not started yet."""
-        return Server(self.source.binaries, folder, server_id=77, options=options)
+        return Server(self.source.binaries, directory, server_id=77, options=options)
 
     def replay(self, server: Server) -> None:
         recipe = blocks(PAGE, "## Replay the binlogs")[1].replace("2026-12-15 14:03:07", self.moment)
@@ -132,7 +132,7 @@ def accident(request: pytest.FixtureRequest, flavor: Flavor) -> Accident:
 @pytest.fixture
 def loaded(accident: Accident, pool: Pool) -> Server:
     """A server with the dump."""
-    server = pool.add(accident.server(pool.folder))
+    server = pool.add(accident.server(pool.directory))
     accident.type(blocks(PAGE, DUMP[accident.flavor])[1], server)
     return server
 
@@ -154,27 +154,27 @@ def test_the_recipe_fails_for_who_does_not_fit(pool: Pool, flavor: Flavor) -> No
     node = archiving(pool, source)
     source.sql("CREATE DATABASE shop", "DROP DATABASE shop")
     stored(source, node)
-    (pool.folder / "restore.sql").write_text("DO 'of an earlier restore'")
+    (pool.directory / "restore.sql").write_text("DO 'of an earlier restore'")
     if flavor is Flavor.MYSQL:
-        assert "This server has server_uuid" in refusal(pool.folder, source)
-        assert "binlogs that were purged" in refusal(pool.folder, server)
+        assert "This server has server_uuid" in refusal(pool.directory, source)
+        assert "binlogs that were purged" in refusal(pool.directory, server)
     else:
-        assert "This server is not at the restore target" in refusal(pool.folder, server)
+        assert "This server is not at the restore target" in refusal(pool.directory, server)
         assert "1236" in str(status(server))
-    typed(pool.folder, blocks(PAGE, DUMP[flavor])[0], source)
-    typed(pool.folder, blocks(PAGE, DUMP[flavor])[1], server)
-    assert "the archive begins after that time" in refusal(pool.folder, server, "--until 48h")
-    assert "past the end" in refusal(pool.folder, server, f"--before-gtid {last_gtid(source)}")
+    typed(pool.directory, blocks(PAGE, DUMP[flavor])[0], source)
+    typed(pool.directory, blocks(PAGE, DUMP[flavor])[1], server)
+    assert "the archive begins after that time" in refusal(pool.directory, server, "--until 48h")
+    assert "past the end" in refusal(pool.directory, server, f"--before-gtid {last_gtid(source)}")
     server.sql(f"SET GLOBAL server_id = {source.server_id}")
-    assert "This server has server_id" in refusal(pool.folder, server)
+    assert "This server has server_id" in refusal(pool.directory, server)
     other = "3e11fa47-71ca-11e1-9e33-c80aa9429562:1"  # of a source that the archive has never heard of
     more = f"gtid_purged = '+{other}'" if flavor is Flavor.MYSQL else f"gtid_slave_pos = '{executed(source)},5-5-1'"
     server.sql(f"SET GLOBAL server_id = {server.server_id}", f"SET GLOBAL {more}")
-    assert "past the end" in refusal(pool.folder, server)
+    assert "past the end" in refusal(pool.directory, server)
     if flavor is Flavor.MYSQL:
         server.sql("CREATE DATABASE its_own")
         client = f"""mysql() {{ command mysql "$@" --init-command="SET @besides = '{other}'"; }}"""
-        typed(pool.folder, f"{client}; replay", server)
+        typed(pool.directory, f"{client}; replay", server)
 
 
 def test_a_deleted_domain_and_numbers_out_of_order(pool: Pool) -> None:
@@ -182,34 +182,34 @@ def test_a_deleted_domain_and_numbers_out_of_order(pool: Pool) -> None:
     node, row = archiving(pool, source), "INSERT INTO shop.orders VALUES ()"
     dump, load = blocks(PAGE, DUMP[Flavor.MARIADB])
     source.sql("SET GLOBAL gtid_strict_mode = 0", "CREATE DATABASE shop", "CREATE TABLE shop.orders (id SERIAL)")
-    typed(pool.folder, dump.replace("backup", "before"), source)
+    typed(pool.directory, dump.replace("backup", "before"), source)
     source.sql("SET gtid_domain_id = 7", row, row, "SET gtid_domain_id = 0", "DELETE FROM shop.orders LIMIT 1")
     stored(source, node)
     purge(source)
     source.sql("FLUSH BINARY LOGS DELETE_DOMAIN_ID = (7)")
-    typed(pool.folder, dump.replace("backup", "unclear"), source)
+    typed(pool.directory, dump.replace("backup", "unclear"), source)
     source.sql(row)
-    typed(pool.folder, dump.replace("backup", "after"), source)
+    typed(pool.directory, dump.replace("backup", "after"), source)
     source.sql(row, "FLUSH BINARY LOGS", *[row] * 50, "SET server_id = 999, gtid_seq_no = 2", row)
     wait_until(lambda: "0-999-2" in node.executed(), 60, "the node to have all")
     wait_stored(node)
-    typed(pool.folder, load.replace("backup", "unclear"), server)
-    assert f"add 7-{source.server_id}-2 to" in refusal(pool.folder, server)
+    typed(pool.directory, load.replace("backup", "unclear"), server)
+    assert f"add 7-{source.server_id}-2 to" in refusal(pool.directory, server)
     for backup in ("before", "after"):
         server.sql("SET GLOBAL gtid_strict_mode = 0", "RESET MASTER")
-        typed(pool.folder, f"{load.replace('backup', backup)}\nreplay", server)
+        typed(pool.directory, f"{load.replace('backup', backup)}\nreplay", server)
         assert table_sums(server) == table_sums(source)
         assert f"-{server.server_id}-" not in str(server.value("SELECT @@gtid_binlog_state"))
 
 
 def test_a_mariadb_waits_while_it_connects_and_no_longer(mariadb: Accident, pool: Pool) -> None:
-    server = pool.add(mariadb.server(pool.folder))
+    server = pool.add(mariadb.server(pool.directory))
     script = """sed -E 's/PORT=[0-9]+/PORT=1/' restore.sql | mariadb -h restored &
         until mariadb -h restored -e 'SHOW SLAVE STATUS' | grep -q Connecting; do sleep 0.1; done
         sleep 2; kill -0 $!
         mariadb -h restored -e 'STOP SLAVE SQL_THREAD'; ! wait $!"""
-    with restoring(mariadb.node, pool.folder / "restore.log", f"--sql={pool.folder}/restore.sql"):
-        assert "PASSWORD" not in typed(pool.folder, script, server)
+    with restoring(mariadb.node, pool.directory / "restore.log", f"--sql={pool.directory}/restore.sql"):
+        assert "PASSWORD" not in typed(pool.directory, script, server)
 
 
 def test_the_statements_are_for_their_owner_alone(mariadb: Accident, tmp_path: Path) -> None:
@@ -223,7 +223,7 @@ def test_the_statements_are_for_their_owner_alone(mariadb: Accident, tmp_path: P
 @pytest.mark.parametrize(("flavor", "backup"), [*((one, "cold") for one in Flavor), (Flavor.MYSQL, "clone")])
 @pytest.mark.long(but="mysql-clone")
 def test_from_a_copy(accident: Accident, pool: Pool, backup: str) -> None:
-    server = accident.server(pool.folder)
+    server = accident.server(pool.directory)
     files, position = blocks(PAGE, "### From a cold copy")
     accident.type(files, server, backup)
     pool.add(server)
@@ -253,12 +253,12 @@ def test_the_drill_finds_out_whether_a_backup_fits(mysql: Accident, pool: Pool, 
     job = yaml.safe_load((ROOT / "deploy/restore/drill.yaml").read_text())["spec"]["jobTemplate"]
     pod = job["spec"]["template"]["spec"]
     (binlogs, database), (drill,) = pod["initContainers"], pod["containers"]
-    server = pool.add(mysql.server(pool.folder, dict(one[2:].split("=") for one in database["args"])))
-    (pool.folder / "backup.sql").write_text((mysql.folder / "backup.sql").read_text() + damage)
+    server = pool.add(mysql.server(pool.directory, dict(one[2:].split("=") for one in database["args"])))
+    (pool.directory / "backup.sql").write_text((mysql.folder / "backup.sql").read_text() + damage)
     script = f"""kingbus {shlex.join(binlogs["args"])} --cache-dir /drill/ &
         QUERY='SELECT COUNT(*) FROM shop.log' {shlex.join(drill["command"])} || echo it has failed
         kill $!; wait $!"""
-    script = re.sub(r"/(drill|backup)/", f"{pool.folder}/", script).replace("/etc/kingbus/config/", "")
+    script = re.sub(r"/(drill|backup)/", f"{pool.directory}/", script).replace("/etc/kingbus/config/", "")
     told = mysql.type(script, server)
     assert (expected in told, "it has failed" in told) == (True, bool(damage)), told
 
@@ -267,7 +267,7 @@ def test_the_section_archive_is_all_that_a_machine_needs(mariadb: Accident, tmp_
     told = mariadb.type(blocks(PAGE, "## What can be restored")[0], mariadb.source)
     assert re.fullmatch(r"Can be restored: any backup, .*\nRead .*: no problems.\n", told), told
     node, log = copy.copy(mariadb.node), tmp_path / "restore.log"
-    node.folder = mariadb.folder
+    node.directory = mariadb.folder
     with restoring(node, log, "--until=0s") as port:
         assert "The archive ends at 2" in log.read_text()
         user, password = re.findall(r"_(?:USER|PASSWORD)='(\w+)'", log.read_text())
@@ -278,7 +278,7 @@ def test_the_section_archive_is_all_that_a_machine_needs(mariadb: Accident, tmp_
 def test_the_server_id_of_the_source_is_refused_and_no_restart_gets_past_the_end(
     accident: Accident, pool: Pool
 ) -> None:
-    server, log = pool.add(accident.server(pool.folder)), pool.folder / "restore.log"
+    server, log = pool.add(accident.server(pool.directory)), pool.directory / "restore.log"
     server.sql(f"SET GLOBAL server_id = {accident.source.server_id}")
     with restoring(accident.node, log, "--before-gtid", accident.drop) as port:
         replicate(server, Upstream(port))
@@ -294,7 +294,7 @@ def test_the_server_id_of_the_source_is_refused_and_no_restart_gets_past_the_end
 
 def test_the_auto_cnf_of_any_source_is_refused(pool: Pool, store: ObjectStore) -> None:
     first = Chain.start(pool, Flavor.MYSQL, settings={"archive": store.settings(url="s3://binlogs/twins")})
-    early, log = last_gtid(first.source), pool.folder / "restore.log"
+    early, log = last_gtid(first.source), pool.directory / "restore.log"
     second = switched(first, successor(first))
     second.workload.small(1)
     second.wait_node()
@@ -312,7 +312,7 @@ def test_the_auto_cnf_of_any_source_is_refused(pool: Pool, store: ObjectStore) -
 
 
 def test_a_hole_is_told_of_and_stops_only_who_needs_it(pool: Pool) -> None:
-    bucket, log = pool.folder / "bucket", pool.folder / "restore.log"
+    bucket, log = pool.directory / "bucket", pool.directory / "restore.log"
     bucket.mkdir()
     chain = Chain.start(pool, Flavor.MARIADB, settings={"archive": {"url": f"file://{bucket}", "interval": "100ms"}})
     for _ in range(2):
@@ -339,7 +339,7 @@ def test_a_hole_is_told_of_and_stops_only_who_needs_it(pool: Pool) -> None:
 
 
 def test_a_store_that_is_away_is_told_of_and_waited_for(pool: Pool, store: ObjectStore) -> None:
-    line, log = pool.proxy(store.port), pool.folder / "restore.log"
+    line, log = pool.proxy(store.port), pool.directory / "restore.log"
     chain = Chain.start(pool, Flavor.MARIADB, settings={"archive": store.settings(line.port, url="s3://binlogs/away")})
     for _ in range(8):  # further than is fetched ahead
         chain.workload.small(1)
@@ -366,7 +366,7 @@ def test_a_backup_that_does_not_name_an_older_domain_is_refused(pool: Pool) -> N
         source.sql(f"SET gtid_domain_id = {domain}", f"CREATE DATABASE d{number}")
         stored(source, node)
     server.sql(f"SET GLOBAL gtid_slave_pos = '0-{source.server_id}-2'")
-    assert "lacks the older domain 7" in refusal(pool.folder, server)
+    assert "lacks the older domain 7" in refusal(pool.directory, server)
 
 
 @pytest.mark.long(but="mysql")
@@ -377,7 +377,7 @@ def test_what_a_switch_by_force_has_given_up_is_not_applied(pool: Pool, flavor: 
     old.sql("CREATE DATABASE shop", "CREATE TABLE shop.stock (id INT PRIMARY KEY)")
     wait_caught_up(old, new)
     promote(new)
-    typed(pool.folder, dump, new)
+    typed(pool.directory, dump, new)
     old.sql("INSERT INTO shop.stock VALUES (1)")
     lost = last_gtid(old)
     stored(old, node)
@@ -395,11 +395,11 @@ def test_what_a_switch_by_force_has_given_up_is_not_applied(pool: Pool, flavor: 
         new.sql("INSERT INTO shop.stock VALUES (3)")
         wait_until(lambda: last_gtid(third) in node.executed(), 60, "the node to have that, too")
     wait_stored(node)
-    typed(pool.folder, load, server)
-    assert "A forced source switch gave up" in refusal(pool.folder, server)
+    typed(pool.directory, load, server)
+    assert "A forced source switch gave up" in refusal(pool.directory, server)
     server.sql(f"SET GLOBAL gtid_{'purged' if flavor is Flavor.MYSQL else 'slave_pos'} = '+{lost}'")
     for _ in range(2):  # then as a backup from behind the switch
-        typed(pool.folder, "replay", server)
+        typed(pool.directory, "replay", server)
     assert table_sums(server) == table_sums(new)
 
 
@@ -408,10 +408,10 @@ def test_accounts_of_a_dump_may_have_been_changed_since(pool: Pool, flavor: Flav
     source, server = (pool.server(SOURCE[flavor]) for _ in range(2))
     node, (dump, load) = archiving(pool, source), blocks(PAGE, DUMP[flavor])
     source.sql("CREATE USER app IDENTIFIED BY 'old'")
-    typed(pool.folder, dump, source)
+    typed(pool.directory, dump, source)
     source.sql("GRANT SELECT ON shop.* TO app", "ALTER USER app IDENTIFIED BY 'new'")
     stored(source, node)
-    typed(pool.folder, f"{load}\nreplay", server)
+    typed(pool.directory, f"{load}\nreplay", server)
     server.connect(user="app", password="new").close()
 
 

@@ -81,7 +81,7 @@ def test_a_cluster_lives_through_all_runbooks(shell: Shell, pool: Pool) -> None:
     me = Operator(shell, db1=db1, db2=db2, db3=db3)
     me.type("echo reads-the-source > source.password")
     me.set_up("kingbus setup node-1.example --source db1:3306 --user kingbus --password-file source.password")
-    first = shell.folder / "cluster" / f"{shell.network}1"
+    first = shell.directory / "cluster" / f"{shell.network}1"
     shell.use_files(f"{first}/token", f"{first}/peer/ca.crt")
     replicate(db2, Upstream(3306, password=(first / "repl.password").read_text(), host=f"{shell.network}1"))
     db1.sql("CREATE DATABASE shop", "CREATE TABLE shop.t (a INT PRIMARY KEY)", "INSERT INTO shop.t VALUES (1)")

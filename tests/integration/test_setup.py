@@ -43,19 +43,19 @@ def test_its_commands_make_three_nodes_and_a_replica_behind_haproxy_outlives_its
         f"kingbus setup {' '.join(hosts)} --source 127.0.0.1:3307 --user kingbus --password-file source.password"
     )
     shell.type(MACHINES + told.partition("start the nodes:\n\n")[2])
-    first = shell.folder / "cluster" / hosts[0]
+    first = shell.directory / "cluster" / hosts[0]
     shell.use_files(f"{first}/token", f"{first}/peer/ca.crt")
     shell.wait_voters(3)
     assert "chown -R root:kingbus /etc/kingbus" in told
-    assert (shell.folder / "machines" / hosts[0] / "etc/kingbus/source.password").stat().st_mode & 0o777 == 0o640
+    assert (shell.directory / "machines" / hosts[0] / "etc/kingbus/source.password").stat().st_mode & 0o777 == 0o640
 
     (text,) = blocks("docs/clients.md", "## When a node dies", "haproxy")
     text = re.sub(r"node-(\d)\.example", rf"{shell.network}\1", text).replace("127.0.0.1", f"{shell.network}9")
-    (shell.folder / "haproxy.cfg").write_text(text.replace("/etc/haproxy/kingbus.crt", f"{first}/peer/ca.crt"))
+    (shell.directory / "haproxy.cfg").write_text(text.replace("/etc/haproxy/kingbus.crt", f"{first}/peer/ca.crt"))
     replica = pool.server("mysql-8.4")
     password = (first / "repl.password").read_text()
     assert re.search(rf"{password}|reads-the-source", told) is None
-    with haproxy.running(shell.folder / "haproxy.cfg"):
+    with haproxy.running(shell.directory / "haproxy.cfg"):
         replicate(replica, Upstream(3307, password=password, host=f"{shell.network}9"))
         shell.source.sql("CREATE DATABASE w", "CREATE TABLE w.t (a INT PRIMARY KEY)", "INSERT INTO w.t VALUES (1)")
         wait_caught_up(shell.source, replica)
@@ -92,10 +92,10 @@ def test_after_a_failure_it_can_be_typed_again(tmp_path: Path) -> None:
 def test_what_would_not_work_is_said_and_nothing_written(pool: Pool, flavor: Flavor, tmp_path: Path) -> None:
     source = pool.server({Flavor.MYSQL: "mysql-8.4", Flavor.MARIADB: "mariadb-10.11"}[flavor])
     source.sql("CREATE USER kingbus IDENTIFIED BY 'secret'", "GRANT REPLICATION SLAVE ON *.* TO kingbus")
-    folder = tmp_path / "cluster"
+    directory = tmp_path / "cluster"
 
     def setup(*hosts: str, password: str = "secret", more: str = "") -> Result:
-        arguments = ["setup", *hosts, "--to", str(folder), "--source", f"127.0.0.1:{source.port}", *more.split()]
+        arguments = ["setup", *hosts, "--to", str(directory), "--source", f"127.0.0.1:{source.port}", *more.split()]
         return CliRunner().invoke(main, arguments, input=f"kingbus\n{password}\n")
 
     network = f"127.{source.port >> 8}.{source.port & 255}."
@@ -111,15 +111,15 @@ def test_what_would_not_work_is_said_and_nothing_written(pool: Pool, flavor: Fla
     for why, refused in refusals.items():
         assert refused.exit_code == 1
         assert why in refused.output
-    assert not folder.exists()
+    assert not directory.exists()
 
     source.sql("GRANT REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO kingbus")
     denied = setup(f"{network}1", password="wrong\n\nwrong\n\nwrong\n\nsecret")
     assert denied.output.count("Access denied for user 'kingbus'") == 3
-    assert not folder.exists()
+    assert not directory.exists()
     done = setup(f"{network}1", password="wrong\n\nsecret")  # the account is as before
     assert done.exit_code == 0, done.output
-    first = folder / f"{network}1/kingbus.yaml"
+    first = directory / f"{network}1/kingbus.yaml"
     changed = first.read_text().replace("token_file: ", "token_file: /etc/kingbus/")  # which is not on this machine
     first.write_text(changed + "storage:\n  retention: {max_age: 90d}\n")
     again = setup(str(int(IPv4Address(f"{network}1"))))
@@ -130,18 +130,18 @@ def test_what_would_not_work_is_said_and_nothing_written(pool: Pool, flavor: Fla
     assert "kingbus init" not in later.output
     admin = ",".join(f"https://{network}{number}:8080" for number in (1, 2, 3))
     assert f"export KINGBUS_ADMIN={admin}\n" in later.output
-    before = (folder / f"{network}2/kingbus.yaml").read_bytes()
+    before = (directory / f"{network}2/kingbus.yaml").read_bytes()
     same = setup(f"{network}2").output  # a new machine with the name of one that is gone
     assert "the same node on a new machine" in same
     assert f"for host in {network}2; do" in same
     assert "kingbus members add" not in same
-    assert (folder / f"{network}2/kingbus.yaml").read_bytes() == before
+    assert (directory / f"{network}2/kingbus.yaml").read_bytes() == before
     assert "kingbus source switch HOST:PORT" in setup("192.0.2.1").output  # the source is at 127.0.0.1
-    texts = [(folder / f"{network}{number}/kingbus.yaml").read_text() for number in (1, 2)]
+    texts = [(directory / f"{network}{number}/kingbus.yaml").read_text() for number in (1, 2)]
     assert texts[0].replace(f"{network}1", f"{network}2") == texts[1]
     assert yaml.safe_load(texts[0])["source"].get("public_key_file") == (
         "source.pem" if flavor is Flavor.MYSQL else None
     )
-    assert {path.stat().st_mode & 0o777 for path in folder.glob("*/**/*") if path.is_file()} == {0o600}
-    assert (folder / ".gitignore").read_text() == "*\n"
+    assert {path.stat().st_mode & 0o777 for path in directory.glob("*/**/*") if path.is_file()} == {0o600}
+    assert (directory / ".gitignore").read_text() == "*\n"
     assert "secret" not in done.output + later.output

@@ -17,15 +17,15 @@ from kingbus_node.demo.waiting import wait_until
 KINGBUS = [sys.executable, "-m", "kingbus_node.cli"]
 
 
-def start(flavor: Flavor, folder: Path, *arguments: str) -> subprocess.Popen[str]:
+def start(flavor: Flavor, directory: Path, *arguments: str) -> subprocess.Popen[str]:
     return subprocess.Popen(
         [*KINGBUS, "demo", "--check", "--flavor", flavor.value, *arguments],
-        stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env={**os.environ, "TMPDIR": str(folder)},
+        stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env={**os.environ, "TMPDIR": str(directory)},
     )  # fmt: skip
 
 
-def processes_in(folder: Path) -> list[str]:
-    """The command lines of all processes that work in `folder` or were told of it."""
+def processes_in(directory: Path) -> list[str]:
+    """The command lines of all processes that work in `directory` or were told of it."""
     found = []
     for process in Path("/proc").glob("[0-9]*"):
         try:
@@ -33,14 +33,16 @@ def processes_in(folder: Path) -> list[str]:
             working = str((process / "cwd").readlink())
         except OSError:
             continue  # it has ended meanwhile
-        if str(folder) in line or working.startswith(str(folder)):
+        if str(directory) in line or working.startswith(str(directory)):
             found.append(line)
     return found
 
 
-def assert_nothing_is_left(folder: Path) -> None:
-    wait_until(lambda: not processes_in(folder), 10, "all processes to end", found=lambda: str(processes_in(folder)))
-    assert list(folder.iterdir()) == []
+def assert_nothing_is_left(directory: Path) -> None:
+    wait_until(
+        lambda: not processes_in(directory), 10, "all processes to end", found=lambda: str(processes_in(directory))
+    )
+    assert list(directory.iterdir()) == []
 
 
 @pytest.mark.parametrize("flavor", list(Flavor))

@@ -133,7 +133,7 @@ def test_a_mysql_source_whose_binlog_is_encrypted_at_rest(pool: Pool, tmp_path: 
     assert source.table("SHOW BINARY LOGS")[0]["Encrypted"] == "Yes"
 
 
-def with_keyring(programs: Path, folder: Path) -> Server:
+def with_keyring(programs: Path, directory: Path) -> Server:
     """A MySQL server with component_keyring_file and binlog_encryption."""
     binaries = ensure("mysql-9.7")  # Debian's build, whose loader lets us choose where it looks for its manifest
     script = binaries.server.read_text()
@@ -144,13 +144,13 @@ def with_keyring(programs: Path, folder: Path) -> Server:
     shutil.copy(Path(plugins) / "component_keyring_file.so", ours)
     for path, content in (
         (programs / "mysqld.my", {"components": "file://component_keyring_file"}),
-        (ours / "component_keyring_file.cnf", {"path": str(folder / "data" / "keyring"), "read_only": False}),
+        (ours / "component_keyring_file.cnf", {"path": str(directory / "data" / "keyring"), "read_only": False}),
     ):
         path.write_text(json.dumps(content))
     # The server looks for mysqld.my beside the program that it believes to be.
     server.write_text(script.replace(f"--argv0 {name}", f"--argv0 {server}").replace(plugins, str(ours)))
     server.chmod(0o755)
-    return Server(replace(binaries, server=server), folder, server_id=71, options={"binlog-encryption": "ON"})
+    return Server(replace(binaries, server=server), directory, server_id=71, options={"binlog-encryption": "ON"})
 
 
 @pytest.mark.parametrize("release", ["mariadb-10.11", "mariadb-11.8"])

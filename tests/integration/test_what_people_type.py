@@ -56,7 +56,7 @@ def test_three_machines_with_certificates(shell: Shell) -> None:
     distribute = re.sub(r"node-(\$?\w)\.example", rf"{shell.network}\1", distribute)
     files = SETUP.rsplit("\n", 2)[0]
     shell.type(f"{files}\n{distant}\n{distribute.replace('scp -r', 'scp').replace(':/etc/kingbus', '')}")
-    assert (shell.folder / f"{shell.network}1").stat().st_mode & 0o777 == 0o700  # there are secrets in it
+    assert (shell.directory / f"{shell.network}1").stat().st_mode & 0o777 == 0o700  # there are secrets in it
     shell.use_files("token", f"{shell.network}1/peer/ca.crt")
     for number in (1, 2, 3):
         here = f"{shell.network}{number}"

@@ -32,12 +32,12 @@ def three(lab: Lab) -> list[Node]:
     return nodes
 
 
-def image(node: Node, folder: Path) -> Path:
+def image(node: Node, directory: Path) -> Path:
     """A copy of its disk, as it is now."""
     node.stop()
-    shutil.copytree(node.directory, folder / node.name)
+    shutil.copytree(node.directory, directory / node.name)
     node.start()
-    return folder / node.name
+    return directory / node.name
 
 
 def restore(node: Node, copy: Path) -> None:

@@ -26,8 +26,8 @@ _numbers = itertools.count(1)
 @pytest.fixture(scope="session")
 def plane(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
     """A running API server."""
-    folder: Path = tmp_path_factory.mktemp("kube")
-    with control_plane(ensure(), folder) as running:
+    directory: Path = tmp_path_factory.mktemp("kube")
+    with control_plane(ensure(), directory) as running:
         asyncio.run(install_crd(running.admin))
         yield running
 

@@ -16,13 +16,13 @@ from support.tools import helm
 RELEASED = ROOT / "tests/unit/operator/data/released-crd.yaml"
 
 
-def older_chart(folder: Path) -> Path:
+def older_chart(directory: Path) -> Path:
     """One with the CRD of the release before, which knows none of the values that came since."""
-    (folder / "crds").mkdir(parents=True)
-    shutil.copy(RELEASED, folder / "crds")
-    (folder / "Chart.yaml").write_text("{apiVersion: v2, name: kingbus, version: 0.0.1}")
-    (folder / "values.yaml").write_text("image: {repository: kingbus}")
-    return folder
+    (directory / "crds").mkdir(parents=True)
+    shutil.copy(RELEASED, directory / "crds")
+    (directory / "Chart.yaml").write_text("{apiVersion: v2, name: kingbus, version: 0.0.1}")
+    (directory / "values.yaml").write_text("image: {repository: kingbus}")
+    return directory
 
 
 def test_it_is_typed_as_written(tmp_path: Path) -> None:

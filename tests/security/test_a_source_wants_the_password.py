@@ -24,15 +24,15 @@ from security.source import AuthFlow, Thief
 SECRET = "s3cret-of-the-source"
 
 
-def refusal(thief: Thief, folder: Path, mode: str, **settings: object) -> str:
+def refusal(thief: Thief, directory: Path, mode: str, **settings: object) -> str:
     """Why nobody logs in there."""
-    (folder / "password").write_text(SECRET)
+    (directory / "password").write_text(SECRET)
     values = SourceSettings.model_validate(
         {
             "endpoints": [thief.endpoint],
             "user": "repl",
-            "password_file": folder / "password",
-            "tls": {"mode": mode, "ca": Authority(folder / "ours").ca},
+            "password_file": directory / "password",
+            "tls": {"mode": mode, "ca": Authority(directory / "ours").ca},
             **settings,
         }
     )
@@ -121,8 +121,8 @@ def test_who_may_give_orders_to_a_node_can_not_have_the_password_sent_to_him(poo
     """Even where the configuration trusts whoever answers at its own endpoints."""
     source = pool.server("mysql-8.4")
     node = pool.node(source, {"source": {"get_public_key": True, "public_key_file": None}})
-    for ask, folder in ((AuthFlow.CACHING, None), (AuthFlow.SHA256, tmp_path / "his")):
-        with Thief(ask, folder) as thief:
+    for ask, directory in ((AuthFlow.CACHING, None), (AuthFlow.SHA256, tmp_path / "his")):
+        with Thief(ask, directory) as thief:
             address = str(thief.endpoint)
             with pytest.raises(urllib.error.HTTPError) as refused:
                 node.command("POST", "/v1/source/switch", {"endpoints": [address], "force": True})

@@ -101,8 +101,8 @@ KEYS = st.sampled_from(["user", "password", "password_file", "auth_string", "plu
 @settings(max_examples=settings().max_examples // 10)
 @given(content=st.binary(max_size=60) | st.lists(st.dictionaries(KEYS, DOCUMENTS)).map(lambda a: yaml.dump(a).encode()))
 def test_users(content: bytes) -> None:
-    with TemporaryDirectory() as folder:
-        file = Path(folder) / "users.yaml"
+    with TemporaryDirectory() as directory:
+        file = Path(directory) / "users.yaml"
         file.write_bytes(content)
         with contextlib.suppress(UsersError):
             load_users(file)

@@ -47,8 +47,8 @@ def thief() -> Iterator[socket.socket]:
         yield listener
 
 
-def files(folder: Path) -> TlsFiles:
-    return TlsFiles(folder / "ca.crt", folder / CERTIFICATE, folder / KEY)
+def files(directory: Path) -> TlsFiles:
+    return TlsFiles(directory / "ca.crt", directory / CERTIFICATE, directory / KEY)
 
 
 @pytest.fixture
@@ -83,13 +83,13 @@ def settings(node: NodeProcess) -> object:
         log.close()
 
 
-def strangers(folder: Path) -> Iterator[tuple[ssl.SSLContext | None, str | None]]:
+def strangers(directory: Path) -> Iterator[tuple[ssl.SSLContext | None, str | None]]:
     """What they show, and what they hear; None for what TLS says in words of its own, or by hanging up."""
     yield None, None
     yield credentials(None), None
-    make(folder / "foreign", [HOST])
-    yield credentials(files(folder / "foreign" / HOST)), None
-    ours = Authority(folder / "certs")
+    make(directory / "foreign", [HOST])
+    yield credentials(files(directory / "foreign" / HOST)), None
+    ours = Authority(directory / "certs")
     client, server = ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH
     for who, purposes in (("a replica", [client]), ("a server", [client, server]), ("somebody", [])):
         yield credentials(ours.issue(who, [HOST], purposes)), "certificate is not a node certificate"

@@ -85,7 +85,7 @@ def look_everywhere(canaries: Canaries, node: NodeProcess, password: str) -> Non
         for statement in ASKED:
             cursor.execute(statement)
             canaries.scan(f"{statement} at {node.name}", repr(cursor.fetchall()).encode())
-    for file in node.folder.rglob("*"):
+    for file in node.directory.rglob("*"):
         if file.is_file() and file.name != "token":
             canaries.scan_file(file)
 

@@ -66,9 +66,9 @@ class Witness:
             raise AssertionError("an honest client is not served") from self.problem
 
 
-def bothered(pool: Pool, flavor: Flavor, folder: Path) -> Chain:
+def bothered(pool: Pool, flavor: Flavor, directory: Path) -> Chain:
     """A node with some binlog, and a user who may do nothing."""
-    users = folder / "users.yaml"
+    users = directory / "users.yaml"
     everybody = {"user": REPLICATION_USER}, {"user": NOBODY, "privileges": []}
     users.write_text(yaml.safe_dump([{**user, "password": REPLICATION_PASSWORD} for user in everybody]))
     chain = Chain.start(pool, flavor, settings={"serve": {"users_file": str(users), "workers": 1}})

@@ -34,8 +34,8 @@ class JournaledDisk(Disk):
     """A `Disk` that mirrors every operation to a real journal."""
 
     def __init__(self, address: str, watcher: DiskWatcher, dice: random.Random) -> None:
-        self._folder = Path(tempfile.mkdtemp(prefix="kingbus-", dir=_MEMORY if _MEMORY.is_dir() else None))
-        weakref.finalize(self, shutil.rmtree, self._folder)
+        self._directory = Path(tempfile.mkdtemp(prefix="kingbus-", dir=_MEMORY if _MEMORY.is_dir() else None))
+        weakref.finalize(self, shutil.rmtree, self._directory)
         self._disks = 0
         super().__init__(address, watcher, dice)
 
@@ -48,7 +48,7 @@ class JournaledDisk(Disk):
         self.save_identity(self._identity)
 
     def _open(self) -> None:
-        self._log = Log.open(self._folder / str(self._disks), segment_bytes=_SEGMENT_BYTES)
+        self._log = Log.open(self._directory / str(self._disks), segment_bytes=_SEGMENT_BYTES)
         self._journal = Journal(self._log, min_free_bytes=1)
 
     # Faults and other events

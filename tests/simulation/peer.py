@@ -82,7 +82,7 @@ class PeerTheatre:
     def __init__(self) -> None:
         self.now = 1000.0
         self.violations: list[str] = []
-        self._folder = Path(tempfile.mkdtemp(prefix="kingbus-peer-"))
+        self._directory = Path(tempfile.mkdtemp(prefix="kingbus-peer-"))
         self._nodes: dict[str, Notes] = {}
         self._wires: dict[str, Wire] = {}
         self._names: list[str] = []
@@ -117,7 +117,7 @@ class PeerTheatre:
             pysyncobj.syncobj.monotonicTime = clock
             for node in self._nodes.values():
                 node.destroy()
-            shutil.rmtree(self._folder)
+            shutil.rmtree(self._directory)
         return "\n".join([*written, *(f"VIOLATION: {one}" for one in self.violations)]) + "\n"
 
     def _do(self, words: Sequence[str]) -> bool:
@@ -151,8 +151,8 @@ class PeerTheatre:
             case ["power", "off", name]:
                 self._stop(name)
                 kept = [copy for time, copy in self._on_disk[name] if time <= self.now - _WRITTEN_BACK]
-                shutil.rmtree(self._folder / name)
-                shutil.copytree(kept[-1] if kept else self._on_disk[name][0][1], self._folder / name)
+                shutil.rmtree(self._directory / name)
+                shutil.copytree(kept[-1] if kept else self._on_disk[name][0][1], self._directory / name)
             case ["start", name]:
                 self._start(name)
             case ["wait", seconds]:
@@ -163,12 +163,12 @@ class PeerTheatre:
         return True
 
     def _start(self, name: str) -> None:
-        folder = self._folder / name
-        folder.mkdir(exist_ok=True)
+        directory = self._directory / name
+        directory.mkdir(exist_ok=True)
         self._wires[name] = wire = Wire(self, name)
         others = [Node(other) for other in self._names if other != name]
         conf = SyncObjConf(
-            autoTick=False, journalFile=str(folder / "journal"), raftMinTimeout=_NEVER, raftMaxTimeout=2 * _NEVER,
+            autoTick=False, journalFile=str(directory / "journal"), raftMinTimeout=_NEVER, raftMaxTimeout=2 * _NEVER,
             connectionTimeout=2 * _NEVER,
         )  # fmt: skip
         self._nodes[name] = Notes(Node(name), others, conf=conf, transport=wire)
@@ -180,8 +180,8 @@ class PeerTheatre:
     def _copy(self, name: str) -> None:
         """Save a copy of the node's files, which a later power failure may revert to."""
         copies = self._on_disk.setdefault(name, [])
-        target = self._folder / f"{name}-{len(copies)}"
-        shutil.copytree(self._folder / name, target)
+        target = self._directory / f"{name}-{len(copies)}"
+        shutil.copytree(self._directory / name, target)
         copies.append((self.now, target))
 
     def _stop(self, name: str) -> None:

@@ -174,7 +174,7 @@ def main() -> None:
     parser.add_argument("--away", type=float, metavar="MINUTES")
     chosen, log = parser.parse_args(), teller()
     with own_pool("archives") as pool:
-        store = ObjectStore(pool.folder / "store")
+        store = ObjectStore(pool.directory / "store")
         try:
             if chosen.away:
                 run_outage(pool, store.start(), chosen.flavor, chosen.away, log)

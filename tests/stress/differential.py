@@ -386,8 +386,8 @@ def main(arguments: Sequence[str] | None = None) -> None:
     for seed in count(chosen.seed):
         for flavor in [chosen.flavor] if chosen.flavor else list(Flavor):
             log(f"seed {seed}, {flavor}")
-            with tempfile.TemporaryDirectory(prefix="kingbus-differential-") as folder:
-                pool = Pool(Path(folder))
+            with tempfile.TemporaryDirectory(prefix="kingbus-differential-") as directory:
+                pool = Pool(Path(directory))
                 try:
                     log(f"{check(pool, flavor, seed, log)} requests were answered alike")
                 except AssertionError as error:

@@ -75,7 +75,7 @@ def main() -> int:
     missing, deck = 0, list[str]()
     for begun in range(0, chosen.rounds, _ROUNDS):
         with own_pool("failover") as pool:
-            stage = Stage.start(pool, release, Path(pool.folder) / "stage", servers=3)
+            stage = Stage.start(pool, release, Path(pool.directory) / "stage", servers=3)
             Ledger.create(stage.wait_source())
             log("all is protected")
             direct = [server.port for server in stage.servers]

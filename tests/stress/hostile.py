@@ -65,8 +65,8 @@ class Run:
     def clients(self, seed: int, flavor: Flavor) -> None:
         """Run every misbehaving client in `HARMS` three times."""
         random = Random(seed)
-        with own_pool("hostile") as pool, TemporaryDirectory() as folder:
-            chain = bothered(pool, flavor, Path(folder))
+        with own_pool("hostile") as pool, TemporaryDirectory() as directory:
+            chain = bothered(pool, flavor, Path(directory))
             for harm in random.sample(HARMS, len(HARMS)) * 3:
                 if self.over:
                     break
@@ -80,8 +80,8 @@ class Run:
 
     def secrets(self, flavor: Flavor) -> None:
         """Search a cluster for leaked secrets. See `live_and_look`."""
-        with own_pool("hostile") as pool, TemporaryDirectory() as folder:
-            live_and_look(pool, flavor, Path(folder))
+        with own_pool("hostile") as pool, TemporaryDirectory() as directory:
+            live_and_look(pool, flavor, Path(directory))
         self.done["searches for secrets"] += 1
 
     def summary(self) -> str:

@@ -99,7 +99,7 @@ class Restores:
                     client.result()
         stored(self._source, node)
         node.kill()
-        server, log = self._pool.server(SOURCE[self._source.flavor]), self._pool.folder / "restore.log"
+        server, log = self._pool.server(SOURCE[self._source.flavor]), self._pool.directory / "restore.log"
         for number, (end, gtids, tables) in enumerate(snapshots, 1):
             report(f"{number}: {end}")
             with restoring(node, log, end) as port:
@@ -152,7 +152,7 @@ def main() -> None:
     log = teller()
     log(f"seed {chosen.seed}, {chosen.flavor}, {chosen.rounds} restores")
     with own_pool("restores") as pool:
-        store = ObjectStore(pool.folder / "store")
+        store = ObjectStore(pool.directory / "store")
         try:
             Restores(pool, store.start(), chosen.flavor, chosen.seed).run(chosen.rounds, log)
         finally:

@@ -74,7 +74,7 @@ class Bucket:
         """Create the client without contacting the store. Raises BucketError for invalid settings."""
         self.url = settings.url or ""
         url = urlsplit(self.url)
-        self._folder = Path(url.path) if url.scheme == "file" else None
+        self._directory = Path(url.path) if url.scheme == "file" else None
         self._endpoint = _endpoint(settings, os.environ) or "Amazon S3"
         ca = [] if settings.tls.ca is None else [settings.tls.ca]
         self._client = Followed(ca, lambda: _store_of(settings), BucketError, "archive.tls.ca", logger)
@@ -85,8 +85,8 @@ class Bucket:
 
     def create(self, name: str, data: bytes) -> bool:
         """Create an object; False if it exists, even from this request, retried. Raises BucketError, OSError."""
-        if self._folder is not None:
-            return _create_file(self._folder / name, data)
+        if self._directory is not None:
+            return _create_file(self._directory / name, data)
         try:
             obstore.put(self._store, name, data, mode="create", use_multipart=False)
         except (AlreadyExistsError, PreconditionError):
@@ -98,12 +98,12 @@ class Bucket:
     def read(self, name: str, end: int) -> bytes:
         """Read at most `end` bytes: an object's size is not trusted. Raises NoObjectError, BucketError."""
         try:
-            if self._folder is not None:
-                with (self._folder / name).open("rb") as file:
+            if self._directory is not None:
+                with (self._directory / name).open("rb") as file:
                     return file.read(end)
             return bytes(obstore.get_range(self._store, name, start=0, end=end))
         except FileNotFoundError as error:
-            if self._folder is None and error_code(error) != _NO_KEY:  # no such bucket, or a proxy's 404
+            if self._directory is None and error_code(error) != _NO_KEY:  # no such bucket, or a proxy's 404
                 raise self._error("read from", error) from error
             raise NoObjectError(f"object {name} does not exist in {self.url}") from error
         except BaseError as error:
@@ -113,19 +113,19 @@ class Bucket:
                 raise ColdObjectError(self.url, name) from error
             raise self._error("read from", error) from error
 
-    def numbers(self, folder: str, after: int) -> list[int]:
+    def numbers(self, directory: str, after: int) -> list[int]:
         """Return the first `PAGE` 20-digit names above `after` in a directory, ascending. Raises BucketError."""
         last = f"{after:020d}"
         try:
-            if self._folder is not None:  # a file system lists files unsorted
-                with os.scandir(self._folder / folder) as files:
+            if self._directory is not None:  # a file system lists files unsorted
+                with os.scandir(self._directory / directory) as files:
                     later = (one.name for one in files if one.name > last)
                     return [*map(int, heapq.nsmallest(PAGE, filter(_NUMBER.fullmatch, later)))]
-            pages = obstore.list(self._store, f"{folder}/", offset=f"{folder}/{last}", chunk_size=PAGE)
-            names = (str(one["path"]).removeprefix(f"{folder}/") for page in pages for one in page)
+            pages = obstore.list(self._store, f"{directory}/", offset=f"{directory}/{last}", chunk_size=PAGE)
+            names = (str(one["path"]).removeprefix(f"{directory}/") for page in pages for one in page)
             found = [*map(int, islice(filter(_NUMBER.fullmatch, names), PAGE))]
         except FileNotFoundError as error:
-            if self._folder is None:
+            if self._directory is None:
                 raise self._error("list", error) from error
             return []
         except BaseError as error:
@@ -134,7 +134,7 @@ class Bucket:
             raise BucketError(f"{self.url} does not list objects in order: use a general purpose bucket")
         return found
 
-    def folders(self) -> Sequence[str]:
+    def directories(self) -> Sequence[str]:
         """Return the top-level directories. Raises BucketError."""
         try:
             found = obstore.list_with_delimiter(self._store)["common_prefixes"]

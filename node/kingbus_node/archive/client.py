@@ -16,7 +16,7 @@ from typing import Final, Literal
 
 from kingbus_node.archive.catalog import Part
 from kingbus_node.archive.timeline import FileStart
-from kingbus_node.archive.worker import FOLDER, Task
+from kingbus_node.archive.worker import CACHE_DIRECTORY, Task
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.errors import LaterError
@@ -60,7 +60,7 @@ class Archive:
         log_level: Literal["debug", "info", "warning", "error"] = "info",
         log_format: Literal["text", "json"] = "text",
     ) -> None:
-        self.directory = log / FOLDER
+        self.directory = log / CACHE_DIRECTORY
         self.url = settings.url
         self.state = ArchiveState()
         self._task = Task(log, settings, least, -1, log_level, log_format)

@@ -21,7 +21,7 @@ _FIRST_LIST_WAIT: Final = 5.0  # seconds for which `warnings` waits for the firs
 
 def archive_names(bucket: Bucket) -> list[str]:
     """Return the names of the archives in a bucket, without other directories there. Raises BucketError."""
-    return [name for name in bucket.folders() if _NAME.fullmatch(name)]
+    return [name for name in bucket.directories() if _NAME.fullmatch(name)]
 
 
 class ExistingArchives:

@@ -18,14 +18,14 @@ _LEAP: Final = 4  # the factor by which the search advances while the end of the
 class Names:
     """The objects of one part, identified by their first entries. Thread-safe. Listing raises BucketError."""
 
-    def __init__(self, bucket: Bucket, folder: str) -> None:
+    def __init__(self, bucket: Bucket, directory: str) -> None:
         self._bucket = bucket
-        self._folder = folder
+        self._directory = directory
         self._pages: tuple[array[int], ...] = ()  # most recently listed first
 
     def behind(self, index: int) -> Sequence[int]:
         """List one page of the objects that start after entry `index`. Only the last page has fewer than `PAGE`."""
-        page = array("Q", self._bucket.numbers(self._folder, index))
+        page = array("Q", self._bucket.numbers(self._directory, index))
         if page:
             self._pages = (page, *self._pages[: _KEPT - 1])
         return page

@@ -38,7 +38,7 @@ from kingbus_node.util.control import ControlClosedError, ControlSocket, Message
 
 logger = logging.getLogger("kingbus_node.archive.worker")
 
-FOLDER: Final = "archived"  # the cache of downloaded objects, inside the log's directory
+CACHE_DIRECTORY: Final = "archived"  # the cache of downloaded objects, inside the log's directory
 _IDLE_PAUSE: Final = 0.1
 _REPORT_INTERVAL: Final = 1.0
 _RETRY: Final = 10.0
@@ -142,7 +142,9 @@ class Archivist:
                 settings = self._task.settings
                 keys = Keys.read(settings.encryption.key_file)
                 catalog = ArchiveCatalog(Bucket(settings), keys, self._parts)
-                self._cache = ArchiveCache(self._task.log / FOLDER, catalog, settings.cache, 2 * self._task.least)
+                self._cache = ArchiveCache(
+                    self._task.log / CACHE_DIRECTORY, catalog, settings.cache, 2 * self._task.least
+                )
             return self._cache
 
     # Requests

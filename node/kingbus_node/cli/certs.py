@@ -34,7 +34,7 @@ def certs(hosts: tuple[str, ...], directory: Path, form: Format) -> None:
         end = make(directory, hosts)
     except (CertificatesError, OSError) as error:
         raise click.ClickException(str(error)) from error
-    folders = {host: f"{directory / host}/" for host in hosts}
-    lines = [f"{made}  for {host}: ca.crt, tls.crt, tls.key" for host, made in folders.items()]
+    paths = {host: f"{directory / host}/" for host in hosts}
+    lines = [f"{made}  for {host}: ca.crt, tls.crt, tls.key" for host, made in paths.items()]
     sentence = "\n".join([*lines, f"They are valid until {end:%Y-%m-%d}."])
-    print_result({"folders": folders, "good_until": f"{end:%Y-%m-%d}"}, form, sentence)
+    print_result({"folders": paths, "good_until": f"{end:%Y-%m-%d}"}, form, sentence)

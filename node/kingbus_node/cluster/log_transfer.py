@@ -241,9 +241,9 @@ class Copier:
 
     def _clear(self) -> None:
         """Delete the files of an incomplete copy. Normal replication has taken over, so they only waste space."""
-        folder = self._log.directory / INCOMING
+        directory = self._log.directory / INCOMING
         clearing = threading.Thread(
-            target=shutil.rmtree, args=(folder,), kwargs={"ignore_errors": True}, name="clear-copy", daemon=True
+            target=shutil.rmtree, args=(directory,), kwargs={"ignore_errors": True}, name="clear-copy", daemon=True
         )
         with contextlib.suppress(RuntimeError):  # thread limit; the next message tries again
             clearing.start()

@@ -36,7 +36,7 @@ def run(*, flavor: Literal["mysql", "mariadb"], seconds: float | None) -> int:
     """Run the demo; return 0 only if no commit is lost. Clients write for `seconds` before and after the failover."""
     console = Console(highlight=False)
     wanted, writes = Flavor(flavor), seconds or _WRITES
-    missing = played(console, lambda folder, cleanup: _Demo(console, wanted, folder, writes, cleanup).run())
+    missing = played(console, lambda directory, cleanup: _Demo(console, wanted, directory, writes, cleanup).run())
     if isinstance(missing, int):
         return missing
     for one in missing:
@@ -46,13 +46,13 @@ def run(*, flavor: Literal["mysql", "mariadb"], seconds: float | None) -> int:
 
 
 class _Demo:
-    def __init__(self, console: Console, flavor: Flavor, folder: Path, seconds: float, cleanup: ExitStack) -> None:
+    def __init__(self, console: Console, flavor: Flavor, directory: Path, seconds: float, cleanup: ExitStack) -> None:
         self._begun = time.monotonic()
         self._console, self._seconds = console, seconds
         with console.status("getting the database server (the first download takes a few minutes)"):
             binaries = ensure(SERVERS[flavor.value], self._report)
         with console.status("starting a source, a replica and 3 Kingbus nodes (a minute or two on a busy machine)"):
-            self._managed = Managed(binaries, folder, "automatic" if flavor is Flavor.MYSQL else "manual", cleanup)
+            self._managed = Managed(binaries, directory, "automatic" if flavor is Flavor.MYSQL else "manual", cleanup)
         self._by_itself = flavor is Flavor.MYSQL
         self._report("the source is protected: it can fail without losing an acknowledged commit")
 

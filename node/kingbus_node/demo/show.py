@@ -62,7 +62,9 @@ def run(*, flavor: Literal["mysql", "mariadb"], check: bool, seconds: float | No
     """
     console = Console(highlight=False)
     seconds = seconds or (_CHECK_SECONDS if check else _WATCH_SECONDS)
-    found = played(console, lambda folder, cleanup: _Demo(console, SERVERS[flavor], folder, seconds, cleanup).run())
+    found = played(
+        console, lambda directory, cleanup: _Demo(console, SERVERS[flavor], directory, seconds, cleanup).run()
+    )
     if isinstance(found, int):
         return found
     for difference in found:
@@ -77,8 +79,8 @@ def played(console: Console, play: Callable[[Path, ExitStack], list[str]]) -> li
     """Run `play` in a temporary directory and clean up. Return its findings, or an exit code if it was aborted."""
     with terminates_like_ctrl_c():
         try:
-            with tempfile.TemporaryDirectory(prefix="kingbus-demo-") as folder, ExitStack() as cleanup:
-                return play(Path(folder), cleanup)
+            with tempfile.TemporaryDirectory(prefix="kingbus-demo-") as directory, ExitStack() as cleanup:
+                return play(Path(directory), cleanup)
         except Failures as error:
             text = Text(f"The demo failed: {error}", style="bold red")
             Console(stderr=True, highlight=False).print(text, soft_wrap=True)
@@ -89,13 +91,13 @@ def played(console: Console, play: Callable[[Path, ExitStack], list[str]]) -> li
 
 
 class _Demo:
-    def __init__(self, console: Console, release: str, folder: Path, seconds: float, cleanup: ExitStack) -> None:
+    def __init__(self, console: Console, release: str, directory: Path, seconds: float, cleanup: ExitStack) -> None:
         self._console = console
         with console.status("getting the database server (the first download takes a few minutes)"):
             binaries = ensure(release, self._progress)
-        self._source = Server(binaries, folder / "source", server_id=1)
-        self._replica = Server(binaries, folder / "replica", server_id=2)
-        self._cluster = ClusterProcess(self._source, folder)
+        self._source = Server(binaries, directory / "source", server_id=1)
+        self._replica = Server(binaries, directory / "replica", server_id=2)
+        self._cluster = ClusterProcess(self._source, directory)
         self._workload = Workload(self._source)
         self._seconds = seconds
         self._cleanup = cleanup

@@ -54,7 +54,7 @@ from kingbus_node.util.errors import CommandRejected
 
 logger = logging.getLogger(__name__)
 
-FOLDER: Final = "from-archive"  # the staging directory for the new log, inside the log's directory
+STAGING_DIRECTORY: Final = "from-archive"  # the staging directory for the new log, inside the log's directory
 _PROGRESS_AFTER: Final = 30.0  # seconds after which the caller gets a progress report instead of the result
 _WATCHED: Final = 120.0  # the most seconds to watch an archive for growth, however long ``archive.interval`` is
 _CLAIM: Final = 200  # the most bytes of a claim to read
@@ -71,12 +71,12 @@ class Bootstrap:
     def __init__(self, config: Config, log: Log, cluster: Cluster) -> None:
         self._config = config
         self._cluster = cluster
-        self._folder = log.directory / FOLDER
+        self._staging = log.directory / STAGING_DIRECTORY
         self._lock = threading.Lock()
         self._work: tuple[BootstrapRequest, Future[BootstrapResult]] | None = None
         self._alive: set[str] = set()
         self.progress = ""  # the current step; empty while no cluster is being started from the archive
-        shutil.rmtree(self._folder, ignore_errors=True)
+        shutil.rmtree(self._staging, ignore_errors=True)
 
     def begin(self, request: BootstrapRequest, wait: float | None = None) -> BootstrapResult:
         """Return the result, or after `wait` seconds the progress (``fetching``): then call again. Raises CommandRejected."""
@@ -109,7 +109,7 @@ class Bootstrap:
             outcome.set_result(result)
         except Exception as error:  # noqa: BLE001 - raised again in the caller of `begin`
             logger.warning("cannot bootstrap from the archive: %s", error)
-            shutil.rmtree(self._folder, ignore_errors=True)
+            shutil.rmtree(self._staging, ignore_errors=True)
             known = isinstance(error, StoreError | OSError)
             outcome.set_exception(CommandRejected(HTTPStatus.CONFLICT, str(error)) if known else error)
 
@@ -130,9 +130,9 @@ class Bootstrap:
             percent = 100 * (last + 1 - first.first) // (newest.last + 1 - first.first)
             self.progress = f"downloading the newest binlog: {percent} %"
 
-        self._folder.mkdir()
-        unpack(self._folder, first, entries)
-        with closing(Log.open(self._folder, segment_bytes=config.storage.segment_bytes)) as log:
+        self._staging.mkdir()
+        unpack(self._staging, first, entries)
+        with closing(Log.open(self._staging, segment_bytes=config.storage.segment_bytes)) as log:
             end = _fill(log, catalog, newest.last, report)
             own = (
                 Entry(Kind.STATE, meta=Meta(json=_new_metadata(config, end, cluster_id, catalog))),

@@ -44,20 +44,20 @@ def open_archive(settings: ArchiveSettings, name: str | None = None, *, latest: 
     bucket, keys = Bucket(settings), Keys.read(settings.encryption.key_file)
     found: dict[str, _Archive] = {}
     cold: dict[str, ColdObjectError] = {}
-    for folder in bucket.folders() if name is None or latest else [name]:
+    for part_name in bucket.directories() if name is None or latest else [name]:
         try:
-            if (one := _inspect(ArchiveCatalog(bucket, keys, [Part(folder, 1)]))) is not None:
-                found[folder] = one
+            if (one := _inspect(ArchiveCatalog(bucket, keys, [Part(part_name, 1)]))) is not None:
+                found[part_name] = one
         except ColdObjectError as error:
-            cold[folder] = error
+            cold[part_name] = error
         except ObjectError as error:
-            if name in (None, folder):
+            if name in (None, part_name):
                 raise RestoreError(error.advised + ". Use --archive to choose another archive" * bool(found)) from error
     continued = {part.name for one in found.values() for part in one.parts[:-1]}
-    for folder, frozen in cold.items():
-        if folder == name or (name is None and folder not in continued):
+    for part_name, frozen in cold.items():
+        if part_name == name or (name is None and part_name not in continued):
             raise RestoreError(f"{frozen}" + "".join(f", or choose --archive {one}" for one in found)) from frozen
-    names = [folder for folder, old in found.items() if not any(new.takes_over(old) for new in found.values())]
+    names = [part_name for part_name, old in found.items() if not any(new.takes_over(old) for new in found.values())]
     if name is None and len(names) == 1:
         name = names[0]
     if name is None or name not in names:

@@ -48,13 +48,13 @@ _BEHIND: Final = 10_000
 class Restore:
     """A log that ends at the restore target, and the processes that serve it. Call `close` once."""
 
-    def __init__(self, catalog: ArchiveCatalog, folder: Path, cache: int, until: Until) -> None:
-        """Cache up to `cache` bytes in `folder`, which is emptied first. Raises RestoreError, StoreError or OSError."""
+    def __init__(self, catalog: ArchiveCatalog, directory: Path, cache: int, until: Until) -> None:
+        """Cache up to `cache` bytes in `directory`, which is emptied first. Raises RestoreError, StoreError or OSError."""
         self._catalog = catalog
-        self._folder = folder
-        shutil.rmtree(folder, ignore_errors=True)
-        (folder / "log").mkdir(parents=True)
-        self._cache = ArchiveCache(folder / "log" / "archived", catalog, cache)
+        self._directory = directory
+        shutil.rmtree(directory, ignore_errors=True)
+        (directory / "log").mkdir(parents=True)
+        self._cache = ArchiveCache(directory / "log" / "archived", catalog, cache)
         self._supervisor: Supervisor | None = None
         newest = catalog.newest()
         if newest is None:
@@ -140,7 +140,7 @@ class Restore:
             self._supervisor.stop()
         self._log.close()
         self._cache.close(wait=True)
-        shutil.rmtree(self._folder, ignore_errors=True)
+        shutil.rmtree(self._directory, ignore_errors=True)
 
     def _last_events(self) -> int:
         last = self._log.last_index
@@ -186,7 +186,7 @@ class Restore:
                 "the binlogs just before the target are not in the archive: run `kingbus archive verify`"
             )
         obj, entries = _not_purged(*found)
-        directory = self._folder / "log"
+        directory = self._directory / "log"
         unpack(directory, obj if obj.last < index else obj.up_to(index - 1), entries)
         log = Log.open(directory)
         try:

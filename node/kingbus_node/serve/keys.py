@@ -29,44 +29,44 @@ SERVER_CERTIFICATE: Final = "server-cert.pem"
 SERVER_KEY: Final = "server-key.pem"
 
 
-def ensure_keys(folder: Path, *, certificate: bool) -> None:
+def ensure_keys(directory: Path, *, certificate: bool) -> None:
     """Generate the RSA pair for caching_sha2_password and, if requested, a certificate, unless valid ones exist.
 
     The CA's key is discarded. ca.pem stays while the server certificate is usable, because replicas may have a copy.
     """
-    folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-    if not _usable(folder, RsaPair):
-        _write(folder / PRIVATE_KEY, _private_pem(rsa.generate_private_key(65537, _BITS)), secret=True)
-    public, pem = folder / PUBLIC_KEY, RsaPair(folder).public_pem
+    directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+    if not _usable(directory, RsaPair):
+        _write(directory / PRIVATE_KEY, _private_pem(rsa.generate_private_key(65537, _BITS)), secret=True)
+    public, pem = directory / PUBLIC_KEY, RsaPair(directory).public_pem
     if not public.exists() or public.read_bytes() != pem:
         _write(public, pem, secret=False)
-    if certificate and not _usable(folder, _check_certificate):
+    if certificate and not _usable(directory, _check_certificate):
         from kingbus_node.util.pki import issue_self_signed  # slow to import, and needed on the first start only
 
         ca_key, server_key = rsa.generate_private_key(65537, _BITS), rsa.generate_private_key(65537, _BITS)
         ca, server = issue_self_signed(ca_key, server_key)
-        _write(folder / CA_CERTIFICATE, ca, secret=False)
-        _write(folder / SERVER_CERTIFICATE, server, secret=False)
-        _write(folder / SERVER_KEY, _private_pem(server_key), secret=True)
+        _write(directory / CA_CERTIFICATE, ca, secret=False)
+        _write(directory / SERVER_CERTIFICATE, server, secret=False)
+        _write(directory / SERVER_KEY, _private_pem(server_key), secret=True)
 
 
-def _usable(folder: Path, read: Callable[[Path], object]) -> bool:
+def _usable(directory: Path, read: Callable[[Path], object]) -> bool:
     try:
-        read(folder)
+        read(directory)
     except FileNotFoundError:
         return False
     except (ValueError, TypeError, UnsupportedAlgorithm, ssl.SSLError) as error:
         logger.warning(
-            "keys in %s are corrupt; generating new ones, so replace any copies on replicas: %s", folder, error
+            "keys in %s are corrupt; generating new ones, so replace any copies on replicas: %s", directory, error
         )
         return False
     return True
 
 
-def _check_certificate(folder: Path) -> None:
+def _check_certificate(directory: Path) -> None:
     """Raise ValueError, TypeError or SSLError if the server's certificate and key are damaged or do not match."""
-    _load_private_key(folder / SERVER_KEY)
-    ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(folder / SERVER_CERTIFICATE, folder / SERVER_KEY)
+    _load_private_key(directory / SERVER_KEY)
+    ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(directory / SERVER_CERTIFICATE, directory / SERVER_KEY)
 
 
 def _load_private_key(path: Path) -> PrivateKeyTypes:
@@ -119,10 +119,10 @@ def _write(path: Path, data: bytes, *, secret: bool) -> None:
 class RsaPair:
     """The key pair of caching_sha2_password's full authentication without TLS."""
 
-    def __init__(self, folder: Path) -> None:
-        key = _load_private_key(folder / PRIVATE_KEY)
+    def __init__(self, directory: Path) -> None:
+        key = _load_private_key(directory / PRIVATE_KEY)
         if not isinstance(key, rsa.RSAPrivateKey):
-            raise ValueError(f"{folder / PRIVATE_KEY}: expected an RSA private key")
+            raise ValueError(f"{directory / PRIVATE_KEY}: expected an RSA private key")
         self._key = key
         self.public_pem = _public_pem(key)
         self.decrypt: Callable[[bytes], bytes | None] = self._decrypt

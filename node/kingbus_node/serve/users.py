@@ -123,7 +123,7 @@ def load_users(path: Path) -> tuple[dict[str, User], tuple[Path, ...]]:
     """Return the accounts by user name, and the paths to watch for changes. Raises `UsersError`."""
     try:
         if path.is_dir():
-            return _load_folder(path)
+            return _load_directory(path)
         accounts, extra = _load_list(path)
     except OSError as problem:
         raise UsersError(f"{path}: cannot be read: {problem.strerror}") from problem
@@ -191,17 +191,17 @@ def _load_list(path: Path, missing: list[_NoPasswordError] | None = None) -> tup
     return accounts, files
 
 
-def _load_folder(folder: Path) -> tuple[dict[str, User], tuple[Path, ...]]:
+def _load_directory(directory: Path) -> tuple[dict[str, User], tuple[Path, ...]]:
     try:
-        files = sorted(file for file in folder.iterdir() if not file.name.startswith(".") and file.is_file())
+        files = sorted(file for file in directory.iterdir() if not file.name.startswith(".") and file.is_file())
     except OSError as problem:
-        raise UsersError(f"{folder}: cannot be read: {problem.strerror}") from problem
+        raise UsersError(f"{directory}: cannot be read: {problem.strerror}") from problem
     listed: dict[str, User] = {}
     apart: list[Path] = []
     missing: list[_NoPasswordError] = []
-    if (folder / _LIST) in files:
-        listed, apart = _load_list(folder / _LIST, missing)
-        apart.append(folder / _LIST)
+    if (directory / _LIST) in files:
+        listed, apart = _load_list(directory / _LIST, missing)
+        apart.append(directory / _LIST)
     accounts = {
         file.name: _with_password(str(file), file.name, _read_password(file, file.name), None)
         for file in files
@@ -209,7 +209,7 @@ def _load_folder(folder: Path) -> tuple[dict[str, User], tuple[Path, ...]]:
     }
     for one in missing:  # warn only on success: an invalid directory is reloaded every second
         logger.warning("%s; user %s cannot log in until the file exists", one, one.user)
-    return accounts | listed, (folder, *files, *apart)
+    return accounts | listed, (directory, *files, *apart)
 
 
 def _kind(value: object) -> str:
@@ -217,7 +217,7 @@ def _kind(value: object) -> str:
     return kinds.get(type(value), "a number")
 
 
-def _account(where: Callable[[str], str], item: object, folder: Path) -> tuple[User, list[Path]]:
+def _account(where: Callable[[str], str], item: object, directory: Path) -> tuple[User, list[Path]]:
     """Validate one entry. `where` returns a key's location for messages, or the entry's location for ""."""
     if not isinstance(item, Mapping):
         raise UsersError(f"{where('')}: expected a mapping with user and password, found {_kind(item)}")
@@ -240,24 +240,24 @@ def _account(where: Callable[[str], str], item: object, folder: Path) -> tuple[U
         raise UsersError(f"{where(kind)} ({user}): expected a string (put it in quotes), found {_kind(proof)}")
     # A key whose items are commented out is null. It must not count as absent, which allows everything.
     plugins = _plugins(where("plugins"), user, item["plugins"]) if "plugins" in item else None
-    account = _proven(where(kind), user, kind, proof, plugins, folder)
+    account = _proven(where(kind), user, kind, proof, plugins, directory)
     if plugins is not None and plugins != account.plugins:
         raise UsersError(f"{where('plugins')} ({user}): this auth_string is for {account.plugins[0]} only")
     if "privileges" in item:
         account.privileges = _privileges(where("privileges"), user, item["privileges"])
     account.require_tls = _truth(where("require_tls"), user, item.get("require_tls", False))
     if "query_as" in item:
-        account.query_as = _query_account(f"{where('query_as')} ({user})", user, item["query_as"], folder)
-    return account, _password_files(item, folder)
+        account.query_as = _query_account(f"{where('query_as')} ({user})", user, item["query_as"], directory)
+    return account, _password_files(item, directory)
 
 
-def _password_files(item: Mapping[str, object], folder: Path) -> list[Path]:
+def _password_files(item: Mapping[str, object], directory: Path) -> list[Path]:
     """Return the files that an entry names. In a users directory they must not be taken for users of their own."""
     names = (part.get("password_file") for part in (item, item.get("query_as")) if isinstance(part, Mapping))
-    return [folder / name for name in names if isinstance(name, str)]
+    return [directory / name for name in names if isinstance(name, str)]
 
 
-def _query_account(where: str, user: str, given: object, folder: Path) -> QueryAccount:
+def _query_account(where: str, user: str, given: object, directory: Path) -> QueryAccount:
     if not isinstance(given, Mapping) or set(given) not in ({"user", "password"}, {"user", "password_file"}):
         raise UsersError(f"{where}: expected a mapping with user and either password or password_file")
     for key, value in given.items():
@@ -267,15 +267,15 @@ def _query_account(where: str, user: str, given: object, folder: Path) -> QueryA
         raise UsersError(f"{where}: expected a user name of 1 to {_MAX_USER_CHARACTERS} characters")
     if "password" in given:
         return QueryAccount(given["user"], given["password"].encode())
-    return QueryAccount(given["user"], _password_file(folder / given["password_file"], user))
+    return QueryAccount(given["user"], _password_file(directory / given["password_file"], user))
 
 
-def _proven(where: str, user: str, kind: str, proof: str, plugins: tuple[Plugin, ...] | None, folder: Path) -> User:
+def _proven(where: str, user: str, kind: str, proof: str, plugins: tuple[Plugin, ...] | None, directory: Path) -> User:
     if kind == "auth_string":
         return _stored(where, user, proof)
     if kind == "password":
         return _with_password(where, user, proof.encode("utf-8"), plugins)
-    return _with_password(where, user, _password_file(folder / proof, user), plugins)
+    return _with_password(where, user, _password_file(directory / proof, user), plugins)
 
 
 def _password_file(file: Path, user: str) -> bytes:

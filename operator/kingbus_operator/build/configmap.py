@@ -172,11 +172,11 @@ def _source(inputs: Inputs) -> Json:
     source = inputs.cluster.spec.source
     tls: Json = {"mode": _TLS_MODES[source.tls.mode]}
     if source.tls.secret_ref is not None:
-        folder = f"{CONFIG_DIR}/source-tls"
+        directory = f"{CONFIG_DIR}/source-tls"
         if source.tls.mode in (TlsMode.VERIFY_CA, TlsMode.VERIFY_IDENTITY):
-            tls["ca"] = f"{folder}/ca.crt"
+            tls["ca"] = f"{directory}/ca.crt"
         if inputs.source_certificate:
-            tls |= {"cert": f"{folder}/tls.crt", "key": f"{folder}/tls.key"}
+            tls |= {"cert": f"{directory}/tls.crt", "key": f"{directory}/tls.key"}
     start = source.start
     failover: Json = {}
     if source.fails_over:  # older nodes reject the key
@@ -186,8 +186,8 @@ def _source(inputs: Inputs) -> Json:
             "after": source.failover.after,
         }
         if source.failover.admin_secret_ref is not None:
-            folder = f"{CONFIG_DIR}/source-admin"
-            failover |= {"admin_user_file": f"{folder}/username", "admin_password_file": f"{folder}/password"}
+            directory = f"{CONFIG_DIR}/source-admin"
+            failover |= {"admin_user_file": f"{directory}/username", "admin_password_file": f"{directory}/password"}
     key: Json = {"public_key_file": f"{CONFIG_DIR}/source/publicKey"} if inputs.source_key else {}
     return {
         "endpoints": [address(endpoint) for endpoint in source.endpoints],

@@ -43,16 +43,16 @@ cluster.local:53 {
 class Cluster:
     """A cluster in one directory, whose name is also the name of its cgroup."""
 
-    folder: Path
+    directory: Path
     bin: Path
 
     @property
     def nodes(self) -> tuple[Node, Node]:
-        return Node(1, self.folder, self.bin), Node(2, self.folder, self.bin)
+        return Node(1, self.directory, self.bin), Node(2, self.directory, self.bin)
 
     @property
     def kubeconfig(self) -> Path:
-        return self.folder / "pki" / "admin.kubeconfig"
+        return self.directory / "pki" / "admin.kubeconfig"
 
     @property
     def running(self) -> bool:
@@ -62,7 +62,7 @@ class Cluster:
         """Remove any previous cluster, start a new one, import the images, and tag the first name with the others."""
         self.down()
         began = time.monotonic()
-        self.folder.mkdir(parents=True)
+        self.directory.mkdir(parents=True)
         self._certificates()
         for node in self.nodes:
             node.make_cgroups()
@@ -70,7 +70,7 @@ class Cluster:
         self._link()
         self._start_control_plane()
         _log(f"an API server answers after {time.monotonic() - began:.0f} s")
-        pause = self.folder / "pause.tar"
+        pause = self.directory / "pause.tar"
         write_archive(pause, "localhost/pause:1", self.bin / "pause")
         for node in self.nodes:
             node.start_containerd()
@@ -91,7 +91,7 @@ class Cluster:
             node.kill()
         for node in self.nodes:
             node.remove_cgroups()
-        shutil.rmtree(self.folder, ignore_errors=True)
+        shutil.rmtree(self.directory, ignore_errors=True)
 
     def restart_node(self, node: Node) -> None:
         """Power-cycle a node. Its disks are kept."""
@@ -104,7 +104,7 @@ class Cluster:
         node.start_kubelet()
 
     def _certificates(self) -> None:
-        pki = self.folder / "pki"
+        pki = self.directory / "pki"
         pki.mkdir()
         authority = Authority.create(pki)
         names = ("kubernetes", "kubernetes.default", "kubernetes.default.svc", "localhost")
@@ -148,14 +148,14 @@ class Cluster:
         first.start(
             "etcd",
             self.bin / "etcd",
-            f"--data-dir={first.folder / 'etcd'}",
+            f"--data-dir={first.directory / 'etcd'}",
             "--listen-client-urls=http://127.0.0.1:2379",
             "--advertise-client-urls=http://127.0.0.1:2379",
             "--listen-peer-urls=http://127.0.0.1:2380",
             "--unsafe-no-fsync",
         )
         self.start_apiserver()
-        pki = self.folder / "pki"
+        pki = self.directory / "pki"
         for name in ("kube-controller-manager", "kube-scheduler"):
             config = pki / f"{name}.kubeconfig"
             options = [f"--{use}={config}" for use in ("kubeconfig", "authentication-kubeconfig")]
@@ -173,7 +173,7 @@ class Cluster:
 
     def start_apiserver(self) -> None:
         """Start the API server and wait until it is ready."""
-        pki, first = self.folder / "pki", self.nodes[0]
+        pki, first = self.directory / "pki", self.nodes[0]
         first.start(
             "kube-apiserver",
             self.bin / "kube-apiserver",
@@ -231,7 +231,7 @@ class Cluster:
     def _start_dns(self) -> None:
         """Start CoreDNS as a process on the first node, behind the Service `kube-dns`."""
         first = self.nodes[0]
-        corefile = first.folder / "Corefile"
+        corefile = first.directory / "Corefile"
         corefile.write_text(_COREFILE % {"address": CONTROL_PLANE, "kubeconfig": self.kubeconfig})
         first.start("coredns", self.bin / "coredns", "-conf", corefile)
         ports = [{"name": name, "port": 53, "protocol": protocol} for name, protocol in _DNS_PORTS]
@@ -262,7 +262,7 @@ class Cluster:
         ]
         anywhere = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "Exists"}]}
         for number in range(1, VOLUMES + 1):
-            path = self.folder / "volumes" / f"{number:03}"
+            path = self.directory / "volumes" / f"{number:03}"
             path.mkdir(parents=True)
             spec = {
                 "capacity": {"storage": "100Gi"},
@@ -283,7 +283,7 @@ class Cluster:
 _DNS_PORTS = (("dns", "UDP"), ("dns-tcp", "TCP"))
 
 
-def folder() -> Path:
+def cluster_directory() -> Path:
     """Return the cluster's directory, `KINGBUS_E2E_FOLDER`. Each directory is a separate cluster."""
     return Path(os.environ.get("KINGBUS_E2E_FOLDER") or "/var/tmp/kingbus-e2e").resolve()
 

@@ -65,7 +65,7 @@ class Node:
         return f"node-{self.number}"
 
     @property
-    def folder(self) -> Path:
+    def directory(self) -> Path:
         return self.cluster / self.name
 
     @property
@@ -85,33 +85,33 @@ class Node:
 
     def enter(self) -> None:
         """Create the namespaces and their init process."""
-        self.folder.mkdir(parents=True, exist_ok=True)
-        (self.folder / "var-log").mkdir(exist_ok=True)
-        (self.folder / "entered").unlink(missing_ok=True)
+        self.directory.mkdir(parents=True, exist_ok=True)
+        (self.directory / "var-log").mkdir(exist_ok=True)
+        (self.directory / "entered").unlink(missing_ok=True)
         for name, value in _SYSCTLS.items():
-            file = self.folder / "sysctl" / name
+            file = self.directory / "sysctl" / name
             file.parent.mkdir(parents=True, exist_ok=True)
             file.write_text(f"{value}\n")
         environment = {
             **os.environ,
-            "FOLDER": str(self.folder),
+            "FOLDER": str(self.directory),
             "SYSCTLS": " ".join(_SYSCTLS),
             "PYTHON": sys.executable,
             "INIT": str(Path(__file__).with_name("init.py")),
         }
         command = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "--propagation", "private"]
-        holder = _spawn([*command, "sh", "-ec", _ENTER], self.folder / "init.log", environment)
+        holder = _spawn([*command, "sh", "-ec", _ENTER], self.directory / "init.log", environment)
 
         def entered() -> bool:
             if _ended(holder):
                 raise NodeFailed(f"{self.name}: {self.log('init')}")
-            return (self.folder / "entered").exists()
+            return (self.directory / "entered").exists()
 
         wait_until(entered, 30, f"the namespaces of {self.name}")
         first = _children(holder)[0]
         network = Path(f"/proc/{first}/ns/net").stat().st_ino
         state = {"holder": holder, "since": _since(holder), "first": first, "network": network}
-        (self.folder / "state.json").write_text(json.dumps(state))
+        (self.directory / "state.json").write_text(json.dumps(state))
 
     @property
     def first(self) -> int:
@@ -123,7 +123,7 @@ class Node:
 
     def _state(self) -> dict[str, int] | None:
         try:
-            found: dict[str, int] = json.loads((self.folder / "state.json").read_text())
+            found: dict[str, int] = json.loads((self.directory / "state.json").read_text())
         except FileNotFoundError:
             return None
         return found
@@ -147,7 +147,7 @@ class Node:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
         wait_until(lambda: not list(_in_network(state["network"])), 60, f"the processes of {self.name} to end")
-        (self.folder / "state.json").unlink()
+        (self.directory / "state.json").unlink()
 
     # Cgroups
 
@@ -169,9 +169,9 @@ class Node:
     def remove_cgroups(self) -> None:
         def gone() -> bool:
             for root in _hierarchies():
-                for folder, _, _ in os.walk(root / self.cgroup, topdown=False):
+                for directory, _, _ in os.walk(root / self.cgroup, topdown=False):
                     with contextlib.suppress(OSError):  # retried while an exiting process is still in it
-                        Path(folder).rmdir()
+                        Path(directory).rmdir()
             return not any((root / self.cgroup).exists() for root in _hierarchies())
 
         wait_until(gone, 60, f"the cgroups of {self.name} to be empty", interval=0.2)
@@ -199,8 +199,8 @@ class Node:
 
     def start(self, name: str, *command: str | Path) -> None:
         """Start a program, which runs until the node is killed or `end` is called."""
-        pid_file = self.folder / f"{name}.pid"
-        entered = _spawn(self.command(*command), self.folder / f"{name}.log", self.environment())
+        pid_file = self.directory / f"{name}.pid"
+        entered = _spawn(self.command(*command), self.directory / f"{name}.log", self.environment())
 
         def forked() -> int:
             if _ended(entered):
@@ -212,7 +212,7 @@ class Node:
 
     def pid(self, name: str) -> int:
         """Return a program's host PID. Raises NodeFailed if it is not running."""
-        state = json.loads((self.folder / f"{name}.pid").read_text())
+        state = json.loads((self.directory / f"{name}.pid").read_text())
         if _since(state["pid"]) != state["since"]:
             raise NodeFailed(f"{self.name}: {name} ended: {self.log(name)}")
         return int(state["pid"])
@@ -224,14 +224,14 @@ class Node:
         wait_until(lambda: _since(pid) is None, 30, f"{name} to end")
 
     def log(self, name: str) -> str:
-        return (self.folder / f"{name}.log").read_text(errors="replace")[-4000:]
+        return (self.directory / f"{name}.log").read_text(errors="replace")[-4000:]
 
     # The node's own programs
 
     def start_containerd(self) -> None:
-        _write_yaml(self.folder / "cni" / "10-bridge.conflist", self._bridge())
-        (self.folder / "containerd.toml").write_text(self._containerd())
-        self.start("containerd", self.bin / "containerd", "--config", self.folder / "containerd.toml")
+        _write_yaml(self.directory / "cni" / "10-bridge.conflist", self._bridge())
+        (self.directory / "containerd.toml").write_text(self._containerd())
+        self.start("containerd", self.bin / "containerd", "--config", self.directory / "containerd.toml")
         wait_until(self._containerd_responds, 60, f"containerd of {self.name}", found=lambda: self.log("containerd"))
 
     def _containerd_responds(self) -> bool:
@@ -246,14 +246,14 @@ class Node:
         return self.run(self.bin / "ctr", "--address", "/run/containerd/containerd.sock", "-n", "k8s.io", *arguments)
 
     def start_kubelet(self) -> None:
-        (self.folder / "resolv.conf").write_text(f"nameserver {CONTROL_PLANE}\n")
-        _write_yaml(self.folder / "kubelet.yaml", self._kubelet())
+        (self.directory / "resolv.conf").write_text(f"nameserver {CONTROL_PLANE}\n")
+        _write_yaml(self.directory / "kubelet.yaml", self._kubelet())
         self.start(
             "kubelet",
             self.bin / "kubelet",
-            f"--config={self.folder / 'kubelet.yaml'}",
+            f"--config={self.directory / 'kubelet.yaml'}",
             f"--kubeconfig={self.cluster / 'pki' / self.name}.kubeconfig",
-            f"--root-dir={self.folder / 'kubelet'}",
+            f"--root-dir={self.directory / 'kubelet'}",
             f"--hostname-override={self.name}",
             f"--node-ip={self.address}",
             f"--node-labels=topology.kubernetes.io/zone={self.name}",
@@ -281,7 +281,7 @@ class Node:
     def _containerd(self) -> str:
         return f"""
 version = 3
-root = "{self.folder / "containerd"}"
+root = "{self.directory / "containerd"}"
 state = "/run/containerd"
 disabled_plugins = ["io.containerd.nri.v1.nri"]
 [grpc]
@@ -292,7 +292,7 @@ disabled_plugins = ["io.containerd.nri.v1.nri"]
   restrict_oom_score_adj = true
   [plugins."io.containerd.cri.v1.runtime".cni]
     bin_dirs = ["{self.bin / "cni"}"]
-    conf_dir = "{self.folder / "cni"}"
+    conf_dir = "{self.directory / "cni"}"
   [plugins."io.containerd.cri.v1.runtime".containerd.runtimes.runc]
     runtime_type = "io.containerd.runc.v2"
     [plugins."io.containerd.cri.v1.runtime".containerd.runtimes.runc.options]
@@ -324,8 +324,8 @@ disabled_plugins = ["io.containerd.nri.v1.nri"]
             "maxOpenFiles": 20000,
             "clusterDomain": "cluster.local",
             "clusterDNS": ["10.96.0.10"],
-            "resolvConf": str(self.folder / "resolv.conf"),
-            "volumePluginDir": str(self.folder / "volume-plugins"),
+            "resolvConf": str(self.directory / "resolv.conf"),
+            "volumePluginDir": str(self.directory / "volume-plugins"),
             "imageGCHighThresholdPercent": 100,
             "evictionHard": {
                 "memory.available": "100Mi",
@@ -339,7 +339,7 @@ disabled_plugins = ["io.containerd.nri.v1.nri"]
 
     def remove(self) -> None:
         """Delete the node's directory."""
-        shutil.rmtree(self.folder, ignore_errors=True)
+        shutil.rmtree(self.directory, ignore_errors=True)
 
 
 def _write_yaml(file: Path, content: Mapping[str, object]) -> None:

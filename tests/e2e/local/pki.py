@@ -20,27 +20,27 @@ _AGE = timedelta(days=30)
 
 @dataclass(frozen=True, slots=True)
 class Authority:
-    """A CA that writes what it issues into `folder`."""
+    """A CA that writes what it issues into `directory`."""
 
-    folder: Path
+    directory: Path
     _key: ec.EllipticCurvePrivateKey
     _name: x509.Name
 
     @classmethod
-    def create(cls, folder: Path) -> Authority:
+    def create(cls, directory: Path) -> Authority:
         """Create a CA. Write ca.crt, and sa.key and sa.pub for signing ServiceAccount tokens."""
         key = ec.generate_private_key(ec.SECP256R1())
-        made = cls(folder, key, x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "kingbus e2e CA")]))
+        made = cls(directory, key, x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "kingbus e2e CA")]))
         usage = x509.KeyUsage(True, False, False, False, False, True, True, False, False)
         builder = made._builder(made._name, key.public_key())
         builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         own = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
         builder = builder.add_extension(usage, critical=True).add_extension(own, critical=False)
-        (folder / "ca.crt").write_bytes(_pem(builder.sign(key, hashes.SHA256())))
+        (directory / "ca.crt").write_bytes(_pem(builder.sign(key, hashes.SHA256())))
         signer = rsa.generate_private_key(public_exponent=65537, key_size=2048)
-        (folder / "sa.key").write_bytes(_private(signer))
+        (directory / "sa.key").write_bytes(_private(signer))
         public = serialization.PublicFormat.SubjectPublicKeyInfo
-        (folder / "sa.pub").write_bytes(signer.public_key().public_bytes(serialization.Encoding.PEM, public))
+        (directory / "sa.pub").write_bytes(signer.public_key().public_bytes(serialization.Encoding.PEM, public))
         return made
 
     def issue(self, file: str, name: str, group: str = "", hosts: Sequence[str] = ()) -> None:
@@ -55,15 +55,15 @@ class Authority:
         if hosts:
             names = x509.SubjectAlternativeName([_general_name(host) for host in hosts])
             builder = builder.add_extension(names, critical=False)
-        (self.folder / f"{file}.crt").write_bytes(_pem(builder.sign(self._key, hashes.SHA256())))
-        (self.folder / f"{file}.key").write_bytes(_private(key))
+        (self.directory / f"{file}.crt").write_bytes(_pem(builder.sign(self._key, hashes.SHA256())))
+        (self.directory / f"{file}.key").write_bytes(_private(key))
 
     def kubeconfig(self, file: str, server: str, name: str, group: str = "", hosts: Sequence[str] = ()) -> None:
         """Issue a certificate and write FILE.kubeconfig with it."""
         self.issue(file, name, group, hosts)
 
         def data(part: str) -> str:
-            return base64.b64encode((self.folder / part).read_bytes()).decode()
+            return base64.b64encode((self.directory / part).read_bytes()).decode()
 
         user = {"client-certificate-data": data(f"{file}.crt"), "client-key-data": data(f"{file}.key")}
         config = {
@@ -74,7 +74,7 @@ class Authority:
             "contexts": [{"name": "e2e", "context": {"cluster": "e2e", "user": file}}],
             "current-context": "e2e",
         }
-        (self.folder / f"{file}.kubeconfig").write_text(yaml.safe_dump(config))
+        (self.directory / f"{file}.kubeconfig").write_text(yaml.safe_dump(config))
 
     def _builder(self, subject: x509.Name, key: ec.EllipticCurvePublicKey) -> x509.CertificateBuilder:
         now = datetime.now(UTC)

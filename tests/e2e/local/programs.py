@@ -13,7 +13,7 @@ import tempfile
 from pathlib import Path
 
 from support.kube.binaries import KUBERNETES, etcd, kubernetes
-from support.tools import ToolMissing, cache_folder, golang
+from support.tools import ToolMissing, cache_directory, golang
 
 from kingbus_node.demo.servers.packages import PackageError, unpack
 from kingbus_node.demo.servers.releases import locked
@@ -73,12 +73,12 @@ def ensure() -> Path:
 
     The CNI plugins are in its subfolder `cni`.
     """
-    cache = cache_folder()
-    folder = cache / _CLUSTER
+    cache = cache_directory()
+    directory = cache / _CLUSTER
     with locked(cache / "cluster.lock"):
-        if folder.is_dir():
-            return folder
-        new = folder.with_name(f"{folder.name}.new")
+        if directory.is_dir():
+            return directory
+        new = directory.with_name(f"{directory.name}.new")
         shutil.rmtree(new, ignore_errors=True)
         (new / "cni").mkdir(parents=True)
         _build_coredns(cache, new)
@@ -86,34 +86,34 @@ def ensure() -> Path:
         _unpack_node(cache, new)
         for program in (etcd(), *(kubernetes() / name for name in KUBERNETES_PROGRAMS)):
             (new / program.name).hardlink_to(program)
-        new.rename(folder)
-    return folder
+        new.rename(directory)
+    return directory
 
 
-def _unpack_node(cache: Path, folder: Path) -> None:
+def _unpack_node(cache: Path, directory: Path) -> None:
     """Unpack the container runtime, and nft (which kube-proxy runs) with its libraries."""
     root = cache / "packages.new"
     try:
         unpack("sid", (), _SID, root, _log)
         for program in _SID_PROGRAMS:
-            (root / program).replace(folder / Path(program).name)
+            (root / program).replace(directory / Path(program).name)
         for plugin in _CNI_PLUGINS:
-            (root / "usr/lib/cni" / plugin).replace(folder / "cni" / plugin)
+            (root / "usr/lib/cni" / plugin).replace(directory / "cni" / plugin)
         unpack("bookworm", ("nftables",), (_BOOKWORM_RUNC,), root, _log)
     except PackageError as error:
         raise ToolMissing(f"no containerd, CNI plugins, runc or nft: {error}") from error
-    (root / "usr/sbin/runc").replace(folder / "runc")
-    root.rename(folder / "nftables")
+    (root / "usr/sbin/runc").replace(directory / "runc")
+    root.rename(directory / "nftables")
     machine = f"{os.uname().machine}-linux-gnu"
     libraries = " ".join(f"$own/{place}/{machine}" for place in ("lib", "usr/lib")).replace(" ", ":")
-    (folder / "nft").write_text(
+    (directory / "nft").write_text(
         f'#!/bin/sh\nown=$(dirname "$(readlink -f "$0")")/nftables\n'
         f'exec "$own"/lib*/ld-linux*.so.? --library-path "{libraries}" "$own/usr/sbin/nft" "$@"\n'
     )
-    (folder / "nft").chmod(0o755)
+    (directory / "nft").chmod(0o755)
 
 
-def _build_coredns(cache: Path, folder: Path) -> None:
+def _build_coredns(cache: Path, directory: Path) -> None:
     module = cache / f"coredns-{COREDNS}"
     module.mkdir(exist_ok=True)
     (module / "go.mod").write_text(f"module dns\nrequire github.com/coredns/coredns v{COREDNS}\n")
@@ -127,15 +127,15 @@ def _build_coredns(cache: Path, folder: Path) -> None:
     )
     _go(module, "mod", "tidy", "-e")
     _log("building coredns; this takes a minute or two, once")
-    _build(module, folder / "coredns")
+    _build(module, directory / "coredns")
 
 
-def _build_pause(folder: Path) -> None:
+def _build_pause(directory: Path) -> None:
     with tempfile.TemporaryDirectory() as name:
         module = Path(name)
         (module / "go.mod").write_text("module pause\n")
         (module / "main.go").write_text(_PAUSE)
-        _build(module, folder / "pause")
+        _build(module, directory / "pause")
 
 
 def _build(module: Path, target: Path) -> None:

@@ -117,7 +117,7 @@ def _keep(stage: Stage, report: Path | None, log: Report) -> None:
     """Keep the files of all nodes and servers for debugging."""
     kept = Path(tempfile.mkdtemp(prefix="failed-", dir=report.parent if report else None))
     shutil.copytree(
-        stage.ensemble.source.folder.parent, kept, dirs_exist_ok=True, ignore=shutil.ignore_patterns("*.sock")
+        stage.ensemble.source.directory.parent, kept, dirs_exist_ok=True, ignore=shutil.ignore_patterns("*.sock")
     )
     log(f"all files are in {kept}")
 

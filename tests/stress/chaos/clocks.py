@@ -23,7 +23,7 @@ def stepping(node: NodeProcess, timeout: float) -> Iterator[None]:
     """Restart the node with a clock that steps back and forth, and try to make it leader. On exit, restart it with the
     correct time.
     """
-    place, wrong = node.place, node.folder / "clock"
+    place, wrong = node.place, node.directory / "clock"
     wrong.write_text("0")
     path = f"{Path(__file__).parent / 'clock'}{os.pathsep}{os.environ.get('PYTHONPATH', '')}"
     steps = itertools.cycle(_STEPS)

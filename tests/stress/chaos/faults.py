@@ -302,7 +302,7 @@ def _disk_rolled_back(scene: Scene) -> Iterator[None]:
     """Restore a node's disk from a recent copy, which lacks what the node has acknowledged since."""
     node = scene.someone()
     node.kill()
-    copy = node.folder / "copy"
+    copy = node.directory / "copy"
     shutil.copytree(node.data, copy)
     node.launch()
     before = node_executed(node)

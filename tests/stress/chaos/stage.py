@@ -69,7 +69,7 @@ class Stage:
         source.sql("CREATE DATABASE chaos", TABLE)
         self.proxy = pool.proxy(source.port, sites.source_address if sites else "127.0.0.1")
         places = list(sites.places.values()) if sites else []
-        self._authority = Authority(source.folder / "certificates")
+        self._authority = Authority(source.directory / "certificates")
         self._hosts = sorted({place.address for place in places} or {"127.0.0.1"})
         tls = self._authority.issue("nodes", self._hosts)
         settings: Settings = {

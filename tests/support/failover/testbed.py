@@ -42,7 +42,7 @@ class Stage:
     `settings`: the nodes' `source` settings.
     """
 
-    folder: Path
+    directory: Path
     servers: list[Server]
     lines: list[CuttingProxy]
     cluster: ClusterProcess
@@ -51,17 +51,17 @@ class Stage:
     settings: dict[str, object]
 
     @classmethod
-    def start(cls, pool, release, folder, *, servers=2, nodes=3, mode="manual", options=None) -> Stage:
+    def start(cls, pool, release, directory, *, servers=2, nodes=3, mode="manual", options=None) -> Stage:
         """Start everything and wait until the source is protected."""
         options = {**BEGIN_CLOSED[RELEASES[release].flavor], **(options or {})}
         ours = [pool.server(release, options) for _ in range(servers)]
         lines = [pool.proxy(server.port) for server in ours]
         ours[0].sql(*accounts(ours[0].binaries))
         proxied = Behind(lines[0].port, ours[0].public_key)
-        settings = failover_settings(folder, ours, [line.port for line in lines], mode)
+        settings = failover_settings(directory, ours, [line.port for line in lines], mode)
         cluster = pool.cluster(proxied, nodes, {"source": settings})
         ways = Forwarder(lambda: stage.reader()), Forwarder(lambda: stage.primary())
-        stage = cls(folder, ours, lines, cluster, *ways, settings)
+        stage = cls(directory, ours, lines, cluster, *ways, settings)
         for server in ours[1:]:
             stage.make_replica(server)
 

@@ -70,16 +70,16 @@ def kubeconfig(who: Configuration) -> str:
 
 
 @contextmanager
-def control_plane(binaries: Binaries, folder: Path) -> Iterator[ControlPlane]:
+def control_plane(binaries: Binaries, directory: Path) -> Iterator[ControlPlane]:
     """Run a control plane for the duration of the context."""
-    _pki(folder)
+    _pki(directory)
     # The ports stay reserved throughout. Otherwise an outgoing connection could take one while the API server is
     # stopped.
     ports = [ReservedPort() for _ in range(3)]
     etcd_port, peer_port, port = (reserved.number for reserved in ports)
     etcd = [
         str(binaries.etcd),
-        f"--data-dir={folder / 'etcd'}",
+        f"--data-dir={directory / 'etcd'}",
         f"--listen-client-urls=http://127.0.0.1:{etcd_port}",
         f"--advertise-client-urls=http://127.0.0.1:{etcd_port}",
         f"--listen-peer-urls=http://127.0.0.1:{peer_port}",
@@ -92,12 +92,12 @@ def control_plane(binaries: Binaries, folder: Path) -> Iterator[ControlPlane]:
         f"--secure-port={port}",
         "--service-cluster-ip-range=10.96.0.0/16",
         "--authorization-mode=RBAC",
-        f"--client-ca-file={folder / 'ca.crt'}",
-        f"--tls-cert-file={folder / 'server.crt'}",
-        f"--tls-private-key-file={folder / 'server.key'}",
+        f"--client-ca-file={directory / 'ca.crt'}",
+        f"--tls-cert-file={directory / 'server.crt'}",
+        f"--tls-private-key-file={directory / 'server.key'}",
         "--service-account-issuer=https://kubernetes.default.svc",
-        f"--service-account-key-file={folder / 'sa.pub'}",
-        f"--service-account-signing-key-file={folder / 'sa.key'}",
+        f"--service-account-key-file={directory / 'sa.pub'}",
+        f"--service-account-signing-key-file={directory / 'sa.key'}",
         "--disable-admission-plugins=ServiceAccount",  # it waits for ServiceAccounts that a controller would make
         "--endpoint-reconciler-type=none",
         "--enable-priority-and-fairness=false",  # costs CPU time on every request
@@ -105,13 +105,13 @@ def control_plane(binaries: Binaries, folder: Path) -> Iterator[ControlPlane]:
     ]
     admin = Configuration(
         f"https://127.0.0.1:{port}",
-        ssl_ca_cert=str(folder / "ca.crt"),
-        cert_file=str(folder / "admin.crt"),
-        key_file=str(folder / "admin.key"),
+        ssl_ca_cert=str(directory / "ca.crt"),
+        cert_file=str(directory / "admin.crt"),
+        key_file=str(directory / "admin.key"),
         client_session_kwargs={"trust_env": False},
     )
-    plane = ControlPlane(admin, apiserver, folder / "apiserver.log")
-    with (folder / "etcd.log").open("wb") as output:
+    plane = ControlPlane(admin, apiserver, directory / "apiserver.log")
+    with (directory / "etcd.log").open("wb") as output:
         store = subprocess.Popen(etcd, stdout=output, stderr=subprocess.STDOUT)
     try:
         plane.start()
@@ -150,7 +150,7 @@ def _wait_ready(admin: Configuration, server: subprocess.Popen[bytes], log: Path
         time.sleep(0.1)
 
 
-def _pki(folder: Path) -> None:
+def _pki(directory: Path) -> None:
     """Write a CA, certificates for the server and an administrator, and the ServiceAccount signing key."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "test CA")])
@@ -205,14 +205,14 @@ def _pki(folder: Path) -> None:
             .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(key.public_key()), critical=False)
             .sign(key, hashes.SHA256())
         )
-        (folder / f"{file}.crt").write_text(_pem(made))
-        (folder / f"{file}.key").write_text(_key_pem(own))
+        (directory / f"{file}.crt").write_text(_pem(made))
+        (directory / f"{file}.key").write_text(_key_pem(own))
 
-    (folder / "ca.crt").write_text(_pem(ca))
+    (directory / "ca.crt").write_text(_pem(ca))
     issue("server", x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "kube-apiserver")]))
     signer = rsa.generate_private_key(public_exponent=65537, key_size=2048)
-    (folder / "sa.key").write_text(_key_pem(signer))
-    (folder / "sa.pub").write_bytes(
+    (directory / "sa.key").write_text(_key_pem(signer))
+    (directory / "sa.pub").write_bytes(
         signer.public_key().public_bytes(serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo)
     )
     group = x509.NameAttribute(NameOID.ORGANIZATION_NAME, "system:masters")

@@ -74,18 +74,18 @@ class Running:
 
 
 @contextmanager
-def started(account: Configuration, folder: Path) -> Iterator[Running]:
+def started(account: Configuration, directory: Path) -> Iterator[Running]:
     """Start the operator as the Deployment does, except for its port and its access to the API server."""
-    port, log = ReservedPort(), folder / "operator.log"
-    folder.mkdir(exist_ok=True)
-    (folder / "kubeconfig").write_text(kubeconfig(account))
+    port, log = ReservedPort(), directory / "operator.log"
+    directory.mkdir(exist_ok=True)
+    (directory / "kubeconfig").write_text(kubeconfig(account))
     container = operator_container()
     given = {str(item["name"]): str(item["value"]) for item in mappings(container["env"]) if "value" in item}
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("KINGBUS_", "KUBE"))}
     environment |= given | {
         "POD_NAME": "operator-0",
         "POD_NAMESPACE": SYSTEM,
-        "KUBECONFIG": str(folder / "kubeconfig"),
+        "KUBECONFIG": str(directory / "kubeconfig"),
     }
     environment["KINGBUS_OPERATOR_PORT"] = str(port.number)
     arguments = container["args"]

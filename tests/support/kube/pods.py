@@ -56,7 +56,7 @@ class Pods:
     """The pods of one cluster. Inside the context, the controllers run in a thread."""
 
     namespace: Namespace
-    folder: Path
+    directory: Path
     network: str
     """The first three bytes of the pods' addresses, such as `127.7.1`."""
     _running: dict[str, _Running] = field(default_factory=dict)
@@ -78,10 +78,10 @@ class Pods:
         os.killpg(self.pid(pod), signal.SIGKILL)
 
     def logs(self) -> str:
-        return "\n".join(path.read_text()[-2500:] for path in sorted(self.folder.glob("*.log")))
+        return "\n".join(path.read_text()[-2500:] for path in sorted(self.directory.glob("*.log")))
 
     def __enter__(self) -> Pods:
-        skeleton = self.folder / "skeleton"
+        skeleton = self.directory / "skeleton"
         for place in ("etc/kingbus", "var/lib/kingbus", "run/secrets/kubernetes.io/serviceaccount"):
             (skeleton / place).mkdir(parents=True)
         pods = [f"{NAME}-{ordinal}" for ordinal in range(MOST)]
@@ -172,7 +172,7 @@ class Pods:
             if running is None or running.process.poll() is not None:
                 claim = await api.get("PersistentVolumeClaim", self.namespace.name, f"data-{name}")
                 if claim is not None:
-                    volume = self.folder / "volumes" / str(dig(claim, "metadata", "uid"))
+                    volume = self.directory / "volumes" / str(dig(claim, "metadata", "uid"))
                     self._running[name] = _Running(uid, self._start(name, body, volume))
             await self._report(api, nodes, name, body)
 
@@ -196,7 +196,7 @@ class Pods:
             return  # it has already exited
         environment = dict(entry.split("=", 1) for entry in entries if "=" in entry)
         hook = [sys.executable, "-m", "kingbus_node.kube.prestop"]
-        with (self.folder / "prestop.log").open("ab") as log:
+        with (self.directory / "prestop.log").open("ab") as log:
             command = ["nsenter", "--mount", f"--target={pid}", f"--wd={Path.cwd()}", *hook]
             subprocess.run(command, env=environment, stdout=log, stderr=log, timeout=60, check=False)
         with contextlib.suppress(ProcessLookupError):
@@ -210,8 +210,8 @@ class Pods:
 
     async def _report(self, api: Api, nodes: HttpNodes, name: str, body: Json) -> None:
         """Probe readiness, and update the pod's status if it changed."""
-        tls = self.folder / name / "mounts" / "tls" / "ca.crt"
-        token = self.folder / name / "mounts" / "admin" / "token"
+        tls = self.directory / name / "mounts" / "tls" / "ca.crt"
+        token = self.directory / name / "mounts" / "admin" / "token"
         host = f"{name}.{NAME}-nodes.{self.namespace.name}.svc"
         try:
             ready = (await nodes.poll(Target(self.ip(name), host, tls.read_text(), token.read_text()))).ready
@@ -230,7 +230,7 @@ class Pods:
 
     async def _mount(self, api: Api, name: str, body: Json) -> None:
         """Write the pod's Secret and ConfigMap volumes, or update them."""
-        mounts = self.folder / name / "mounts"
+        mounts = self.directory / name / "mounts"
         for volume in mappings(mapping(body["spec"])["volumes"]):
             if "secret" in volume:
                 source = await api.get("Secret", self.namespace.name, str(dig(volume, "secret", "secretName")))
@@ -240,13 +240,13 @@ class Pods:
                 texts = {key: str(value).encode() for key, value in _entries(source, "data").items()}
             else:
                 continue
-            folder = mounts / str(volume["name"])
-            folder.mkdir(parents=True, exist_ok=True)
+            directory = mounts / str(volume["name"])
+            directory.mkdir(parents=True, exist_ok=True)
             for key, text in texts.items():
-                if not (folder / key).is_file() or (folder / key).read_bytes() != text:
-                    (folder / f"..{key}").write_bytes(text)
-                    (folder / f"..{key}").replace(folder / key)
-        account = self.folder / name / "account"
+                if not (directory / key).is_file() or (directory / key).read_bytes() != text:
+                    (directory / f"..{key}").write_bytes(text)
+                    (directory / f"..{key}").replace(directory / key)
+        account = self.directory / name / "account"
         if not account.is_dir():
             request: Json = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}}
             where = f"/api/v1/namespaces/{self.namespace.name}/serviceaccounts/{NAME}/token"
@@ -258,7 +258,7 @@ class Pods:
     def _start(self, name: str, body: Json, volume: Path) -> subprocess.Popen[bytes]:
         (container,) = containers(mapping(body["spec"]))
         server = urlsplit(self.namespace.plane.admin.host)
-        ip, own = self.ip(name), self.folder / name
+        ip, own = self.ip(name), self.directory / name
         fields = {"metadata.name": name, "metadata.namespace": self.namespace.name}
         environment = {key: value for key, value in os.environ.items() if not key.startswith(("KINGBUS_", "KUBE"))}
         for item in mappings(container["env"]):
@@ -269,7 +269,7 @@ class Pods:
         environment |= {
             "KUBERNETES_SERVICE_HOST": str(server.hostname),
             "KUBERNETES_SERVICE_PORT": str(server.port),
-            "SKELETON": str(self.folder / "skeleton"),
+            "SKELETON": str(self.directory / "skeleton"),
             "MOUNTS": str(own / "mounts"),
             "DATA": str(volume),
             "ACCOUNT": str(own / "account"),
@@ -281,7 +281,7 @@ class Pods:
         }
         command = ["unshare", "--mount", "sh", "-ec", _ENTER, "sh", sys.executable, "-m", "kingbus_node.cli"]
         command += [str(argument) for argument in list(_list(container["args"]))]
-        with (self.folder / f"{name}.log").open("ab") as log:
+        with (self.directory / f"{name}.log").open("ab") as log:
             return subprocess.Popen(
                 command, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
             )

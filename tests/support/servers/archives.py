@@ -40,7 +40,7 @@ def wait_gone(node: NodeProcess) -> None:
 
 
 def kingbus(node: NodeProcess, *arguments: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "kingbus_node.cli", *arguments, "--config", str(node.folder / "kingbus.yaml")]
+    command = [sys.executable, "-m", "kingbus_node.cli", *arguments, "--config", str(node.directory / "kingbus.yaml")]
     return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
 
 
@@ -48,7 +48,7 @@ def kingbus(node: NodeProcess, *arguments: str) -> subprocess.CompletedProcess[s
 def restoring(node: NodeProcess, log: Path, *arguments: str) -> Iterator[int]:
     """Run ``kingbus restore`` inside the context, and yield the port that it serves on."""
     port = ReservedPort()
-    command = [sys.executable, "-m", "kingbus_node.cli", "restore", "--config", str(node.folder / "kingbus.yaml")]
+    command = [sys.executable, "-m", "kingbus_node.cli", "restore", "--config", str(node.directory / "kingbus.yaml")]
     with log.open("wb") as output:
         process = subprocess.Popen(
             [*command, "--listen", f"127.0.0.1:{port.number}", *arguments], stdout=output, stderr=output

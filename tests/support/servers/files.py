@@ -20,7 +20,7 @@ def assert_files_equal(chain: Chain, since: str = "") -> None:
     On MySQL this is done twice: by file position and by GTID.
     """
     for gtid in (False, True) if chain.source.flavor is Flavor.MYSQL else (False,):
-        with tempfile.TemporaryDirectory(dir=chain.node.folder) as work:
+        with tempfile.TemporaryDirectory(dir=chain.node.directory) as work:
             ours, theirs = _fetch_both(chain, Path(work), since, gtid)
             fetched = sorted(path.name for path in theirs.iterdir())
             assert sorted(path.name for path in ours.iterdir()) == fetched
@@ -43,15 +43,15 @@ def _fetch_both(chain: Chain, work: Path, since: str, gtid: bool) -> tuple[Path,
         chain.wait_node()
         files = chain.source.sql("SHOW BINARY LOGS")
         names = [name for row in files if (name := text(row[0])) >= since]
-        folders = work / f"node-{attempt}", work / f"source-{attempt}"
+        directories = work / f"node-{attempt}", work / f"source-{attempt}"
         servers = (chain.node.place.host, chain.node.port), ("127.0.0.1", chain.source.port)
         try:
-            for (host, port), folder in zip(servers, folders, strict=True):
-                fetch_files(chain.source.binaries, port, folder, names, gtid=gtid, host=host)
+            for (host, port), directory in zip(servers, directories, strict=True):
+                fetch_files(chain.source.binaries, port, directory, names, gtid=gtid, host=host)
         except NotServedError as late:
             errors.append(str(late))
             return None
-        return folders if chain.source.sql("SHOW BINARY LOGS") == files else None
+        return directories if chain.source.sql("SHOW BINARY LOGS") == files else None
 
     return wait_until(fetched, 120, "the same files from node and source", interval=0.2, found=lambda: str(errors))
 

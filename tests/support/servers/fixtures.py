@@ -35,9 +35,9 @@ _LEAN_MYSQL: Options = {
 class Pool:
     """Servers, nodes and proxies in one directory, with distinct server ids and free ports."""
 
-    def __init__(self, folder: Path, *, fork_nodes: bool = False, mysql_options: Options | None = None) -> None:
+    def __init__(self, directory: Path, *, fork_nodes: bool = False, mysql_options: Options | None = None) -> None:
         """`fork_nodes` starts nodes faster, see `support.servers.preloaded`. `mysql_options` apply to MySQL 8+."""
-        self.folder = folder
+        self.directory = directory
         self._fork_nodes = fork_nodes
         self._mysql_options = mysql_options or {}
         self._servers: list[Server] = []
@@ -48,11 +48,11 @@ class Pool:
     def server(self, release: str, options: Options | None = None, port: int | None = None) -> Server:
         """Start a server of a release in `RELEASES`, by default on a free port."""
         server_id = len(self._servers) + 1
-        folder = self.folder / f"{release}-{server_id}"
+        directory = self.directory / f"{release}-{server_id}"
         binaries = ensure(release)
         if binaries.flavor is Flavor.MYSQL and not binaries.release.is_mysql_5:
             options = {**self._mysql_options, **(options or {})}
-        return self.add(Server(binaries, folder, server_id=server_id, port=port, options=options))
+        return self.add(Server(binaries, directory, server_id=server_id, port=port, options=options))
 
     def add(self, server: Server) -> Server:
         """Start a server that the test has created. The pool kills it."""
@@ -62,7 +62,7 @@ class Pool:
     def node(self, source: Server, settings: Settings | None = None, *, ready: bool = True) -> NodeProcess:
         """Start a node that replicates from `source`."""
         name = f"node-{len(self._nodes) + 1}"
-        node = NodeProcess(source, self.folder / name, name=name, settings=settings)
+        node = NodeProcess(source, self.directory / name, name=name, settings=settings)
         self._adopt(node)
         return node.start(ready=ready)
 
@@ -71,8 +71,8 @@ class Pool:
     ) -> ClusterProcess:
         """Start a cluster that replicates from `source`."""
         self._clusters += 1
-        folder = self.folder / f"cluster-{self._clusters}"
-        cluster = ClusterProcess(source, folder, size=size, settings=settings, places=places)
+        directory = self.directory / f"cluster-{self._clusters}"
+        cluster = ClusterProcess(source, directory, size=size, settings=settings, places=places)
         for node in cluster.nodes:
             self._adopt(node)
         return cluster.start()
@@ -110,8 +110,8 @@ def _fork_or_execute(command, environment, log):
     return (preloaded.Forked if preloaded.can_fork(command, environment) else execute)(command, environment, log)
 
 
-def _pool(request: pytest.FixtureRequest, folder: Path) -> Iterator[Pool]:
-    pool = Pool(folder, fork_nodes=request.node.get_closest_marker("exec_nodes") is None, mysql_options=_LEAN_MYSQL)
+def _pool(request: pytest.FixtureRequest, directory: Path) -> Iterator[Pool]:
+    pool = Pool(directory, fork_nodes=request.node.get_closest_marker("exec_nodes") is None, mysql_options=_LEAN_MYSQL)
     pools = request.config.stash.setdefault(_OPEN_POOLS, [])
     pools.append(pool)
     try:

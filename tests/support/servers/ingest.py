@@ -39,17 +39,17 @@ SEMI_SYNC: dict[Flavor, Options] = {
 class Ingest:
     """A reader with its log, in this process."""
 
-    def __init__(self, folder: Path, *sources: Server, entry_bytes: int = 1 << 20, port: int | None = None) -> None:
-        folder.mkdir(exist_ok=True)
-        self.folder = folder
+    def __init__(self, directory: Path, *sources: Server, entry_bytes: int = 1 << 20, port: int | None = None) -> None:
+        directory.mkdir(exist_ok=True)
+        self.directory = directory
         self.source = sources[0]
         self.entry_bytes = entry_bytes
         ports = [port] if port is not None else [source.port for source in sources]
-        (folder / "password").write_text(REPLICATION_PASSWORD)
+        (directory / "password").write_text(REPLICATION_PASSWORD)
         self.settings: dict[str, object] = {
             "endpoints": [Address("127.0.0.1", one) for one in ports],
             "user": REPLICATION_USER,
-            "password_file": folder / "password",
+            "password_file": directory / "password",
             "public_key_file": self.source.public_key,
             "retry": {"initial": 0.02, "max": 0.5},
         }
@@ -57,7 +57,7 @@ class Ingest:
     @contextmanager
     def running(self, **settings: object) -> Iterator[Running]:
         """Replicate from the source inside the context."""
-        log = Log.open(self.folder / "log", segment_bytes=8 << 20)
+        log = Log.open(self.directory / "log", segment_bytes=8 << 20)
         node = lead_alone(log)
         values = SourceSettings.model_validate(self.settings | settings)
         reader = SourceReader(

@@ -9,16 +9,16 @@ from pathlib import Path
 from kingbus_node.serve.keys import ensure_keys
 
 
-def install_keys(folder, number=0):
-    """Create `folder` with a node's keys. Different numbers give different keys."""
-    folder.mkdir(parents=True, mode=0o700)
+def install_keys(directory, number=0):
+    """Create `directory` with a node's keys. Different numbers give different keys."""
+    directory.mkdir(parents=True, mode=0o700)
     for name, content in _files(number).items():
-        (folder / name).touch(mode=0o600)
-        (folder / name).write_bytes(content)
+        (directory / name).touch(mode=0o600)
+        (directory / name).write_bytes(content)
 
 
 @functools.cache
 def _files(_number):
-    with tempfile.TemporaryDirectory() as folder:
-        ensure_keys(Path(folder), certificate=True)
-        return {path.name: path.read_bytes() for path in Path(folder).iterdir()}
+    with tempfile.TemporaryDirectory() as directory:
+        ensure_keys(Path(directory), certificate=True)
+        return {path.name: path.read_bytes() for path in Path(directory).iterdir()}

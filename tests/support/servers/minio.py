@@ -26,7 +26,7 @@ def program():
     return from_conda("minio-server", "2025.01.20.14.49.07") / "minio"
 
 
-def make_certificates(folder):
+def make_certificates(directory):
     """Create a CA and a certificate for 127.0.0.1 under the names that MinIO expects. Return the CA's path."""
     ca_key, key = (ec.generate_private_key(ec.SECP256R1()) for _ in range(2))
     now, day = datetime.datetime.now(datetime.UTC), datetime.timedelta(days=1)
@@ -37,32 +37,32 @@ def make_certificates(folder):
         return builder.add_extension(extension, critical=False).sign(ca_key, hashes.SHA256()).public_bytes(Encoding.PEM)
 
     host = x509.SubjectAlternativeName([x509.IPAddress(ipaddress.ip_address("127.0.0.1"))])
-    folder.mkdir()
-    (folder / "ca.pem").write_bytes(issue("private-ca", ca_key.public_key(), x509.BasicConstraints(True, None)))
-    (folder / "public.crt").write_bytes(issue("minio", key.public_key(), host))
-    (folder / "private.key").write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
-    return folder / "ca.pem"
+    directory.mkdir()
+    (directory / "ca.pem").write_bytes(issue("private-ca", ca_key.public_key(), x509.BasicConstraints(True, None)))
+    (directory / "public.crt").write_bytes(issue("minio", key.public_key(), host))
+    (directory / "private.key").write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
+    return directory / "ca.pem"
 
 
 class Minio:
     """A server with the one bucket `binlogs`. With a `region` it refuses requests that are signed for another."""
 
-    def __init__(self, folder, region=""):
-        self._folder = folder
+    def __init__(self, directory, region=""):
+        self._directory = directory
         self._region = region
         self._port = ReservedPort()
         self._process = None
         self.port = self._port.number
         self.endpoint = f"https://127.0.0.1:{self.port}"
-        (folder / "data" / BUCKET).mkdir(parents=True)
-        self.ca = make_certificates(folder / "tls")
-        self.credentials = folder / "credentials"
+        (directory / "data" / BUCKET).mkdir(parents=True)
+        self.ca = make_certificates(directory / "tls")
+        self.credentials = directory / "credentials"
         self.credentials.write_text(f"[default]\naws_access_key_id = {KEY}\naws_secret_access_key = {SECRET}\n")
 
     def start(self):
         """Start the server, or start it again with its data."""
         environment = {
-            "HOME": str(self._folder),
+            "HOME": str(self._directory),
             "MINIO_ROOT_USER": KEY,
             "MINIO_ROOT_PASSWORD": SECRET,
             "MINIO_SITE_REGION": self._region,
@@ -70,20 +70,22 @@ class Minio:
             "MINIO_BROWSER": "off",
             "MINIO_CI_CD": "on",  # accepts a data directory on the root file system
         }
-        with (self._folder / "log").open("ab") as log:
+        with (self._directory / "log").open("ab") as log:
             self._process = subprocess.Popen(
                 [program(), "server", "--address", f"127.0.0.1:{self.port}", "--certs-dir", "tls", "data"],
-                cwd=self._folder, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log,
+                cwd=self._directory, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log,
             )  # fmt: skip
         try:
-            wait_until(self._is_ready, 90, "MinIO to answer", found=lambda: (self._folder / "log").read_text()[-999:])
+            wait_until(
+                self._is_ready, 90, "MinIO to answer", found=lambda: (self._directory / "log").read_text()[-999:]
+            )
         except BaseException:
             self.stop()
             raise
         return self
 
     def _is_ready(self):
-        assert self._process.poll() is None, (self._folder / "log").read_text()
+        assert self._process.poll() is None, (self._directory / "log").read_text()
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.load_verify_locations(self.ca)
         try:

@@ -39,32 +39,32 @@ def _two_ports() -> ReservedPort:
 class ObjectStore:
     """An S3 server that creates each bucket on the first write."""
 
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
         self._ports = {name: _two_ports() for name in ("s3", "master", "volume", "filer")}
         self.port = self._ports["s3"].number
         self._process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> ObjectStore:
         """Start the server, or start it again with its data."""
-        self._folder.mkdir(parents=True, exist_ok=True)
+        self._directory.mkdir(parents=True, exist_ok=True)
         identity = {
             "name": "kingbus",
             "credentials": [{"accessKey": _KEY, "secretKey": _SECRET}],
             "actions": ["Admin", "Read", "Write", "List"],
         }
-        (self._folder / "s3.json").write_text(json.dumps({"identities": [identity]}))
+        (self._directory / "s3.json").write_text(json.dumps({"identities": [identity]}))
         ports = [f"-{name}.port={port.number}" for name, port in self._ports.items()]
-        with (self._folder / "log").open("ab") as log:
+        with (self._directory / "log").open("ab") as log:
             self._process = subprocess.Popen(
-                [program(), "-logtostderr", "server", f"-dir={self._folder}", "-ip=127.0.0.1", "-s3",
+                [program(), "-logtostderr", "server", f"-dir={self._directory}", "-ip=127.0.0.1", "-s3",
                  "-s3.config=s3.json", "-master.volumeSizeLimitMB=64", "-volume.max=20", "-master.telemetry=false",
                  "-master.peers=none",  # or it waits 20 s for an election
                  "-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock", "-s3.port.iceberg=0", *ports],
-                cwd=self._folder, stdin=subprocess.DEVNULL, stdout=log, stderr=log,
+                cwd=self._directory, stdin=subprocess.DEVNULL, stdout=log, stderr=log,
             )  # fmt: skip
         wait_until(
-            self._responds, 60, "the object store to answer", found=lambda: (self._folder / "log").read_text()[-999:]
+            self._responds, 60, "the object store to answer", found=lambda: (self._directory / "log").read_text()[-999:]
         )
         return self
 
@@ -85,7 +85,7 @@ class ObjectStore:
 
     def settings(self, port: int = 0, **more: object) -> dict[str, object]:
         """Return a node's `archive` section for this server, or for a proxy on `port`."""
-        credentials = self._folder / "credentials"
+        credentials = self._directory / "credentials"
         credentials.write_text(f"[default]\naws_access_key_id = {_KEY}\naws_secret_access_key = {_SECRET}\n")
         return {
             "url": "s3://binlogs/orders",

@@ -30,15 +30,15 @@ class NotServedError(AssertionError):
 
 
 def fetch_files(
-    binaries: ServerBinaries, port: int, folder: Path, names: Sequence[str], *, gtid: bool = False, host: str = _HERE
+    binaries: ServerBinaries, port: int, directory: Path, names: Sequence[str], *, gtid: bool = False, host: str = _HERE
 ) -> None:
-    """Download the named binlogs into `folder` with the --raw option of the flavour's own tool.
+    """Download the named binlogs into `directory` with the --raw option of the flavour's own tool.
 
     With `gtid`, MySQL's tool sends COM_BINLOG_DUMP_GTID with an empty set instead of COM_BINLOG_DUMP. Raises
     AssertionError on failure, or its subclass NotServedError if a retry may succeed.
     """
-    folder.mkdir(parents=True)
-    command = [*remote(binaries, port, gtid=gtid, host=host), "--raw", f"--result-file={folder}/", *names]
+    directory.mkdir(parents=True)
+    command = [*remote(binaries, port, gtid=gtid, host=host), "--raw", f"--result-file={directory}/", *names]
     done = subprocess.run(
         command, env=environment(), capture_output=True, text=True, errors="replace", timeout=300, check=False
     )

@@ -38,7 +38,7 @@ class Runbook:
         places = [Path(sys.executable).parent, source.binaries.server.parent, os.environ["PATH"]]
         environment = {
             "PATH": os.pathsep.join(map(str, places)),
-            "HOME": str(source.folder),  # ignore the user's own option files
+            "HOME": str(source.directory),  # ignore the user's own option files
             "KINGBUS_ADMIN": f"http://127.0.0.1:{node.admin_port}",
         }
         return subprocess.run(

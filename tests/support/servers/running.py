@@ -28,8 +28,8 @@ def teller() -> Report:
 @contextmanager
 def own_pool(name: str) -> Iterator[Pool]:
     """Yield a pool in a temporary directory. On failure, print the end of each log."""
-    with tempfile.TemporaryDirectory(prefix=f"kingbus-{name}-") as folder:
-        pool = Pool(Path(folder))
+    with tempfile.TemporaryDirectory(prefix=f"kingbus-{name}-") as directory:
+        pool = Pool(Path(directory))
         try:
             yield pool
         except BaseException:

@@ -18,14 +18,14 @@ from kingbus_node.demo.waiting import wait_until
 class Shell:
     """A shell in an empty directory. It has a loopback subnet of its own, derived from the source's port."""
 
-    def __init__(self, folder: Path, source: Server) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path, source: Server) -> None:
+        self.directory = directory
         self.network = f"127.{source.port >> 8}.{source.port & 255}."
         self.source = source
         self._scheme = "http"
         self._processes: list[subprocess.Popen[bytes]] = []
-        folders = (Path(sys.executable).parent, source.binaries.binlog.parent, os.environ["PATH"])
-        commands = os.pathsep.join(map(str, folders))
+        directories = (Path(sys.executable).parent, source.binaries.binlog.parent, os.environ["PATH"])
+        commands = os.pathsep.join(map(str, directories))
         kept = {name: value for name, value in os.environ.items() if not name.startswith("KINGBUS_")}
         self._environment = {**kept, "PATH": commands, "KINGBUS_ADMIN": f"http://{self.network}1:8080"}
         self._environment["HERE"] = f"{self.network}1"
@@ -36,10 +36,10 @@ class Shell:
         text = text.replace("-P3307", f"-P{self.source.port}")
         text = text.replace("127.0.0.1:3308", f"{self.network}1:3308")
         text = re.sub(r"127\.0\.0\.(?=[1-3]:(7401|8080)|\$n)", self.network, text)
-        output = self.folder / f"output-{len(self._processes)}"
+        output = self.directory / f"output-{len(self._processes)}"
         with output.open("wb") as file:
             process = subprocess.Popen(
-                ["bash", "-euc", text], cwd=self.folder, env=self._environment,
+                ["bash", "-euc", text], cwd=self.directory, env=self._environment,
                 stdin=subprocess.DEVNULL, stdout=file, stderr=file, start_new_session=True,
             )  # fmt: skip
         self._processes.append(process)
@@ -52,8 +52,8 @@ class Shell:
         """Use HTTPS for the admin API, with these token and CA files."""
         self._scheme = "https"
         self._environment["KINGBUS_ADMIN"] = ",".join(f"https://{self.network}{number}:8080" for number in (1, 2, 3))
-        self._environment["KINGBUS_ADMIN_TOKEN_FILE"] = str(self.folder / token)
-        self._environment["KINGBUS_ADMIN_CA_FILE"] = str(self.folder / ca)
+        self._environment["KINGBUS_ADMIN_TOKEN_FILE"] = str(self.directory / token)
+        self._environment["KINGBUS_ADMIN_CA_FILE"] = str(self.directory / ca)
 
     def status(self, node: int = 1) -> dict[str, object]:
         """Return the status from one node, or {} if the command fails."""

@@ -79,7 +79,7 @@ def restart_receiver(replica: Server) -> None:
 def snapshot(server: Server) -> Path:
     """Copy the data directory while the server is shut down, and return the copy."""
     server.stop()
-    copy = server.folder / "snapshot"
+    copy = server.directory / "snapshot"
     shutil.copytree(server.data, copy, symlinks=True)
     server.start()
     return copy

@@ -25,14 +25,14 @@ class ToolMissing(Exception):
     """A program is missing and cannot be fetched. The message says what to do."""
 
 
-def cache_folder(environ: Mapping[str, str] = os.environ) -> Path:
+def cache_directory(environ: Mapping[str, str] = os.environ) -> Path:
     """Return the cache directory: `$KINGBUS_CACHE/tools`, by default `~/.cache/kingbus/tools`."""
     return Path(environ.get("KINGBUS_CACHE") or Path.home() / ".cache" / "kingbus").expanduser().resolve() / "tools"
 
 
 def unpacked(name: str, packages: Sequence[str], bare: Sequence[str] = ()) -> Path:
     """Return a cached root directory with `packages`, their dependencies and `bare`. Raises ToolMissing."""
-    root = cache_folder() / f"{name}-{SUITE}"
+    root = cache_directory() / f"{name}-{SUITE}"
     with locked(root.with_name(root.name + ".lock")):
         if not root.is_dir():
             new = root.with_name(root.name + ".new")
@@ -40,9 +40,9 @@ def unpacked(name: str, packages: Sequence[str], bare: Sequence[str] = ()) -> Pa
                 unpack(SUITE, packages, bare, new, lambda _text: None)
             except PackageError as error:
                 raise ToolMissing(f"expected Debian's package of {name}: {error}") from error
-            for folder in ("bin", "lib", "lib64"):
-                if not (new / folder).exists():
-                    (new / folder).symlink_to(f"usr/{folder}")
+            for directory in ("bin", "lib", "lib64"):
+                if not (new / directory).exists():
+                    (new / directory).symlink_to(f"usr/{directory}")
             new.rename(root)
     return root
 
@@ -52,7 +52,7 @@ def from_conda(name: str, version: str, *also: str) -> Path:
 
     `also` names further packages of the same version.
     """
-    root = cache_folder() / f"{name}-{version}"
+    root = cache_directory() / f"{name}-{version}"
     with locked(root.with_name(root.name + ".lock")):
         if not (root / "complete").exists():
             shutil.rmtree(root, ignore_errors=True)

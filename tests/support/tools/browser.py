@@ -97,8 +97,8 @@ def ensure() -> Path:
 def browser(log: Path) -> Iterator[Page]:
     """Run a browser inside the context, and yield its only tab."""
     root = ensure()
-    for folder in ("proc", "dev", "tmp"):
-        (root / folder).mkdir(exist_ok=True)
+    for directory in ("proc", "dev", "tmp"):
+        (root / directory).mkdir(exist_ok=True)
     (commands, to), (responses, back) = os.pipe(), os.pipe()
     script = f"exec 3<&{commands} 4>&{back}; {_START}"
     options = ("--no-sandbox", "--disable-gpu", "--remote-debugging-pipe", "--user-data-dir=/tmp/user")

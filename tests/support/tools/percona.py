@@ -21,7 +21,7 @@ def run(program: str, *arguments: str) -> subprocess.CompletedProcess[str]:
     root = ensure()
     loader = next(root.glob("usr/lib/*/ld-linux*.so.*"))
     patterns = ("usr/lib/*/perl5/5.*", "usr/share/perl5", "usr/lib/*/perl/5.*", "usr/share/perl/5.*")
-    modules = os.pathsep.join(str(folder) for pattern in patterns for folder in root.glob(pattern))
+    modules = os.pathsep.join(str(directory) for pattern in patterns for directory in root.glob(pattern))
     perl = (loader, "--library-path", loader.parent, root / "usr/bin/perl")
     return subprocess.run(
         (*perl, root / "usr/bin" / program, "--no-version-check", *arguments),

@@ -19,7 +19,7 @@ from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.packages import PackageError, unpack
 from kingbus_node.demo.servers.releases import locked
 from kingbus_node.demo.waiting import wait_until
-from support.tools import ToolMissing, cache_folder
+from support.tools import ToolMissing, cache_directory
 
 SUITE = "trixie"
 """The Debian release whose packages are used: Prometheus 2.53, a long-term release."""
@@ -35,12 +35,12 @@ class Programs:
 
 def ensure() -> Programs:
     """Return the programs, fetching them on first use. Raises ToolMissing."""
-    folder = cache_folder() / f"prometheus-{SUITE}"
-    programs = Programs(folder / "prometheus", folder / "promtool")
-    with locked(folder.with_name(folder.name + ".lock")):
+    directory = cache_directory() / f"prometheus-{SUITE}"
+    programs = Programs(directory / "prometheus", directory / "promtool")
+    with locked(directory.with_name(directory.name + ".lock")):
         if programs.promtool.is_file():
             return programs
-        root = folder.with_name(folder.name + ".new")
+        root = directory.with_name(directory.name + ".new")
         try:
             unpack(SUITE, (), ("prometheus", "promtool"), root, _quiet)
         except PackageError as error:
@@ -48,7 +48,7 @@ def ensure() -> Programs:
             if found[0] and found[1]:
                 return Programs(Path(found[0]), Path(found[1]))
             raise ToolMissing(f"expected prometheus and promtool on PATH, or Debian's packages: {error}") from error
-        folder.mkdir(exist_ok=True)
+        directory.mkdir(exist_ok=True)
         for program in (programs.prometheus, programs.promtool):  # promtool last: it marks the cache as complete
             (root / "usr/bin" / program.name).replace(program)
         shutil.rmtree(root)
@@ -111,9 +111,9 @@ class Prometheus:
 
 
 @contextmanager
-def running(folder: Path, jobs: Mapping[str, Sequence[str]], rules: Path) -> Iterator[Prometheus]:
+def running(directory: Path, jobs: Mapping[str, Sequence[str]], rules: Path) -> Iterator[Prometheus]:
     """Run a Prometheus that scrapes each job's `host:port` targets twice a second, and evaluates a rule file."""
-    folder.mkdir()
+    directory.mkdir()
     configuration = {
         "global": {"scrape_interval": "500ms", "scrape_timeout": "500ms", "evaluation_interval": "1s"},
         "rule_files": [str(rules)],
@@ -121,16 +121,16 @@ def running(folder: Path, jobs: Mapping[str, Sequence[str]], rules: Path) -> Ite
             {"job_name": job, "static_configs": [{"targets": list(targets)}]} for job, targets in jobs.items()
         ],
     }
-    (folder / "prometheus.yml").write_text(yaml.safe_dump(configuration))
+    (directory / "prometheus.yml").write_text(yaml.safe_dump(configuration))
     port = ReservedPort()
     command: list[str | Path] = [
         ensure().prometheus,
-        f"--config.file={folder / 'prometheus.yml'}",
-        f"--storage.tsdb.path={folder / 'data'}",
+        f"--config.file={directory / 'prometheus.yml'}",
+        f"--storage.tsdb.path={directory / 'data'}",
         f"--web.listen-address=127.0.0.1:{port.number}",
         "--log.level=warn",
     ]
-    log = folder / "prometheus.log"
+    log = directory / "prometheus.log"
     with log.open("wb") as output:
         process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
     try:

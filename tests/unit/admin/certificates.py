@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
 
-def self_signed(folder: Path) -> tuple[Path, Path]:
+def self_signed(directory: Path) -> tuple[Path, Path]:
     import datetime
     import ipaddress
 
@@ -33,14 +33,14 @@ def self_signed(folder: Path) -> tuple[Path, Path]:
         .add_extension(x509.SubjectAlternativeName([x509.IPAddress(ipaddress.ip_address("127.0.0.1"))]), critical=False)
         .sign(key, hashes.SHA256())
     )
-    (folder / "cert.pem").write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
-    (folder / "key.pem").write_bytes(
+    (directory / "cert.pem").write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
+    (directory / "key.pem").write_bytes(
         key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
     )
-    return folder / "cert.pem", folder / "key.pem"
+    return directory / "cert.pem", directory / "key.pem"
 
 
-def write_certificate(folder: Path) -> int:
+def write_certificate(directory: Path) -> int:
     """A new certificate and key, put in place as a whole. Its serial number."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "localhost")])
@@ -59,6 +59,6 @@ def write_certificate(folder: Path) -> int:
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
     for file, data in (("tls.key", private), ("tls.crt", made.public_bytes(serialization.Encoding.PEM))):
-        (folder / f"{file}.new").write_bytes(data)
-        (folder / f"{file}.new").replace(folder / file)
+        (directory / f"{file}.new").write_bytes(data)
+        (directory / f"{file}.new").replace(directory / file)
     return serial

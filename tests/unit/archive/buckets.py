@@ -14,9 +14,9 @@ from kingbus_node.store.watermark import Watermark
 KEY = bytes(range(32))
 
 
-def catalog_in(folder: Path, *parts: Part, keys: Keys | None = None) -> ArchiveCatalog:
-    folder.mkdir(exist_ok=True)
-    bucket = Bucket(ArchiveSettings(url=f"file://{folder}"))
+def catalog_in(directory: Path, *parts: Part, keys: Keys | None = None) -> ArchiveCatalog:
+    directory.mkdir(exist_ok=True)
+    bucket = Bucket(ArchiveSettings(url=f"file://{directory}"))
     return ArchiveCatalog(bucket, keys or Keys([KEY]), parts or [Part("a", 1)])
 
 

@@ -125,13 +125,15 @@ class _Known(CommitTimes):
 
 @contextmanager
 def archived(flavor: Flavor, plan: list[str]) -> Iterator[tuple[ArchiveSettings, Source, Path]]:
-    folder = Path(tempfile.mkdtemp())
-    (folder / "bucket").mkdir()
-    log, source = Log.open(folder / "log"), Source(flavor)
-    catalog = ArchiveCatalog(Bucket(settings := ArchiveSettings(url=f"file://{folder}/bucket")), Keys(), [Part("a", 1)])
+    directory = Path(tempfile.mkdtemp())
+    (directory / "bucket").mkdir()
+    log, source = Log.open(directory / "log"), Source(flavor)
+    catalog = ArchiveCatalog(
+        Bucket(settings := ArchiveSettings(url=f"file://{directory}/bucket")), Keys(), [Part("a", 1)]
+    )
     arrivals: list[tuple[int, int]] = []
     write(log, Entry(Kind.STATE, meta=Meta(json={"flavor": flavor.value})), source.file())
-    watermark = Watermark.open(folder / "log")
+    watermark = Watermark.open(directory / "log")
 
     def put(*entries: Entry) -> None:
         at = source.now - MINUTE  # of the last transaction
@@ -189,22 +191,22 @@ def archived(flavor: Flavor, plan: list[str]) -> Iterator[tuple[ArchiveSettings,
             case "elected":  # long after the last transaction
                 arrivals.append((write(log, NOOP), source.now // 1000 + 10**7))
             case "store":
-                writer = Writer(folder / "log", watermark, catalog, _Known(watermark, arrivals), 0)
+                writer = Writer(directory / "log", watermark, catalog, _Known(watermark, arrivals), 0)
                 while writer.step():
                     pass
-    writer = Writer(folder / "log", watermark, catalog, _Known(watermark, arrivals), 0)
+    writer = Writer(directory / "log", watermark, catalog, _Known(watermark, arrivals), 0)
     while writer.step():
         pass
     log.close()
     try:
-        yield settings, source, folder
+        yield settings, source, directory
     finally:
-        shutil.rmtree(folder)
+        shutil.rmtree(directory)
 
 
-def served(settings: ArchiveSettings, folder: Path, until: Until) -> str:
+def served(settings: ArchiveSettings, directory: Path, until: Until) -> str:
     """Return the transactions that a restored server ends up with."""
-    restore = Restore(open_archive(settings), folder / "restore", 1 << 30, until)
+    restore = Restore(open_archive(settings), directory / "restore", 1 << 30, until)
     try:
         return str(restore.state.executed)
     finally:

@@ -43,15 +43,15 @@ ORDER = BootstrapRequest(from_archive=True, cluster_id="new", voters=3)
 class Lost:
     """The log of a cluster of three, with 20 transactions in two files, and its archive."""
 
-    def __init__(self, folder: Path) -> None:
-        self.bucket = folder / "bucket"
+    def __init__(self, directory: Path) -> None:
+        self.bucket = directory / "bucket"
         document = {
             "raft": {"listen": "127.0.0.1:7401"},
             "source": {"endpoints": ["db1:3306"], "user": "repl", "password_file": "pw"},
             "archive": {"url": f"file://{self.bucket}", "interval": "100ms"},
         }
-        self.config: Config = parse(document, folder, {})
-        self.log, self.source = started(folder / "old", transactions=10)
+        self.config: Config = parse(document, directory, {})
+        self.log, self.source = started(directory / "old", transactions=10)
         members = Configuration(tuple(Member(f"node-{number}:7401", incarnation=number) for number in (1, 2, 3)))
         self.store(Entry(Kind.CONFIGURATION, meta=Meta(members=members.encode())))
         self.note({"archive": {"cluster": "old", "parts": [["a", 1]]}})

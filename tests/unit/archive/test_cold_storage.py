@@ -36,18 +36,18 @@ def cold(monkeypatch):
     return names
 
 
-def objects(folder):
+def objects(directory):
     """Return the names of the objects by their number, from 1."""
-    return {number: f"a/{path.name}" for number, path in enumerate(sorted((folder / "bucket" / "a").iterdir()), 1)}
+    return {number: f"a/{path.name}" for number, path in enumerate(sorted((directory / "bucket" / "a").iterdir()), 1)}
 
 
 @pytest.mark.parametrize("frozen", [{1}, {5}, {1, 2, 3, 4, 5, 6}, {2, 5, 6}], ids=str)
 @pytest.mark.parametrize("flavor", Flavor)
 def test_a_restore_needs_only_the_objects_at_its_end(flavor, frozen, cold):
-    with archived(flavor, PLAN) as (settings, source, folder):
-        names = objects(folder)
+    with archived(flavor, PLAN) as (settings, source, directory):
+        names = objects(directory)
         cold.update(names[number] for number in frozen)
-        assert served(settings, folder, Until()) == expected(source, OBJECTS)
+        assert served(settings, directory, Until()) == expected(source, OBJECTS)
         for number, (gtid, at) in enumerate(source.commits, 1):
             # A time needs the next object too: only its first transaction proves that none is left out.
             for until, needed in (
@@ -55,39 +55,39 @@ def test_a_restore_needs_only_the_objects_at_its_end(flavor, frozen, cold):
                 (Until(timestamp=at + MINUTE // 2), {number, number + 1}),
             ):
                 if not needed & frozen:
-                    assert served(settings, folder, until) == expected(source, number)
+                    assert served(settings, directory, until) == expected(source, number)
                     continue
                 with pytest.raises(StoreError, match="is in cold storage") as refusal:
-                    served(settings, folder, until)
+                    served(settings, directory, until)
                 (named,) = (one for one in frozen if names[one] in str(refusal.value))
                 low, high = sorted((named, min(needed & frozen)))
                 assert frozen >= set(range(low, high + 1)), "of adjacent cold objects, any may hold the end"
 
 
 def test_a_backup_that_is_too_old_is_told_what_to_thaw(cold):
-    with archived(Flavor.MYSQL, PLAN) as (settings, source, folder):
-        cold.add(name := objects(folder)[3])
-        with closing(Restore(open_archive(settings), folder / "restore", 1 << 30, Until())) as found:
+    with archived(Flavor.MYSQL, PLAN) as (settings, source, directory):
+        cold.add(name := objects(directory)[3])
+        with closing(Restore(open_archive(settings), directory / "restore", 1 << 30, Until())) as found:
             assert (str(found.state.purged), found.cold.name) == (expected(source, 3), name)
             assert f"thaw {name} and older objects" in statements(found, "host", 3307, "user", "password")
 
 
 def test_a_cold_start_of_the_only_file_is_named(cold):
-    with archived(Flavor.MYSQL, ["one", "store"] * 3) as (settings, _, folder):
-        cold.add(name := objects(folder)[1])
+    with archived(Flavor.MYSQL, ["one", "store"] * 3) as (settings, _, directory):
+        cold.add(name := objects(directory)[1])
         with pytest.raises(RestoreError, match=f"start of the last binlog file.*{name} is in cold storage"):
-            served(settings, folder, Until())
+            served(settings, directory, Until())
 
 
 def test_old_transactions_of_a_new_source_do_not_move_the_end_past_a_cold_object(cold):
-    with archived(Flavor.MYSQL, [*["one", "store"] * 3, "errant", "store", "one"]) as (settings, source, folder):
-        cold.add(objects(folder)[3])
-        assert served(settings, folder, Until(timestamp=source.commits[0][1])) == expected(source, 1)
+    with archived(Flavor.MYSQL, [*["one", "store"] * 3, "errant", "store", "one"]) as (settings, source, directory):
+        cold.add(objects(directory)[3])
+        assert served(settings, directory, Until(timestamp=source.commits[0][1])) == expected(source, 1)
 
 
 def test_verify_lists_cold_objects_and_checks_the_rest(cold):
-    with archived(Flavor.MYSQL, PLAN) as (settings, source, folder):
-        names, check = objects(folder), Check()
+    with archived(Flavor.MYSQL, PLAN) as (settings, source, directory):
+        names, check = objects(directory), Check()
         cold.update(names[number] for number in (1, 2, 3, 6))
         run, middle, single, last = check.run(open_archive(settings))
         assert run.startswith(f"Not checked: 3 objects are in cold storage, {settings.url}/{names[1]} to {names[3]}")
@@ -99,8 +99,8 @@ def test_verify_lists_cold_objects_and_checks_the_rest(cold):
 
 
 def test_cold_objects_still_count_as_stored(cold):
-    with archived(Flavor.MYSQL, PLAN) as (settings, _, folder):
-        cold.add(objects(folder)[1])
+    with archived(Flavor.MYSQL, PLAN) as (settings, _, directory):
+        cold.add(objects(directory)[1])
         parcels = open_archive(settings)
         assert parcels.oldest(1) == 1
         assert parcels.sizes(parcels.newest()).objects == OBJECTS
@@ -111,10 +111,10 @@ def test_cold_objects_still_count_as_stored(cold):
 )
 def test_the_archive_reaches_back_to_its_oldest_readable_file_start(cold, expired, frozen, file):
     plan = [*["one", "store"] * 3, "file", *["one", "store"] * 2, "file", *["one", "store"] * 2]
-    with archived(Flavor.MYSQL, plan) as (settings, source, folder):
-        names = [*objects(folder).values()]
+    with archived(Flavor.MYSQL, plan) as (settings, source, directory):
+        names = [*objects(directory).values()]
         for name in names[:expired]:
-            (folder / "bucket" / name).unlink()
+            (directory / "bucket" / name).unlink()
         cold.update(names[expired : expired + frozen])
         parcels = open_archive(settings)
         index, any_cold = oldest_file_object(parcels)

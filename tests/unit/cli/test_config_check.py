@@ -62,8 +62,8 @@ def folder(tmp_path, public_key, monkeypatch):
     return tmp_path
 
 
-def check(folder, *more, **environment):
-    arguments = ["config", "check", "--config", str(folder / "kingbus.yaml"), *more]
+def check(directory, *more, **environment):
+    arguments = ["config", "check", "--config", str(directory / "kingbus.yaml"), *more]
     result = CliRunner(env=environment).invoke(main, arguments, catch_exceptions=False)
     for secret in ("s3cret", KEY, "PRIVATE KEY"):
         assert secret not in result.output

@@ -51,10 +51,10 @@ def cluster(name: str) -> dict[str, object]:
 class Kubectl:
     """In a folder that is the whole PATH. All pods are one node."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder, self.node = folder, FakeOrders()
-        (folder / "kubectl").write_text(KUBECTL)
-        (folder / "kubectl").chmod(0o755)
+    def __init__(self, directory: Path) -> None:
+        self.folder, self.node = directory, FakeOrders()
+        (directory / "kubectl").write_text(KUBECTL)
+        (directory / "kubectl").chmod(0o755)
         self.has(cluster("orders"))
 
     def has(self, *clusters: dict[str, object]) -> None:

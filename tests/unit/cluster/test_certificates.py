@@ -15,23 +15,23 @@ from kingbus_node.cluster.transport.certificates import purposes
 from kingbus_node.util.pki import BOTH_SIDES, NODE
 
 
-def certs(folder: Path, *hosts: str) -> Result:
-    return CliRunner().invoke(main, ["certs", "--to", str(folder), "--", *hosts])
+def certs(directory: Path, *hosts: str) -> Result:
+    return CliRunner().invoke(main, ["certs", "--to", str(directory), "--", *hosts])
 
 
-def contents(folder: Path) -> dict[Path, bytes]:
-    return {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
+def contents(directory: Path) -> dict[Path, bytes]:
+    return {path: path.read_bytes() for path in directory.rglob("*") if path.is_file()}
 
 
 def test_each_node_gets_a_folder_with_all_that_it_needs(tmp_path: Path) -> None:
-    folder = tmp_path / "certs"
-    done = certs(folder, "node-1.example", "10.0.0.2", "2001:db8::3")
+    directory = tmp_path / "certs"
+    done = certs(directory, "node-1.example", "10.0.0.2", "2001:db8::3")
     assert done.exit_code == 0, done.output
-    assert sorted(path.name for path in folder.iterdir()) == [
+    assert sorted(path.name for path in directory.iterdir()) == [
         "10.0.0.2", "2001:db8::3", "ca.crt", "ca.key", "node-1.example"
     ]  # fmt: skip
     for host in ("node-1.example", "10.0.0.2", "2001:db8::3"):
-        files = folder / host
+        files = directory / host
         certificate = x509.load_pem_x509_certificate((files / "tls.crt").read_bytes())
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         assert [str(name.value) for name in names] == [host]
@@ -43,38 +43,38 @@ def test_each_node_gets_a_folder_with_all_that_it_needs(tmp_path: Path) -> None:
 
 
 def test_nobody_else_may_read_them(tmp_path: Path) -> None:
-    folder = tmp_path / "certs"
-    certs(folder, "node-1")
-    modes = {path.relative_to(folder): path.stat().st_mode & 0o777 for path in [folder, *folder.rglob("*")]}
-    assert {mode for path, mode in modes.items() if (folder / path).is_file()} == {0o600}
-    assert {mode for path, mode in modes.items() if (folder / path).is_dir()} == {0o700}
+    directory = tmp_path / "certs"
+    certs(directory, "node-1")
+    modes = {path.relative_to(directory): path.stat().st_mode & 0o777 for path in [directory, *directory.rglob("*")]}
+    assert {mode for path, mode in modes.items() if (directory / path).is_file()} == {0o600}
+    assert {mode for path, mode in modes.items() if (directory / path).is_dir()} == {0o700}
 
 
 def test_a_later_node_is_of_the_same_ca_and_nothing_is_overwritten(tmp_path: Path) -> None:
-    folder = tmp_path / "certs"
-    certs(folder, "node-1")
-    before = contents(folder)
-    refused = certs(folder, "node-2", "node-1")
+    directory = tmp_path / "certs"
+    certs(directory, "node-1")
+    before = contents(directory)
+    refused = certs(directory, "node-2", "node-1")
     assert refused.exit_code == 1
     assert "node-1 already exists" in refused.output
-    assert contents(folder) == before
-    assert certs(folder, "node-2").exit_code == 0
-    after = contents(folder)
+    assert contents(directory) == before
+    assert certs(directory, "node-2").exit_code == 0
+    after = contents(directory)
     assert {path: after[path] for path in before} == before
-    assert after[folder / "node-2" / "ca.crt"] == before[folder / "ca.crt"]
+    assert after[directory / "node-2" / "ca.crt"] == before[directory / "ca.crt"]
 
 
 @pytest.mark.parametrize("missing", ["ca.key", "ca.crt"])
 def test_without_the_whole_ca_nothing_is_made(tmp_path: Path, missing: str) -> None:
-    folder = tmp_path / "certs"
-    certs(folder, "node-1")
-    (folder / missing).unlink()
-    before = contents(folder)
-    refused = certs(folder, "node-2")
+    directory = tmp_path / "certs"
+    certs(directory, "node-1")
+    (directory / missing).unlink()
+    before = contents(directory)
+    refused = certs(directory, "node-2")
     assert refused.exit_code == 1
     assert "cannot load the CA in" in refused.output
     assert ": expected ca.crt and ca.key" in refused.output
-    assert contents(folder) == before
+    assert contents(directory) == before
 
 
 @pytest.mark.parametrize("host", ["node-1:7401", "a/b", "..", "", "*", "-x.example", "bücher.example", "[::1]"])

@@ -10,7 +10,7 @@ import pytest
 from kingbus_node.demo.servers import conda, releases
 from kingbus_node.demo.servers.__main__ import main
 from kingbus_node.demo.servers.packages import PackageError
-from kingbus_node.demo.servers.releases import RELEASES, ServerMissing, cache_folder, ensure
+from kingbus_node.demo.servers.releases import RELEASES, ServerMissing, cache_directory, ensure
 
 
 @pytest.fixture
@@ -24,15 +24,15 @@ def no_apt(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return path
 
 
-def program(folder: Path, name: str, version: str) -> None:
-    (folder / name).write_text(f"#!/bin/sh\necho '{name}  Ver {version} for Linux on x86_64'\n")
-    (folder / name).chmod(0o755)
+def program(directory: Path, name: str, version: str) -> None:
+    (directory / name).write_text(f"#!/bin/sh\necho '{name}  Ver {version} for Linux on x86_64'\n")
+    (directory / name).chmod(0o755)
 
 
 def test_the_cache_is_where_the_environment_says() -> None:
-    assert cache_folder({"KINGBUS_CACHE": "/a"}) == Path("/a/servers")
-    assert cache_folder({"XDG_CACHE_HOME": "/x"}) == Path("/x/kingbus/servers")
-    assert cache_folder({}) == Path("~/.cache/kingbus/servers").expanduser()
+    assert cache_directory({"KINGBUS_CACHE": "/a"}) == Path("/a/servers")
+    assert cache_directory({"XDG_CACHE_HOME": "/x"}) == Path("/x/kingbus/servers")
+    assert cache_directory({}) == Path("~/.cache/kingbus/servers").expanduser()
 
 
 def test_a_server_on_path_is_used_when_packages_can_not_be_had(no_apt: Path) -> None:

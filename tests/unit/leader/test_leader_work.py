@@ -86,7 +86,7 @@ class MemoryCluster(MemoryLog):
 
 
 class Setup:
-    def __init__(self, source: FakeSource, folder: Path) -> None:
+    def __init__(self, source: FakeSource, directory: Path) -> None:
         self.source = source
         self.cluster = MemoryCluster()
         self.config = Config.model_validate(
@@ -94,7 +94,7 @@ class Setup:
                 "source": {
                     "endpoints": [source.endpoint],
                     "user": "repl",
-                    "password_file": folder / "password",
+                    "password_file": directory / "password",
                     "retry": {"initial": 0.01, "max": 0.05},
                 }
             }

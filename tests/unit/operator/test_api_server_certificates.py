@@ -23,9 +23,9 @@ from kingbus_operator.kube.client import Api, ApiError, login
 from kingbus_operator.shell.watch import registry_for
 
 
-def write_certificates(folder):
+def write_certificates(directory):
     """Write ca.crt and server.pem (for localhost), both without key identifiers."""
-    folder.mkdir()
+    directory.mkdir()
     ca_key, key = ec.generate_private_key(ec.SECP256R1()), ec.generate_private_key(ec.SECP256R1())
     ca, now, pem = x509.Name.from_rfc4514_string("CN=kubernetes"), datetime.now(UTC), serialization.Encoding.PEM
 
@@ -34,10 +34,10 @@ def write_certificates(folder):
         builder = x509.CertificateBuilder(ca, subject, own.public_key(), x509.random_serial_number(), *times)
         return builder.add_extension(extension, critical=True).sign(ca_key, hashes.SHA256()).public_bytes(pem)
 
-    (folder / "ca.crt").write_bytes(signed(ca, ca_key, x509.BasicConstraints(ca=True, path_length=None)))
+    (directory / "ca.crt").write_bytes(signed(ca, ca_key, x509.BasicConstraints(ca=True, path_length=None)))
     names = x509.SubjectAlternativeName([x509.DNSName("localhost")])
     private = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
-    (folder / "server.pem").write_bytes(signed(x509.Name.from_rfc4514_string("CN=api"), key, names) + private)
+    (directory / "server.pem").write_bytes(signed(x509.Name.from_rfc4514_string("CN=api"), key, names) + private)
 
 
 @pytest.fixture

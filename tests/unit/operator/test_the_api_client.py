@@ -55,12 +55,12 @@ def fails(configuration: Configuration) -> ApiError:
     return caught.value
 
 
-def kubeconfig(folder: Path, **user: str) -> str:
+def kubeconfig(directory: Path, **user: str) -> str:
     named: Json = {"name": "x", "user": user, "context": {"cluster": "x", "user": "x"}}
     named["cluster"] = {"server": "http://there"}
     text = json.dumps({"clusters": [named], "users": [named], "contexts": [named], "current-context": "x"})
-    (folder / "config").write_text(text)
-    return str(folder / "config")
+    (directory / "config").write_text(text)
+    return str(directory / "config")
 
 
 @pytest.fixture

@@ -103,9 +103,9 @@ def server() -> Iterator[RefusingServer]:
 
 
 @contextmanager
-def started(server: RefusingServer, folder: Path, *program: str) -> Iterator[Running]:
+def started(server: RefusingServer, directory: Path, *program: str) -> Iterator[Running]:
     """The operator of this server, begun with these arguments of Python's."""
-    kubeconfig, log, port = folder / "kubeconfig", folder / "operator.log", ReservedPort()
+    kubeconfig, log, port = directory / "kubeconfig", directory / "operator.log", ReservedPort()
     kubeconfig.write_text(
         yaml.safe_dump(
             {

@@ -49,12 +49,12 @@ PATIENT = Timeouts(connect=60, idle=60, write=60)
 class Keys:
     """Keys, a certificate and a users file, shared by many tests."""
 
-    def __init__(self, folder: Path) -> None:
-        ensure_keys(folder, certificate=True)
-        (folder / "users.yaml").write_text(USERS)
-        self.folder = folder
-        self.rsa = RsaPair(folder)
-        self.tls = TlsContext(folder / SERVER_CERTIFICATE, folder / SERVER_KEY, None)
+    def __init__(self, directory: Path) -> None:
+        ensure_keys(directory, certificate=True)
+        (directory / "users.yaml").write_text(USERS)
+        self.directory = directory
+        self.rsa = RsaPair(directory)
+        self.tls = TlsContext(directory / SERVER_CERTIFICATE, directory / SERVER_KEY, None)
 
 
 class TestServer:
@@ -81,7 +81,7 @@ class TestServer:
         self.threads: list[threading.Thread] = []
         self._server = Shared(
             view=self.view,
-            users=Users(keys.folder / "users.yaml"),
+            users=Users(keys.directory / "users.yaml"),
             rsa=keys.rsa,
             tls=keys.tls.get if tls else lambda: None,
             require_tls=require_tls,

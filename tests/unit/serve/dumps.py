@@ -188,7 +188,7 @@ class Served:
 
     def __init__(
         self,
-        folder: Path,
+        directory: Path,
         flavor: Flavor,
         *,
         target: int = 1 << 20,
@@ -197,9 +197,9 @@ class Served:
     ) -> None:
         """`target`: payload bytes of an entry."""
         self.flavor = flavor
-        self.log = Log.open(folder, segment_bytes=segment_bytes)
+        self.log = Log.open(directory, segment_bytes=segment_bytes)
         self.importer = Importer(self.log, flavor, target=target, metadata=metadata)
-        self.reader = LogReader(folder)
+        self.reader = LogReader(directory)
         self.settings = DumpSettings(SERVER_ID, late_timeout=0.0)
         self.registry = Registry(on_add=lambda _: None)
         self._connections = 0

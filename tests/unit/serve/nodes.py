@@ -35,17 +35,17 @@ def until(condition: Callable[[], object], what: str) -> None:
 class Node:
     """A log with one captured file, and its supervisor."""
 
-    def __init__(self, folder: Path) -> None:
-        self.log = Log.open(folder / "log", segment_bytes=1 << 20)
+    def __init__(self, directory: Path) -> None:
+        self.log = Log.open(directory / "log", segment_bytes=1 << 20)
         self._importer = Importer(
             self.log, Flavor.MYSQL, metadata={"source": {"version": "9.7.4-2", "server_id": 1}, "cluster_uuid": UUID}
         )
         self._events = events("mysql-9.7.4-000001")
         self._importer.events("binlog.000001", self._events[:-1])
-        (folder / "users.yaml").write_text(USERS)
-        install_keys(folder / "keys")
+        (directory / "users.yaml").write_text(USERS)
+        install_keys(directory / "keys")
         self.options = ServeOptions(
-            folder / "log", folder / "keys", folder / "users.yaml", "127.0.0.1", 0, workers=2, server_id=101
+            directory / "log", directory / "keys", directory / "users.yaml", "127.0.0.1", 0, workers=2, server_id=101
         )
         self.supervisor = Supervisor(self.options, lambda: {"io_running": "Yes", "lag_seconds": None, "position": 7})
 

@@ -192,9 +192,9 @@ def test_last_words_arrive_although_input_was_left_unread() -> None:
 
 @pytest.fixture(scope="module")
 def context(tmp_path_factory: pytest.TempPathFactory) -> ssl.SSLContext:
-    folder: Path = tmp_path_factory.mktemp("keys")
-    ensure_keys(folder, certificate=True)
-    return TlsContext(folder / SERVER_CERTIFICATE, folder / SERVER_KEY, None).get()
+    directory: Path = tmp_path_factory.mktemp("keys")
+    ensure_keys(directory, certificate=True)
+    return TlsContext(directory / SERVER_CERTIFICATE, directory / SERVER_KEY, None).get()
 
 
 def client_context() -> ssl.SSLContext:

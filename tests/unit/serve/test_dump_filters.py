@@ -41,7 +41,7 @@ cuts = st.tuples(st.sampled_from([1, 150, 400, 1 << 20]), st.sampled_from([65536
 @contextmanager
 def served(flavor: Flavor, files: list[File], target: int, block: int) -> Iterator[Served]:
     """A log of these files."""
-    with tempfile.TemporaryDirectory() as folder, Served(Path(folder), flavor, target=target) as log:
+    with tempfile.TemporaryDirectory() as directory, Served(Path(directory), flavor, target=target) as log:
         for file in files:
             log.importer.events(file.name, file.events)
         yield log.with_block(block)

@@ -31,8 +31,8 @@ def transactions(first: int, count: int) -> list[bytes]:
 class Gap:
     """A file with transactions 1 and 2, a gap, and 3 to 5. `edge`: where 2 ends; `behind`: where 3 begins."""
 
-    def __init__(self, folder: Path, target: int, *, filled: bool = True) -> None:
-        self.served = Served(folder, Flavor.MYSQL, target=target)
+    def __init__(self, directory: Path, target: int, *, filled: bool = True) -> None:
+        self.served = Served(directory, Flavor.MYSQL, target=target)
         self.before = placed([MAKER.format_description(), *transactions(1, 2)])
         self.edge = 4 + sum(map(len, self.before))
         self.behind = self.edge + GAP

@@ -160,9 +160,9 @@ def test_what_was_purged_under_a_slow_client_cannot_be_told(stream: Stream) -> N
 
 
 @contextlib.contextmanager
-def streaming(folder: Path) -> Iterator[tuple[bytes, Registry, socket.socket, bytearray]]:
+def streaming(directory: Path) -> Iterator[tuple[bytes, Registry, socket.socket, bytearray]]:
     """A dump in the middle of an event of 20 MB, zero bytes behind its header; its client, and what that has got."""
-    log = Log.open(folder)
+    log = Log.open(directory)
     importer = Importer(log, Flavor.MYSQL)
     importer.events("binlog.000001", events("mysql-9.7.4-000001")[:2])
     log.commit(log.last_index)
@@ -179,7 +179,7 @@ def streaming(folder: Path) -> Iterator[tuple[bytes, Registry, socket.socket, by
     log.commit(log.last_index)
     registry = Registry()
     request = DumpRequest(DumpKind.FILE, 0, 2, "binlog.000001", position)
-    thread, _, client = serve_in_thread(request, LogReader(folder), registry)
+    thread, _, client = serve_in_thread(request, LogReader(directory), registry)
     received = bytearray(client.recv(300))
     ends = time.monotonic() + SECONDS
     while len(received) < 1 << 20:

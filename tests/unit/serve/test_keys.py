@@ -31,9 +31,9 @@ from kingbus_node.serve.tls import TlsContext, TlsError
 
 @pytest.fixture(scope="module")
 def keys(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    folder = tmp_path_factory.mktemp("keys") / "tls"
-    ensure_keys(folder, certificate=True)
-    return folder
+    directory = tmp_path_factory.mktemp("keys") / "tls"
+    ensure_keys(directory, certificate=True)
+    return directory
 
 
 def test_keys_are_made_once(keys: Path) -> None:
@@ -49,31 +49,31 @@ def test_private_keys_are_for_their_owner_only(keys: Path) -> None:
 
 
 def test_a_half_made_set_is_completed(keys: Path, tmp_path: Path) -> None:
-    folder = tmp_path / "tls"
-    shutil.copytree(keys, folder)
-    (folder / SERVER_KEY).unlink()
-    ensure_keys(folder, certificate=True)
-    TlsContext(folder / SERVER_CERTIFICATE, folder / SERVER_KEY, None)
+    directory = tmp_path / "tls"
+    shutil.copytree(keys, directory)
+    (directory / SERVER_KEY).unlink()
+    ensure_keys(directory, certificate=True)
+    TlsContext(directory / SERVER_CERTIFICATE, directory / SERVER_KEY, None)
 
 
 @pytest.mark.parametrize("name", [PRIVATE_KEY, PUBLIC_KEY, SERVER_CERTIFICATE, SERVER_KEY])
 @pytest.mark.parametrize("damage", ["gone", "empty", "zeroed", "another"])
 def test_what_is_damaged_is_made_anew(keys: Path, tmp_path: Path, name: str, damage: str) -> None:
     """As a power failure or a bad disk leaves it. What is whole stays."""
-    folder = tmp_path / "tls"
-    shutil.copytree(keys, folder)
-    path = folder / name
+    directory = tmp_path / "tls"
+    shutil.copytree(keys, directory)
+    path = directory / name
     whole = path.read_bytes()
     if damage == "gone":
         path.unlink()
     else:
         other = (keys / (SERVER_CERTIFICATE if name == PRIVATE_KEY else CA_CERTIFICATE)).read_bytes()
         path.write_bytes({"empty": b"", "zeroed": whole[:200] + bytes(len(whole) - 200), "another": other}[damage])
-    ensure_keys(folder, certificate=True)
-    TlsContext(folder / SERVER_CERTIFICATE, folder / SERVER_KEY, None)
-    assert RsaPair(folder).public_pem == (folder / PUBLIC_KEY).read_bytes()
+    ensure_keys(directory, certificate=True)
+    TlsContext(directory / SERVER_CERTIFICATE, directory / SERVER_KEY, None)
+    assert RsaPair(directory).public_pem == (directory / PUBLIC_KEY).read_bytes()
     untouched = SERVER_KEY if name in (PRIVATE_KEY, PUBLIC_KEY) else PRIVATE_KEY
-    assert (folder / untouched).read_bytes() == (keys / untouched).read_bytes()
+    assert (directory / untouched).read_bytes() == (keys / untouched).read_bytes()
 
 
 @pytest.mark.parametrize("number", ["n", "e", "d", "p", "q", "dmp1", "dmq1", "iqmp"])
@@ -144,24 +144,24 @@ def test_what_is_no_certificate_is_told_by_its_file(tmp_path: Path, keys: Path) 
 def renewable(keys: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> tuple[Path, TlsContext]:
     """A folder with a certificate of its own, and who follows that, with a look each time."""
     monkeypatch.setattr(tls_module, "_CHECK_SECONDS", 0.0)
-    folder = tmp_path / "tls"
-    shutil.copytree(keys, folder)
-    return folder, TlsContext(folder / SERVER_CERTIFICATE, folder / SERVER_KEY, None)
+    directory = tmp_path / "tls"
+    shutil.copytree(keys, directory)
+    return directory, TlsContext(directory / SERVER_CERTIFICATE, directory / SERVER_KEY, None)
 
 
 def test_a_renewed_certificate_is_used_without_a_restart(
     keys: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    folder, context = renewable(keys, tmp_path, monkeypatch)
+    directory, context = renewable(keys, tmp_path, monkeypatch)
     first = context.get()
     assert context.get() is first
-    (folder / SERVER_CERTIFICATE).write_text("damaged")
+    (directory / SERVER_CERTIFICATE).write_text("damaged")
     with caplog.at_level(logging.ERROR):
         assert context.get() is first
     assert "keeping the previous one" in caplog.text
     for name in (SERVER_CERTIFICATE, SERVER_KEY):
-        shutil.copy(keys / name, folder / "new")
-        (folder / "new").replace(folder / name)
+        shutil.copy(keys / name, directory / "new")
+        (directory / "new").replace(directory / name)
     assert context.get() is not first
 
 
@@ -169,10 +169,10 @@ def test_a_certificate_that_could_not_be_read_at_first_is_tried_again(
     keys: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Leave to read it comes after it: that changes neither its size nor its time."""
-    folder, context = renewable(keys, tmp_path, monkeypatch)
+    directory, context = renewable(keys, tmp_path, monkeypatch)
     first = context.get()
-    shutil.copy(keys / SERVER_KEY, folder / "new")
-    (folder / "new").replace(folder / SERVER_KEY)
+    shutil.copy(keys / SERVER_KEY, directory / "new")
+    (directory / "new").replace(directory / SERVER_KEY)
 
     def forbidden(*_: object, **__: object) -> None:
         raise PermissionError(errno.EACCES, "Permission denied")

@@ -27,8 +27,8 @@ UUID = "11111111-2222-3333-4444-555555555555"
 class Logs:
     """Makes a log of captured files and shows it."""
 
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
+    def __init__(self, directory: Path) -> None:
+        self._folder = directory
         self._logs: list[Log] = []
         self._readers: list[LogReader] = []
 

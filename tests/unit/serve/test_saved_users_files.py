@@ -55,10 +55,10 @@ def test_empty_list_in_a_folder_does_not_grant_all_privileges(file, text):
 
 
 def test_emptied_password_file_keeps_the_old_password_on_reload(file, keys):
-    shutil.copy(file, keys.folder)
-    shutil.copy(file.parent / "repl.password", keys.folder)
+    shutil.copy(file, keys.directory)
+    shutil.copy(file.parent / "repl.password", keys.directory)
     with TestServer(keys) as server:
-        (keys.folder / "repl.password").write_text("\n")
+        (keys.directory / "repl.password").write_text("\n")
         with pytest.raises(pymysql.OperationalError, match="Access denied"):
             server.connect("repl", "").close()
         server.connect("repl", "secret").close()
@@ -130,8 +130,8 @@ def test_utf16_without_byte_order_mark_is_refused(file):
 
 
 def test_failed_login_logs_trailing_spaces_but_does_not_tell_the_client(file, keys, caplog):
-    shutil.copy(file, keys.folder)
-    (keys.folder / "repl.password").write_text("s3cret \r\n")
+    shutil.copy(file, keys.directory)
+    (keys.directory / "repl.password").write_text("s3cret \r\n")
     with TestServer(keys) as server, caplog.at_level(logging.WARNING):
         with pytest.raises(pymysql.OperationalError) as refused:
             server.connect("repl", "s3cret")

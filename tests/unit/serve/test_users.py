@@ -22,8 +22,8 @@ STORED = (
 NATIVE = "*" + native_hash(b"replpw").hex().upper()
 
 
-def load(folder: Path, text: str) -> dict[str, User]:
-    path = folder / "users.yaml"
+def load(directory: Path, text: str) -> dict[str, User]:
+    path = directory / "users.yaml"
     path.write_text(text)
     return load_users(path)[0]
 
@@ -138,10 +138,10 @@ def test_a_missing_file_is_told() -> None:
 class Watched:
     """A users file that is looked at again every time."""
 
-    def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def __init__(self, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(module, "_CHECK_SECONDS", 0.0)
-        self.path = folder / "users.yaml"
-        (folder / "pw").write_text("one")
+        self.path = directory / "users.yaml"
+        (directory / "pw").write_text("one")
         self.write("- {user: repl, password_file: pw}")
         self.users = Users(self.path)
 
@@ -227,18 +227,18 @@ def test_what_full_authentication_has_proven_survives_a_reload(tmp_path: Path, m
     assert watched.digest("s") == sha2_digest(b"changed")
 
 
-def _mounted(folder: Path, version: str, users: dict[str, str]) -> None:
+def _mounted(directory: Path, version: str, users: dict[str, str]) -> None:
     """A Secret as a kubelet mounts it: files are links into a folder that is exchanged as a whole."""
-    data = folder / f"..{version}"
+    data = directory / f"..{version}"
     data.mkdir()
     for user, password in users.items():
         (data / user).write_text(password)
-        if not (folder / user).is_symlink():
-            (folder / user).symlink_to(f"..data/{user}")
-    link = folder / "..new"
+        if not (directory / user).is_symlink():
+            (directory / user).symlink_to(f"..data/{user}")
+    link = directory / "..new"
     link.symlink_to(data.name)
-    link.replace(folder / "..data")
-    for file in folder.iterdir():
+    link.replace(directory / "..data")
+    for file in directory.iterdir():
         if not file.name.startswith(".") and file.name not in users:
             file.unlink()
 

@@ -82,7 +82,7 @@ def test_certificates_and_keys_are_read_in_every_encoding(host, encode):
 
 def test_bundle_of_files_with_byte_order_marks_keeps_every_ca(host, tmp_path):
     certificates.make(tmp_path / "second", ["localhost"])
-    parts = [(folder / "ca.crt").read_bytes() for folder in (host, tmp_path / "second")]
+    parts = [(directory / "ca.crt").read_bytes() for directory in (host, tmp_path / "second")]
     (tmp_path / "bundle").write_bytes(b"".join(codecs.BOM_UTF8 + part for part in parts))
     assert len(tls_context(SourceTls(mode="verify-ca", ca=tmp_path / "bundle")).get_ca_certs()) == 2
 

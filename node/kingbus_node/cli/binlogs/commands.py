@@ -265,7 +265,7 @@ def export(
     if target == "-":
         binlogs_export.to_stream(client, wanted, sys.stdout.buffer, _path)
     else:
-        copied = binlogs_export.to_folder(client, wanted, target, _path, overwrite=overwrite)
+        copied = binlogs_export.to_directory(client, wanted, target, _path, overwrite=overwrite)
         response = {"folder": target, "files": list(wanted), "bytes": copied}
         print_result(response, form, f"{len(wanted)} files, {size(copied)}, in {target}")
     if client.stale:

@@ -19,9 +19,9 @@ _PIECE: Final = 1 << 20
 PathOf = Callable[[str], str]
 
 
-def to_folder(client: AdminClient, sizes: Mapping[str, int], folder: str, path_of: PathOf, *, overwrite: bool) -> int:
+def to_directory(client: AdminClient, sizes: Mapping[str, int], dest: str, path_of: PathOf, *, overwrite: bool) -> int:
     """Download the files in `sizes` (name to length) and return the bytes copied. Conflicts are checked first."""
-    target = Path(folder)
+    target = Path(dest)
     for name in sizes:
         if name in ("", ".", "..") or "/" in name or "\0" in name:
             raise click.ClickException(f"the node at {client.url} sent the unsafe file name {name!r}: export refused")

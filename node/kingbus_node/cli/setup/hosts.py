@@ -177,9 +177,9 @@ def _listens_at(host: str) -> str:
     return "::" if all(family == socket.AF_INET6 for family, *_ in found) else "0.0.0.0"
 
 
-def known_hosts(folder: Path) -> list[str]:
+def known_hosts(directory: Path) -> list[str]:
     """Return the hosts that earlier setups have written to this directory."""
-    return sorted(path.parent.name for path in folder.glob(f"*/{_CONFIGURATION}"))
+    return sorted(path.parent.name for path in directory.glob(f"*/{_CONFIGURATION}"))
 
 
 def common_of(home: Path) -> Common:
@@ -195,30 +195,30 @@ def common_of(home: Path) -> Common:
     return Common(config.serve.listen.port, settings, written, raft_port, config.admin.listen.port)
 
 
-def write(folder: Path, hosts: Sequence[str], common: Common) -> None:
+def write(directory: Path, hosts: Sequence[str], common: Common) -> None:
     """Write the directories of all new hosts, or of none. Raises CertificatesError, ConfigError or OSError."""
-    taken = {_name(host) for host in known_hosts(folder)}
+    taken = {_name(host) for host in known_hosts(directory)}
     documents = {}
     for host in hosts:
         name = host if _name(host) in taken else _name(host)
         taken.add(name)
         documents[host] = _configuration(host, name, common)
-        parse(documents[host], folder / host, {})  # validate before writing anything
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    (folder / ".gitignore").write_text("*\n")  # keeps the secrets out of a surrounding Git repository
-    with tempfile.TemporaryDirectory(dir=folder) as unfinished:
+        parse(documents[host], directory / host, {})  # validate before writing anything
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    (directory / ".gitignore").write_text("*\n")  # keeps the secrets out of a surrounding Git repository
+    with tempfile.TemporaryDirectory(dir=directory) as unfinished:
         for host, document in documents.items():
             home = Path(unfinished) / host
             home.mkdir(mode=0o700)
-            certificates.make(folder / _CERTIFICATES, [host])
-            (folder / _CERTIFICATES / host).rename(home / _PEER)
+            certificates.make(directory / _CERTIFICATES, [host])
+            (directory / _CERTIFICATES / host).rename(home / _PEER)
             text = yaml.safe_dump(document, sort_keys=False, default_flow_style=None, width=1000)
             for file, content in {**common.files, _CONFIGURATION: text.encode()}.items():
                 (home / file).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
                 with os.fdopen(os.open(home / file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as new:
                     new.write(content)
         for host in hosts:
-            (Path(unfinished) / host).rename(folder / host)
+            (Path(unfinished) / host).rename(directory / host)
 
 
 def _name(host: str) -> str:

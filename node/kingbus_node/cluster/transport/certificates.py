@@ -46,25 +46,25 @@ def purposes(certificate: x509.Certificate) -> frozenset[x509.ObjectIdentifier]:
         return frozenset()
 
 
-def make(folder: Path, hosts: Sequence[str]) -> datetime.datetime:
-    """Create a certificate for each of `hosts`, signed by the CA in `folder`, and return their expiry time.
+def make(directory: Path, hosts: Sequence[str]) -> datetime.datetime:
+    """Create a certificate for each of `hosts`, signed by the CA in `directory`, and return their expiry time.
 
     The CA is created if it is missing. Raises OSError, or CertificatesError if the CA is unusable or a host is invalid
     or already has a directory; nothing is written for such a host or any other.
     """
     names = [_name(host) for host in dict.fromkeys(hosts)]
-    there = [host for host in hosts if (folder / host).exists()]
+    there = [host for host in hosts if (directory / host).exists()]
     if there:
-        raise CertificatesError(f"{folder / there[0]} already exists: move it away to create a new certificate")
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    authority = _Authority.of(folder)
+        raise CertificatesError(f"{directory / there[0]} already exists: move it away to create a new certificate")
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    authority = _Authority.of(directory)
     for host, name in zip(dict.fromkeys(hosts), names, strict=True):
         key = ec.generate_private_key(ec.SECP256R1())
         certificate = pki.issue_node_certificate(host, name, key, authority.certificate, authority.key)
-        (folder / host).mkdir(mode=0o700)
-        _write(folder / host / CA_CERTIFICATE, pki.to_pem(authority.certificate))
-        _write(folder / host / CERTIFICATE, pki.to_pem(certificate))
-        _write(folder / host / KEY, _key_pem(key))
+        (directory / host).mkdir(mode=0o700)
+        _write(directory / host / CA_CERTIFICATE, pki.to_pem(authority.certificate))
+        _write(directory / host / CERTIFICATE, pki.to_pem(certificate))
+        _write(directory / host / KEY, _key_pem(key))
     return authority.certificate.not_valid_after_utc
 
 
@@ -85,9 +85,9 @@ class _Authority:
     key: ec.EllipticCurvePrivateKey
 
     @classmethod
-    def of(cls, folder: Path) -> Self:
-        """Load the CA from `folder`, or create it there."""
-        certificate_file, key_file = folder / CA_CERTIFICATE, folder / CA_KEY
+    def of(cls, directory: Path) -> Self:
+        """Load the CA from `directory`, or create it there."""
+        certificate_file, key_file = directory / CA_CERTIFICATE, directory / CA_KEY
         if not certificate_file.exists() and not key_file.exists():
             ca_key = ec.generate_private_key(ec.SECP256R1())
             made = cls(pki.issue_node_ca(ca_key), ca_key)
@@ -99,7 +99,7 @@ class _Authority:
             key = serialization.load_pem_private_key(read_pem(key_file), None)
         except (OSError, ValueError, TypeError) as error:
             raise CertificatesError(
-                f"cannot load the CA in {folder}: expected {CA_CERTIFICATE} and {CA_KEY}: {error}"
+                f"cannot load the CA in {directory}: expected {CA_CERTIFICATE} and {CA_KEY}: {error}"
             ) from error
         if not isinstance(key, ec.EllipticCurvePrivateKey) or key.public_key() != certificate.public_key():
             raise CertificatesError(f"{key_file} is not the private key of {certificate_file}")

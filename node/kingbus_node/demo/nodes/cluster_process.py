@@ -33,7 +33,7 @@ class ClusterProcess:
     def __init__(
         self,
         source: Listening,
-        folder: Path,
+        directory: Path,
         *,
         size: int = 3,
         settings: Settings | None = None,
@@ -41,7 +41,7 @@ class ClusterProcess:
     ) -> None:
         """``settings`` apply to all nodes. ``places`` has one item per node; the default is loopback."""
         self.nodes = [
-            NodeProcess(source, folder / (name := f"node-{number}"), name=name, settings=settings, place=place)
+            NodeProcess(source, directory / (name := f"node-{number}"), name=name, settings=settings, place=place)
             for number, place in enumerate(places or [LOOPBACK] * size, 1)
         ]
         for node in self.nodes:

@@ -98,14 +98,14 @@ class NodeProcess:
     def __init__(
         self,
         source: Listening,
-        folder: Path,
+        directory: Path,
         *,
         name: str = "node-1",
         settings: Settings | None = None,
         place: Place = LOOPBACK,
     ) -> None:
         self.name = name
-        self.folder = folder
+        self.directory = directory
         self._reserved = ReservedPort(), ReservedPort(), ReservedPort()
         self.port, self.admin_port, self.raft_port = (port.number for port in self._reserved)
         self.place = place
@@ -117,7 +117,7 @@ class NodeProcess:
         self._process: Process | None = None
 
     def __repr__(self) -> str:
-        return f"<{self.name} port={self.port} admin={self.admin_port} {self.folder}>"
+        return f"<{self.name} port={self.port} admin={self.admin_port} {self.directory}>"
 
     @property
     def raft_address(self) -> str:
@@ -127,11 +127,11 @@ class NodeProcess:
     @property
     def log(self) -> Path:
         """The file that collects the node's output across restarts."""
-        return self.folder / "node.log"
+        return self.directory / "node.log"
 
     @property
     def data(self) -> Path:
-        return self.folder / "data"
+        return self.directory / "data"
 
     @property
     def pid(self) -> int:
@@ -197,15 +197,15 @@ class NodeProcess:
         """Start the node without waiting. Does nothing if it is already running."""
         if self.running:
             return
-        self.folder.mkdir(parents=True, exist_ok=True)
-        config = self.folder / "kingbus.yaml"
+        self.directory.mkdir(parents=True, exist_ok=True)
+        config = self.directory / "kingbus.yaml"
         config.write_text(yaml.safe_dump(self.configuration(), sort_keys=False))
         for name, content in (
             ("password", REPLICATION_PASSWORD),
             ("token", TOKEN),
             ("users.yaml", yaml.safe_dump([{"user": REPLICATION_USER, "password_file": "password"}])),
         ):
-            path = self.folder / name
+            path = self.directory / name
             path.touch(mode=0o600)
             path.write_text(content)
         environment = {name: value for name, value in os.environ.items() if not name.startswith("KINGBUS_")}

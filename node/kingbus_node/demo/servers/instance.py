@@ -125,15 +125,15 @@ class Server:
     def __init__(
         self,
         binaries: ServerBinaries,
-        folder: Path,
+        directory: Path,
         *,
         server_id: int,
         port: int | None = None,
         options: Options | None = None,
     ) -> None:
-        """`folder` need not exist; `options` are added to, or replace, the default ones."""
+        """`directory` need not exist; `options` are added to, or replace, the default ones."""
         self.binaries = binaries
-        self.folder = folder
+        self.directory = directory
         self.server_id = server_id
         self._reserved: ReservedPort | None = None
         if port is None:
@@ -144,7 +144,7 @@ class Server:
         self._process: subprocess.Popen[bytes] | None = None
 
     def __repr__(self) -> str:
-        return f"<{self.binaries.release.name} server_id={self.server_id} port={self.port} {self.folder}>"
+        return f"<{self.binaries.release.name} server_id={self.server_id} port={self.port} {self.directory}>"
 
     @property
     def flavor(self) -> Flavor:
@@ -153,7 +153,7 @@ class Server:
     @property
     def data(self) -> Path:
         """The data directory; binary logs are here too."""
-        return self.folder / "data"
+        return self.directory / "data"
 
     @property
     def public_key(self) -> Path | None:
@@ -163,7 +163,7 @@ class Server:
 
     @property
     def error_log(self) -> Path:
-        return self.folder / "error.log"
+        return self.directory / "error.log"
 
     @property
     def pid(self) -> int:
@@ -188,7 +188,7 @@ class Server:
         with self.error_log.open("ab") as log:
             self._process = subprocess.Popen(
                 [self.binaries.server, *self._arguments()],
-                stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=self.folder, start_new_session=True,
+                stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=self.directory, start_new_session=True,
             )  # fmt: skip
         try:
             wait_until(self._responds, timeout, f"{self!r} to answer queries")
@@ -201,15 +201,15 @@ class Server:
         own: Options = {
             "datadir": str(self.data),
             "socket": "server.sock",  # relative to the data directory: socket paths are limited to 107 bytes
-            "pid-file": str(self.folder / "pid"),
+            "pid-file": str(self.directory / "pid"),
             "port": self.port,
             "report-port": self.port,
             "server-id": self.server_id,
-            "tmpdir": str(self.folder),
+            "tmpdir": str(self.directory),
         }
         if os.geteuid() == 0:
             own = {**own, "user": "root"}
-        file = self.folder / "my.cnf"  # with --no-defaults, MySQL would ignore SET PERSIST after a restart
+        file = self.directory / "my.cnf"  # with --no-defaults, MySQL would ignore SET PERSIST after a restart
         if not file.exists():  # any setting will do: it shows Kingbus that the server reads option files
             file.write_text("[mysqld]\nmax-connect-errors = 100\n")
         defaults = _MYSQL_5 if self.binaries.release.is_mysql_5 else _BY_FLAVOR[self.flavor]
@@ -311,10 +311,10 @@ def _tail(path: Path) -> str:
 def data_template(binaries: ServerBinaries) -> Path:
     """Return the initialised data directory that new servers copy, creating it on first use."""
     recipe = repr((binaries.version, _COMMON, _BY_FLAVOR, _MYSQL_USERS, _MARIADB_USERS)).encode()
-    template = binaries.folder / f"template-{hashlib.sha256(recipe).hexdigest()[:12]}"
-    with locked(binaries.folder / "template.lock"):
+    template = binaries.directory / f"template-{hashlib.sha256(recipe).hexdigest()[:12]}"
+    with locked(binaries.directory / "template.lock"):
         if not template.is_dir():
-            with tempfile.TemporaryDirectory(dir=binaries.folder, prefix="initialising-") as work:
+            with tempfile.TemporaryDirectory(dir=binaries.directory, prefix="initialising-") as work:
                 data = Path(work) / "data"
                 initialise = _initialise_mysql if binaries.flavor is Flavor.MYSQL else _initialise_mariadb
                 initialise(binaries, Path(work), data)
@@ -336,15 +336,15 @@ def _initialise_mysql(binaries: ServerBinaries, work: Path, data: Path) -> None:
 
 
 def _initialise_mariadb(binaries: ServerBinaries, work: Path, data: Path) -> None:
-    folder = binaries.bootstrap_sql
-    if folder is None:
+    directory = binaries.bootstrap_sql
+    if directory is None:
         raise ServerFailed(
             f"{binaries.release.name}: cannot initialise a data directory: mysql_system_tables.sql was not found"
         )
     (data / "mysql").mkdir(parents=True)
     parts = ["CREATE DATABASE IF NOT EXISTS mysql;\nUSE mysql;\n"]
     for name in ("system_tables", "performance_tables", "system_tables_data"):
-        file = next(path for prefix in ("mariadb", "mysql") if (path := folder / f"{prefix}_{name}.sql").is_file())
+        file = next(path for prefix in ("mariadb", "mysql") if (path := directory / f"{prefix}_{name}.sql").is_file())
         parts.append(file.read_text())
     parts.append(_MARIADB_USERS)
     size = str(_BY_FLAVOR[Flavor.MARIADB]["innodb-log-file-size"])

@@ -57,20 +57,20 @@ def accounts(binaries: ServerBinaries) -> list[str]:
     ]
 
 
-def failover_settings(folder: Path, servers: Sequence[Server], ports: Sequence[int], mode: str) -> dict[str, object]:
+def failover_settings(directory: Path, servers: Sequence[Server], ports: Sequence[int], mode: str) -> dict[str, object]:
     """Return the failover settings to add to ``source``. `ports` are where the nodes reach the servers."""
-    folder.mkdir(parents=True, exist_ok=True)
+    directory.mkdir(parents=True, exist_ok=True)
     keys = [server.public_key for server in servers if server.public_key is not None]
-    known = folder / "keys.pem"
+    known = directory / "keys.pem"
     known.write_text("".join(key.read_text() for key in keys))
     for name, text in (("administrator", ADMINISTRATOR), ("administrators-password", ADMINISTRATORS_PASSWORD)):
-        (folder / name).write_text(text)
+        (directory / name).write_text(text)
     failover = {
         "mode": mode,
         "after": "3s",
         "candidates": [f"127.0.0.1:{port}" for port in ports[1:]],
-        "admin_user_file": str(folder / "administrator"),
-        "admin_password_file": str(folder / "administrators-password"),
+        "admin_user_file": str(directory / "administrator"),
+        "admin_password_file": str(directory / "administrators-password"),
     }
     return {"failover": failover, **({"public_key_file": str(known)} if keys else {})}
 
@@ -81,16 +81,16 @@ class Managed:
     `way` is a port that forwards applications to the current source, as a load balancer would.
     """
 
-    def __init__(self, binaries: ServerBinaries, folder: Path, mode: str, cleanup: ExitStack) -> None:
+    def __init__(self, binaries: ServerBinaries, directory: Path, mode: str, cleanup: ExitStack) -> None:
         options = BEGIN_CLOSED[binaries.flavor]
         self.servers = [
-            cleanup.enter_context(Server(binaries, folder / name, server_id=number, options=options))
+            cleanup.enter_context(Server(binaries, directory / name, server_id=number, options=options))
             for number, name in enumerate(("source", "replica"), 1)
         ]
         source, replica = self.servers
         source.sql(*accounts(binaries))
-        settings = failover_settings(folder, self.servers, [one.port for one in self.servers], mode)
-        self.cluster = cleanup.enter_context(ClusterProcess(source, folder, settings={"source": settings}))
+        settings = failover_settings(directory, self.servers, [one.port for one in self.servers], mode)
+        self.cluster = cleanup.enter_context(ClusterProcess(source, directory, settings={"source": settings}))
         follows = Forwarder(self._reader)
         cleanup.callback(follows.close)
         replicate(replica, Upstream(follows.port))

@@ -191,8 +191,8 @@ class _PrivateApt:
 
     def __init__(self, work: Path, mirror: AptSource, suite: str) -> None:
         self._work = work
-        for folder in ("lists/partial", "cache/archives/partial", "parts", "debs"):
-            (work / folder).mkdir(parents=True)
+        for directory in ("lists/partial", "cache/archives/partial", "parts", "debs"):
+            (work / directory).mkdir(parents=True)
         (work / "status").touch()
         (work / "sources.list").write_text(f"deb {self._options(mirror)}{mirror.uri} {suite} main\n")
         settings = {
@@ -239,9 +239,9 @@ class _PrivateApt:
         return [name for name in names if not _UNUSED.match(name)]
 
     def download(self, names: Sequence[str]) -> list[Path]:
-        folder = self._work / "debs"
-        self.run("download", *names, cwd=folder)
-        return sorted(folder.glob("*.deb"))
+        directory = self._work / "debs"
+        self.run("download", *names, cwd=directory)
+        return sorted(directory.glob("*.deb"))
 
 
 def _extract(package: Path, root: Path) -> None:

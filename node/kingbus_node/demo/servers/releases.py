@@ -24,7 +24,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers import conda
 from kingbus_node.demo.servers.packages import PackageError, Progress, unpack
 
-__all__ = ["RELEASES", "Flavor", "Release", "ServerBinaries", "cache_folder", "ensure", "locked"]
+__all__ = ["RELEASES", "Flavor", "Release", "ServerBinaries", "cache_directory", "ensure", "locked"]
 
 # Increase this when the layout of a cached release changes, so that old directories are rebuilt.
 _LAYOUT = "1"
@@ -86,7 +86,7 @@ class ServerBinaries:
     release: Release
     version: str
     """As the server prints it, such as `9.7.4-2` or `10.11.19-MariaDB-0+deb12u1`."""
-    folder: Path
+    directory: Path
     """A directory for derived files, such as initialised data directories."""
     server: Path
     binlog: Path
@@ -105,7 +105,7 @@ class ServerMissing(Exception):
     """A server that is neither installed nor downloadable. The message says what to install."""
 
 
-def cache_folder(environ: Mapping[str, str] = os.environ) -> Path:
+def cache_directory(environ: Mapping[str, str] = os.environ) -> Path:
     """Return the directory of cached servers, which is outside any source tree."""
     if chosen := environ.get("KINGBUS_CACHE"):
         return Path(chosen).expanduser().resolve() / "servers"
@@ -125,25 +125,25 @@ def locked(path: Path) -> Iterator[None]:
 def ensure(name: str, progress: Progress = lambda _text: None) -> ServerBinaries:
     """Return the programs of the release `name`: cached, downloaded, or else from PATH. Raises ServerMissing."""
     release = RELEASES[name]
-    folder = cache_folder() / name
-    with locked(folder.with_name(name + ".lock")):
-        if not _complete(folder):
+    directory = cache_directory() / name
+    with locked(directory.with_name(name + ".lock")):
+        if not _complete(directory):
             try:
-                _build(release, folder, progress)
+                _build(release, directory, progress)
             except PackageError as error:
                 return _from_path(release, error, progress)
-    return _describe(release, folder)
+    return _describe(release, directory)
 
 
-def _complete(folder: Path) -> bool:
-    marker = folder / "complete"
+def _complete(directory: Path) -> bool:
+    marker = directory / "complete"
     return marker.is_file() and marker.read_text().partition("\n")[0] == _LAYOUT
 
 
-def _build(release: Release, folder: Path, progress: Progress) -> None:
-    shutil.rmtree(folder, ignore_errors=True)
-    folder.mkdir(parents=True)
-    root, scripts = folder / "root", folder / "bin"
+def _build(release: Release, directory: Path, progress: Progress) -> None:
+    shutil.rmtree(directory, ignore_errors=True)
+    directory.mkdir(parents=True)
+    root, scripts = directory / "root", directory / "bin"
 
     def report(text: str) -> None:
         progress(f"{release.name}: {text}")
@@ -162,10 +162,10 @@ def _build(release: Release, folder: Path, progress: Progress) -> None:
     version = _version(scripts / _PROGRAMS[release.flavor][0])
     if not version.startswith(release.series + "."):
         progress(f"{release.name}: {release.suite} now has {version}; using that")
-    partial = folder / "complete.partial"
+    partial = directory / "complete.partial"
     partial.write_text(f"{_LAYOUT}\n{version}\n")
-    partial.rename(folder / "complete")
-    progress(f"{release.name}: version {version} is ready in {folder}")
+    partial.rename(directory / "complete")
+    progress(f"{release.name}: version {version} is ready in {directory}")
 
 
 def _find(root: Path, *patterns: str) -> Path | None:
@@ -192,7 +192,7 @@ def _of_debian(root: Path, name: str) -> tuple[str, str]:
         raise PackageError(f"cannot find {name} or the dynamic loader in the unpacked packages: {root}")
     triplet = loader.parent.name
     libraries = [root / "usr/lib" / triplet, root / "lib" / triplet, root / "usr/lib/mysql/private"]
-    path = ":".join(str(folder) for folder in libraries if folder.is_dir())
+    path = ":".join(str(directory) for directory in libraries if directory.is_dir())
     share = f"{root}/usr/share/mysql"
     return f"{loader} --argv0 {program} --library-path {path} {program}", (
         f"--basedir={root}/usr --plugin-dir={root}/usr/lib/mysql/plugin"
@@ -238,17 +238,17 @@ def _version(server: Path) -> str:
     return match[1]
 
 
-def _describe(release: Release, folder: Path) -> ServerBinaries:
+def _describe(release: Release, directory: Path) -> ServerBinaries:
     server, _, _, binlog, dump, _ = _PROGRAMS[release.flavor]
-    scripts = folder / "bin"
+    scripts = directory / "bin"
     return ServerBinaries(
         release=release,
-        version=(folder / "complete").read_text().split("\n")[1],
-        folder=folder,
+        version=(directory / "complete").read_text().split("\n")[1],
+        directory=directory,
         server=scripts / server,
         binlog=scripts / binlog,
         dump=scripts / dump,
-        bootstrap_sql=_bootstrap_sql(release, folder / "root" / "usr"),
+        bootstrap_sql=_bootstrap_sql(release, directory / "root" / "usr"),
     )
 
 
@@ -273,12 +273,12 @@ def _from_path(release: Release, reason: PackageError, progress: Progress) -> Se
     if (release.flavor is Flavor.MARIADB) != ("MariaDB" in version):
         raise ServerMissing(f"expected {release.flavor} as {server}, found version {version}.\n{advice}") from reason
     progress(f"{release.name}: using {server} from PATH, version {version}")
-    folder = cache_folder() / f"{release.name}-from-path"
-    folder.mkdir(parents=True, exist_ok=True)
+    directory = cache_directory() / f"{release.name}-from-path"
+    directory.mkdir(parents=True, exist_ok=True)
     return ServerBinaries(
         release=release,
         version=version,
-        folder=folder,
+        directory=directory,
         server=Path(server),
         binlog=Path(binlog),
         dump=Path(dump),
