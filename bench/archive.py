@@ -91,15 +91,15 @@ def restore(pool: Pool, store: ObjectStore, log: Report) -> None:
     for name, syncs in (("default", 1), ("relaxed", 0)):
         options = {"sync-binlog": syncs, "innodb-flush-log-at-trx-commit": syncs}
         ours, theirs = pool.server(_MYSQL, options), pool.server(_MYSQL, options)
-        begun = time.monotonic()
+        started = time.monotonic()
         with restoring(node, pool.directory / "restore.log") as port:
             replicate(ours, Upstream(port))
             wait_caught_up(source, ours, 900)
-            took = time.monotonic() - begun
-        begun = time.monotonic()
+            took = time.monotonic() - started
+        started = time.monotonic()
         client = f"{tool.with_name('mysql')} --no-defaults --ssl-mode=DISABLED -h127.0.0.1 -P{theirs.port} -uroot"
         subprocess.run(["sh", "-c", f"{files} | {client}"], check=True)
-        piped = time.monotonic() - begun
+        piped = time.monotonic() - started
         assert differences(source, ours) == differences(source, theirs) == []
         log(f"restore, {name} durability: {took:.1f} s, mysqlbinlog | mysql {piped:.1f} s: {piped / took:.1f} x")
         ours.kill()
@@ -121,9 +121,9 @@ def ingest(pool: Pool, store: ObjectStore, log: Report) -> None:
             if name == "with":
                 wait_until(lambda: len(gate.requests) > 4, 60, "the store to be tried")
             source.sql("SET GLOBAL offline_mode = OFF")
-            begun = time.monotonic()
+            started = time.monotonic()
             Chain(pool, Workload(source), node).wait_node()
-            samples[f"ingest {name}, MB/s"].append(size / 1e6 / (time.monotonic() - begun))
+            samples[f"ingest {name}, MB/s"].append(size / 1e6 / (time.monotonic() - started))
             if name == "with":
                 wait_stored(node)
                 (pid,) = (one for one in children(node.pid) if b"archive.process" in command_line(one))
@@ -146,11 +146,11 @@ def requests(pool: Pool, store: ObjectStore, log: Report) -> None:
             Chain(pool, Workload(source), node).wait_node()
             wait_stored(node)
             gate.requests.clear()
-            begun = time.monotonic()
+            started = time.monotonic()
             for second in range(1, _MINUTE + 1):
                 source.sql("DO 0", *["INSERT INTO sink.t VALUES (REPEAT('x', 1000000))"] * rate)
-                time.sleep(max(0.0, begun + second - time.monotonic()))
-            took = time.monotonic() - begun
+                time.sleep(max(0.0, started + second - time.monotonic()))
+            took = time.monotonic() - started
             daily = {kind: round(count * 86400 / took * interval / 10) for kind, count in _kinds(gate).items()}
             log(f"{rate * _MINUTE / took:.1f} MB/s: {daily} a day")
             node.kill()
@@ -190,10 +190,10 @@ def crowd(pool: Pool, store: ObjectStore, log: Report) -> None:
     command = file_command(source.binary_logs()[0])
 
     def lag() -> float:
-        begun = time.monotonic()
+        started = time.monotonic()
         ((row,),) = source.sql("INSERT INTO shop.t () VALUES ()", "SELECT LAST_INSERT_ID()")
         wait_until(lambda: replica.sql(f"SELECT 1 FROM shop.t WHERE id = {text(row)}"), 60, "a row", interval=0.002)
-        return 1000 * (time.monotonic() - begun)
+        return 1000 * (time.monotonic() - started)
 
     def read(line: Socket) -> None:
         buffer, left = memoryview(bytearray(1 << 20)), 30_000_000
@@ -232,11 +232,11 @@ def files(pool: Pool, _store: ObjectStore, report: Report) -> None:
     node.command("POST", "/v1/source/stop")
 
     def restart(count: int) -> None:
-        begun = time.monotonic()
+        started = time.monotonic()
         node.start()
-        ready = time.monotonic() - begun
+        ready = time.monotonic() - started
         wait_until(lambda: int(str(archived(node)["parcels"])) >= count, 120, "the archive's end", interval=0.02)
-        known, memory = time.monotonic() - begun, usage(node).resident / 2**20
+        known, memory = time.monotonic() - started, usage(node).resident / 2**20
         report(
             f"{count} files: ready after {ready:.1f} s, stores after {known:.1f} s, {memory:.0f} MiB in all processes"
         )

@@ -79,11 +79,11 @@ class Failover:
                 ((count,),) = cursor.fetchall()
                 return bool(count)
 
-            begun = time.monotonic()
+            started = time.monotonic()
             lose(leader)
             self._write()
             wait_until(arrived, _TIMEOUT, "the next row at the replica", interval=_POLL)
-            took = time.monotonic() - begun
+            took = time.monotonic() - started
         leader.launch()
         self._cluster.wait_ready()
         return took
@@ -116,13 +116,13 @@ def main() -> None:
                 median = statistics.median(times)
                 spread = f"{rounds} rounds, {times[0] * 1000:.0f} to {times[-1] * 1000:.0f} ms"
                 figure(f"next row at a replica, leader {name}, median", spread, median, wanted, "s", least=False)
-            before, begun = [usage(node) for node in cluster.nodes], time.monotonic()
+            before, started = [usage(node) for node in cluster.nodes], time.monotonic()
             time.sleep(10.0)
             leader = cluster.wait_leader()
             for node, then in zip(cluster.nodes, before, strict=True):
                 now = usage(node)
                 role = "leader" if node is leader else "follower"
-                share = (now.cpu - then.cpu) / (time.monotonic() - begun)
+                share = (now.cpu - then.cpu) / (time.monotonic() - started)
                 sys.stdout.write(
                     f"{node.name} ({role}), idle: {share * 100:.1f} % of a processor, "
                     f"{now.resident / 2**20:.0f} MiB resident in all its processes\n"

@@ -79,7 +79,7 @@ def baseline_seconds(server: Server, path: Path) -> tuple[float, float]:
         with connection.cursor() as cursor:
             cursor.execute("SET @master_binlog_checksum = 'CRC32', @source_binlog_checksum = 'CRC32'")
         sock = connection._sock  # type: ignore[attr-defined]  # noqa: SLF001  # PyMySQL shows no other way
-        processor, begun = time.process_time(), time.perf_counter()
+        processor, started = time.process_time(), time.perf_counter()
         for thread in threads:
             thread.start()
         sock.sendall(len(command).to_bytes(3, "little") + b"\0" + command)
@@ -95,4 +95,4 @@ def baseline_seconds(server: Server, path: Path) -> tuple[float, float]:
         filled.put(None)
         for thread in threads:
             thread.join()
-    return time.perf_counter() - begun, time.process_time() - processor
+    return time.perf_counter() - started, time.process_time() - processor

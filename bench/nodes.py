@@ -78,7 +78,7 @@ class Work:
 def _bootstrap(cluster: Cluster, others: Sequence[str]) -> None:
     """Bootstrap the cluster and add the other nodes, which may not be listening yet."""
     deadline = time.monotonic() + TIMEOUT
-    cluster.begin_cluster(voters=1 + len(others), deadline=deadline)
+    cluster.bootstrap(voters=1 + len(others), deadline=deadline)
     for address in others:
         while True:
             try:
@@ -127,14 +127,14 @@ def run_node(directory: Path, number: int, ports: Sequence[int]) -> None:
         if work.number == 0 and work.position == 4:
             leader_term.wait_committed(leader_term.propose(work.begin()), time.monotonic() + TIMEOUT)
         make = work.entries(request["size"])
-        begun = time.perf_counter()
+        started = time.perf_counter()
         index = 0
         for _ in range(request["count"]):
             index = leader_term.propose([make()])
             if request["do"] == "one by one":
                 leader_term.wait_committed(index, time.monotonic() + TIMEOUT)
         leader_term.wait_committed(index, time.monotonic() + TIMEOUT)
-        took = time.perf_counter() - begun
+        took = time.perf_counter() - started
         print(json.dumps({"took": took, "commits": commits}), flush=True)
     cluster.close()
     log.close()

@@ -55,9 +55,9 @@ def _measure(node: Taker, size: int, count: int, *, one_by_one: bool) -> list[fl
     data, took = bytes([1]) * size, []
     if one_by_one:
         for _ in range(count):
-            begun = time.perf_counter()
+            started = time.perf_counter()
             node.take(data, sync=True, timeout=TIMEOUT)
-            took.append(time.perf_counter() - begun)
+            took.append(time.perf_counter() - started)
         return took
     left, done = [count], threading.Event()
 
@@ -67,11 +67,11 @@ def _measure(node: Taker, size: int, count: int, *, one_by_one: bool) -> list[fl
         if not left[0]:
             done.set()
 
-    begun = time.perf_counter()
+    started = time.perf_counter()
     for _ in range(count):
         node.take(data, callback=committed)
     assert done.wait(TIMEOUT)
-    return [time.perf_counter() - begun]
+    return [time.perf_counter() - started]
 
 
 def measured(directory: Path, size: int, count: int, *, one_by_one: bool) -> list[float]:

@@ -73,9 +73,9 @@ def commits(port: int, clients: int) -> float:
     """Return the commits per second."""
     with Ledger(port, APPLICATION, clients=clients, pause=0.0) as ledger:
         wait_until(lambda: ledger.progress > 2, 60, "all clients to write")
-        begun, before = time.monotonic(), ledger.evidence["OK"]
+        started, before = time.monotonic(), ledger.evidence["OK"]
         time.sleep(_SECONDS)
-        return (ledger.evidence["OK"] - before) / (time.monotonic() - begun)
+        return (ledger.evidence["OK"] - before) / (time.monotonic() - started)
 
 
 def beside(binaries: ServerBinaries, directory: Path, cleanup: ExitStack) -> Server:

@@ -60,7 +60,7 @@ def write_alone(path: Path, size: int, count: int) -> float:
                 changed.notify_all()
 
     thread = threading.Thread(target=sync)
-    begun = time.perf_counter()
+    started = time.perf_counter()
     thread.start()
     for number in range(count):
         with changed:
@@ -70,7 +70,7 @@ def write_alone(path: Path, size: int, count: int) -> float:
             written += 1
             changed.notify_all()
     thread.join()
-    took = time.perf_counter() - begun
+    took = time.perf_counter() - started
     os.close(fd)
     path.unlink()
     return took
@@ -92,10 +92,10 @@ def sync_alone(path: Path, size: int, count: int) -> list[float]:
     block = os.urandom(size)
     took = []
     for number in range(count):
-        begun = time.perf_counter()
+        started = time.perf_counter()
         os.pwrite(fd, block, number * size)
         os.fdatasync(fd)
-        took.append(time.perf_counter() - begun)
+        took.append(time.perf_counter() - started)
     os.close(fd)
     path.unlink()
     return took
@@ -128,11 +128,11 @@ def loopback(total: int) -> float:
 
         threading.Thread(target=take).start()
         with socket.create_connection(server.getsockname()[:2]) as connection:
-            begun = time.perf_counter()
+            started = time.perf_counter()
             for _ in range(total >> 20):
                 connection.sendall(block)
             taken.wait(TIMEOUT)
-            return total / (time.perf_counter() - begun)
+            return total / (time.perf_counter() - started)
 
 
 def stream(nodes: Nodes, directory: Path, size: int, total: int) -> None:

@@ -78,9 +78,9 @@ def commit_seconds(ensemble: Ensemble, count: int = 20) -> list[float]:
     source.sql("CREATE TABLE IF NOT EXISTS w.commits (id BIGINT PRIMARY KEY AUTO_INCREMENT)")
     with source.connect(database="w") as connection, connection.cursor() as cursor:
         for _ in range(count):
-            begun = time.monotonic()
+            started = time.monotonic()
             cursor.execute("INSERT INTO commits VALUES ()")
-            took.append(time.monotonic() - begun)
+            took.append(time.monotonic() - started)
     source.sql(_NEED_NOT_WAIT)
     return took
 
@@ -109,7 +109,7 @@ def catch_up(ensemble: Ensemble, sites: Sites, megabytes: int) -> list[Speed]:
     ensemble.workload.blobs((_BLOB,) * megabytes)
     count, goal = size(ensemble) - before, executed(source)
     near.command("POST", "/v1/source/start")
-    begun = time.monotonic()
+    started = time.monotonic()
     took: dict[str, float] = {}
     in_flight = dict.fromkeys(NAMES, 0)
 
@@ -118,7 +118,7 @@ def catch_up(ensemble: Ensemble, sites: Sites, megabytes: int) -> list[Speed]:
             in_flight[name] = max(in_flight[name], int(str(member["in_flight_bytes"] or 0)))
         for name, node in zip(NAMES[1:], ensemble.cluster.nodes[1:], strict=True):
             if name not in took and ensemble.at(node).holds(goal):
-                took[name] = time.monotonic() - begun
+                took[name] = time.monotonic() - started
         return len(took) == len(NAMES) - 1
 
     wait_until(arrived, _TIMEOUT, "the other sites to have it all", interval=0.05, found=lambda: str(took))
@@ -160,11 +160,11 @@ def _receive() -> None:
     with socket.create_server(("0.0.0.0", _PORT)) as listener:
         print("listening", flush=True)
         connection, _ = listener.accept()
-        begun, count = time.monotonic(), 0
+        started, count = time.monotonic(), 0
         with connection:
             while data := connection.recv(1 << 20):
                 count += len(data)
-        print(count / (time.monotonic() - begun), flush=True)
+        print(count / (time.monotonic() - started), flush=True)
 
 
 def _send(where: str, count: int) -> None:

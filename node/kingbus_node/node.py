@@ -259,7 +259,7 @@ class Node:
             archive=self._archive,
             archive_controller=self._archiving,
             archived_index=self._archived,
-            bootstrapper=None if self._bootstrap is None else self._bootstrap.begin,
+            bootstrapper=None if self._bootstrap is None else self._bootstrap.start,
             is_stopping=lambda: self._stopping,
         )
         admin = AdminServer(config.admin, config.node.name, self.backend, commands, self._metrics)

@@ -14,7 +14,7 @@ from compatibility.versions import Version, VersionedNode, cluster_of
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import Server
-from kingbus_node.demo.servers.managed import BEGIN_CLOSED, accounts, failover_settings
+from kingbus_node.demo.servers.managed import START_FENCED, accounts, failover_settings
 from kingbus_node.demo.servers.replication import Upstream, executed, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
@@ -32,7 +32,7 @@ class MixedCluster:
         """Start the servers and the nodes."""
         self._pool = pool
         self._numbers = itertools.count(1)
-        self._servers = [pool.server(MYSQL, BEGIN_CLOSED[Flavor.MYSQL]) for _ in range(2)]
+        self._servers = [pool.server(MYSQL, START_FENCED[Flavor.MYSQL]) for _ in range(2)]
         source, replica = self._servers
         source.sql(*accounts(source.binaries))
         self.workload = Workload(source).create()

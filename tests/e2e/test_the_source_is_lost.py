@@ -24,7 +24,7 @@ from kingbus_node.demo.servers.managed import (
     ADMINISTRATOR,
     ADMINISTRATORS_PASSWORD,
     APPLICATION,
-    BEGIN_CLOSED,
+    START_FENCED,
     accounts,
 )
 from kingbus_node.demo.servers.releases import ServerBinaries, ensure
@@ -53,7 +53,7 @@ class Databases:
         self.probe = [str(self._client), "-h127.0.0.1", f"-u{APPLICATION}", "-e", "SELECT 1"]
         template = next(binaries.directory.glob("template-*"))
         self.key = (template / "public_key.pem").read_text().rstrip("\0")
-        options = " ".join(f"--{name}={value}" for name, value in BEGIN_CLOSED[Flavor.MYSQL].items())
+        options = " ".join(f"--{name}={value}" for name, value in START_FENCED[Flavor.MYSQL].items())
         script = SCRIPT.format(template=template, server=binaries.server, options=options)
         kubectl("create", "namespace", where)
         kubectl("apply", "-n", where, "-f", "-", text=json.dumps(self._manifests(binaries.directory, script)))

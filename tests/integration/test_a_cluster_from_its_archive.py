@@ -20,7 +20,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cli.app import main
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server
-from kingbus_node.demo.servers.managed import BEGIN_CLOSED, accounts, failover_settings
+from kingbus_node.demo.servers.managed import START_FENCED, accounts, failover_settings
 from kingbus_node.demo.servers.replication import FilePosition, Upstream, executed, replicate, status
 from kingbus_node.demo.waiting import wait_until
 
@@ -109,7 +109,7 @@ def test_replicas_that_are_ahead_of_the_archive_go_on(pool: Pool, store: ObjectS
 def test_a_source_that_was_replaced_in_the_last_seconds_is_not_opened(
     pool: Pool, store: ObjectStore, tmp_path: Path
 ) -> None:
-    old, new = servers = [pool.server(SOURCE[Flavor.MYSQL], BEGIN_CLOSED[Flavor.MYSQL]) for _ in range(2)]
+    old, new = servers = [pool.server(SOURCE[Flavor.MYSQL], START_FENCED[Flavor.MYSQL]) for _ in range(2)]
     old.sql(*accounts(old.binaries))
     to_store = pool.proxy(store.port)
     failover = failover_settings(tmp_path, servers, [old.port, new.port], "manual")

@@ -27,7 +27,7 @@ def lab(tmp_path: Path) -> Iterator[Lab]:
 
 
 def test_three_nodes_hold_the_same_log(lab: Lab) -> None:
-    lab.begin_cluster(3)
+    lab.start_cluster(3)
     leader = lab.leader()
     texts = [f"entry {number}" for number in range(300)]
     last = 0
@@ -48,7 +48,7 @@ def test_three_nodes_hold_the_same_log(lab: Lab) -> None:
 
 
 def test_one_node_commits_alone(lab: Lab) -> None:
-    (node,) = lab.begin_cluster(1)
+    (node,) = lab.start_cluster(1)
     seen: list[LeaderTerm | None] = []
     commits: list[int] = []
     node.cluster.add_term_listener(seen.append)
@@ -66,7 +66,7 @@ def test_one_node_commits_alone(lab: Lab) -> None:
 
 
 def test_a_leader_that_ends_is_replaced_and_comes_back_as_a_follower(lab: Lab) -> None:
-    lab.begin_cluster(3)
+    lab.start_cluster(3)
     first = lab.write("before")
     begun = time.monotonic()
     first.stop()
@@ -80,7 +80,7 @@ def test_a_leader_that_ends_is_replaced_and_comes_back_as_a_follower(lab: Lab) -
 
 
 def test_nothing_is_committed_without_a_majority_and_the_leader_steps_down(lab: Lab) -> None:
-    nodes = lab.begin_cluster(3)
+    nodes = lab.start_cluster(3)
     leader = lab.write("together")
     others = [node for node in nodes if node is not leader]
     leader_term = leader.cluster.leader_term()
@@ -105,7 +105,7 @@ def test_nothing_is_committed_without_a_majority_and_the_leader_steps_down(lab: 
 
 
 def test_a_node_that_comes_back_does_not_disturb_the_leader(lab: Lab) -> None:
-    nodes = lab.begin_cluster(3)
+    nodes = lab.start_cluster(3)
     leader = lab.write("before")
     outsider = next(node for node in nodes if node is not leader)
     lab.network.part([outsider.address], [node.address for node in nodes if node is not outsider])
@@ -120,7 +120,7 @@ def test_a_node_that_comes_back_does_not_disturb_the_leader(lab: Lab) -> None:
 
 
 def test_connections_that_break_lose_nothing(lab: Lab) -> None:
-    nodes = lab.begin_cluster(3, election_timeout=0.5)  # another leader now and then is welcome
+    nodes = lab.start_cluster(3, election_timeout=0.5)  # another leader now and then is welcome
     lab.write("start")
     over = threading.Event()
     written: list[str] = []
@@ -148,7 +148,7 @@ def test_connections_that_break_lose_nothing(lab: Lab) -> None:
 
 
 def test_leadership_is_handed_over_at_once(lab: Lab) -> None:
-    nodes = lab.begin_cluster(3)
+    nodes = lab.start_cluster(3)
     old = lab.write("before")
     lab.settle()
     target = next(node for node in nodes if node is not old)
@@ -166,7 +166,7 @@ def test_leadership_is_handed_over_at_once(lab: Lab) -> None:
 
 
 def test_what_comes_late_from_a_reign_is_refused_also_when_its_node_leads_again(lab: Lab) -> None:
-    nodes = lab.begin_cluster(3)
+    nodes = lab.start_cluster(3)
     lab.write("first")
     leader = lab.leader()
     leader_term = leader.cluster.leader_term()
@@ -183,7 +183,7 @@ def test_what_comes_late_from_a_reign_is_refused_also_when_its_node_leads_again(
 
 
 def test_a_suspended_leader_hands_over_and_does_not_lead_until_it_may(lab: Lab) -> None:
-    lab.begin_cluster(3)
+    lab.start_cluster(3)
     old = lab.write("before")
     old.cluster.suspend("its disk is full")
     until(lambda: not old.cluster.is_leader, "it hands over")
@@ -219,7 +219,7 @@ def test_priority_draws_leadership_and_a_witness_is_never_preferred(lab: Lab) ->
 
 
 def test_a_cluster_grows_from_one_to_three_and_shrinks_to_two(lab: Lab) -> None:
-    (first,) = lab.begin_cluster(1)
+    (first,) = lab.start_cluster(1)
     lab.write(*(f"alone {number}" for number in range(50)), size=1000)
     joining = [lab.add(lab.network.add_proxy()).start() for _ in range(2)]
     for node in joining:
@@ -247,7 +247,7 @@ def test_a_cluster_grows_from_one_to_three_and_shrinks_to_two(lab: Lab) -> None:
 
 
 def test_a_node_that_lost_its_disk_comes_back_as_a_learner_first(lab: Lab) -> None:
-    nodes = lab.begin_cluster(3)
+    nodes = lab.start_cluster(3)
     leader = lab.write(*(f"entry {number}" for number in range(20)))
     victim = next(node for node in nodes if node is not leader)
     victim.stop()
@@ -266,7 +266,7 @@ def test_a_node_that_lost_its_disk_comes_back_as_a_learner_first(lab: Lab) -> No
 
 def test_a_node_that_joins_after_a_purge_begins_with_the_oldest_file(lab: Lab) -> None:
     lab.segment_bytes = 20_000
-    (leader,) = lab.begin_cluster(1)
+    (leader,) = lab.start_cluster(1)
     lab.leader()
     source = Source()
     leader.cluster.leader_term().propose([source.flavor()])
@@ -296,7 +296,7 @@ def test_a_node_that_joins_after_a_purge_begins_with_the_oldest_file(lab: Lab) -
 
 def test_a_slow_follower_holds_nobody_up(lab: Lab) -> None:
     window = 256 << 10
-    nodes = lab.begin_cluster(3, window_bytes=window, append_bytes=64 << 10)
+    nodes = lab.start_cluster(3, window_bytes=window, append_bytes=64 << 10)
     leader = lab.write("before")
     slow = next(node for node in nodes if node is not leader)
     lab.network.slow(leader.address, slow.address, 100_000)
@@ -315,7 +315,7 @@ def test_a_slow_follower_holds_nobody_up(lab: Lab) -> None:
 
 
 def test_a_follower_sees_a_commit_at_once(lab: Lab) -> None:
-    lab.begin_cluster(1, election_timeout=40.0)  # the next heartbeat is five seconds away
+    lab.start_cluster(1, election_timeout=40.0)  # the next heartbeat is five seconds away
     leader = lab.leader()
     for _ in range(2):
         address = lab.network.add_proxy()
@@ -335,7 +335,7 @@ def test_a_follower_sees_a_commit_at_once(lab: Lab) -> None:
 
 
 def test_closing_ends_all_threads(lab: Lab) -> None:
-    lab.begin_cluster(3)
+    lab.start_cluster(3)
     lab.write("something")
     for node in list(lab.up()):
         node.stop()
@@ -347,7 +347,7 @@ def test_closing_ends_all_threads(lab: Lab) -> None:
 
 
 def test_what_a_node_tells_of_itself_reaches_its_peers(lab: Lab) -> None:
-    nodes = lab.begin_cluster(2, info={"admin": "10.0.0.1:8080"})
+    nodes = lab.start_cluster(2, info={"admin": "10.0.0.1:8080"})
     lab.write("start")
     first, second = nodes
     until(lambda: first.cluster.info_of(second.name) == {"admin": "10.0.0.1:8080"}, "it is told")
@@ -356,7 +356,7 @@ def test_what_a_node_tells_of_itself_reaches_its_peers(lab: Lab) -> None:
 
 
 def test_streams_reach_who_serves_them(lab: Lab) -> None:
-    first, second = lab.begin_cluster(2)
+    first, second = lab.start_cluster(2)
     _serve_echo(second)
     with first.cluster.open_stream(second.address, "echo", soon(), {"what": "ever"}) as connection:
         connection.sendall(b"hello")

@@ -80,7 +80,7 @@ def say(node: Node, first: Hello) -> Hello | Refusal:
 
 
 def test_bytes_of_a_stranger_close_his_connection_and_nothing_else(lab: Lab, caplog: pytest.LogCaptureFixture) -> None:
-    (node,) = lab.begin_cluster(1)
+    (node,) = lab.start_cluster(1)
     lab.write("before")
     dice = random.Random(3)
     with caplog.at_level(logging.WARNING):
@@ -105,7 +105,7 @@ def test_bytes_of_a_stranger_close_his_connection_and_nothing_else(lab: Lab, cap
 def test_a_peer_that_breaks_the_protocol_loses_its_link_and_nothing_else(
     lab: Lab, caplog: pytest.LogCaptureFixture
 ) -> None:
-    (node,) = lab.begin_cluster(1)
+    (node,) = lab.start_cluster(1)
     lab.write("before")
     dice = random.Random(5)
     frames = [
@@ -143,7 +143,7 @@ def test_no_question_of_a_peer_ends_a_thread(
 ) -> None:
     crashed: list[str] = []  # a node whose thread ends so ends itself
     monkeypatch.setattr(threading, "excepthook", lambda what: crashed.append(repr(what.exc_value)))
-    lab.begin_cluster(3)
+    lab.start_cluster(3)
     node, source = lab.leader(), Source()
     member = next(address for address in lab.nodes if address != node.address)
     entries = [source.flavor(), source.file()]
@@ -166,7 +166,7 @@ def test_no_question_of_a_peer_ends_a_thread(
 
 def test_who_is_no_member_gets_no_log_and_purges_nothing(lab: Lab) -> None:
     """He may have been one, and have his certificate still."""
-    node = lab.begin_cluster(3)[0]
+    node = lab.start_cluster(3)[0]
     lab.write("known to all")
     keeper = RetentionController(node.log, node.cluster, RetentionPolicy(), source_clock=lambda: None)
     ByLeader(node.cluster, "order", 10.0, {"purge": keeper.purge})
@@ -177,7 +177,7 @@ def test_who_is_no_member_gets_no_log_and_purges_nothing(lab: Lab) -> None:
 
 
 def test_many_strangers_who_say_nothing_do_not_keep_others_out(lab: Lab) -> None:
-    nodes = lab.begin_cluster(3)
+    nodes = lab.start_cluster(3)
     lab.write("before")
     silent = [visit(nodes[0]) for _ in range(80)]
     silent[0].sendall(b"KBRF")
@@ -201,14 +201,14 @@ def test_many_strangers_who_say_nothing_do_not_keep_others_out(lab: Lab) -> None
     ],
 )
 def test_a_peer_is_told_why_it_is_refused(lab: Lab, changes: dict[str, object], told: str) -> None:
-    (node,) = lab.begin_cluster(1)
+    (node,) = lab.start_cluster(1)
     answer = say(node, greeting(node, **changes))
     assert isinstance(answer, Refusal)
     assert told in answer.reason
 
 
 def test_a_node_that_claims_this_nodes_own_address_is_refused(lab: Lab) -> None:
-    (node,) = lab.begin_cluster(1)
+    (node,) = lab.start_cluster(1)
     answer = say(node, greeting(node, sender=node.address))
     assert isinstance(answer, Refusal)
     assert "two nodes advertise the address" in answer.reason
@@ -240,7 +240,7 @@ def test_nodes_speak_tls_and_follow_a_renewed_certificate(lab: Lab, tmp_path: Pa
 def test_a_cluster_without_tls_gets_it_one_node_after_the_other(lab: Lab, tmp_path: Path) -> None:
     """As docs/operations.md says: a node waits alone until a majority has it."""
     authority = Authority(tmp_path / "ca")
-    nodes = lab.begin_cluster(3)
+    nodes = lab.start_cluster(3)
     lab.write("without")
     for number, node in enumerate(nodes):
         node.stop()

@@ -49,7 +49,7 @@ def test_who_is_cut_off_serves_no_longer_than_the_isolation_timeout_however_far_
     measured = Link.measured
     monkeypatch.setattr(Link, "add_round_trip", lambda link, _: measured(link, ROUND_TRIP))
     with Lab(tmp_path) as lab:
-        nodes = lab.begin_cluster(size, election_timeout=1.0)
+        nodes = lab.start_cluster(size, election_timeout=1.0)
         until(lambda: all(n.cluster._raft.settings.election_timeout >= 2.9 for n in nodes), "timeouts to grow")
         assert max(n.cluster._raft.settings.heartbeat_interval for n in nodes) < 0.2, "they come as often as before"
         lab.write("x")

@@ -27,7 +27,7 @@ def disks(monkeypatch: pytest.MonkeyPatch) -> Disks:
 
 
 def test_a_leader_whose_disk_hangs_hands_over(lab: Lab, disks: Disks) -> None:
-    lab.begin_cluster(3, slow_sync=0.5, election_timeout=CALM)
+    lab.start_cluster(3, slow_sync=0.5, election_timeout=CALM)
     leader = lab.write("before")
     released = disks.hang(leader)
     try:
@@ -48,7 +48,7 @@ def test_a_leader_whose_disk_hangs_hands_over(lab: Lab, disks: Disks) -> None:
 
 
 def test_a_follower_whose_disk_hangs_holds_nobody_up(lab: Lab, disks: Disks) -> None:
-    nodes = lab.begin_cluster(3, election_timeout=CALM)
+    nodes = lab.start_cluster(3, election_timeout=CALM)
     leader = lab.write("before")
     follower = next(node for node in nodes if node is not leader)
     released = disks.hang(follower)
@@ -65,7 +65,7 @@ def test_a_follower_whose_disk_hangs_holds_nobody_up(lab: Lab, disks: Disks) -> 
 
 
 def test_a_node_whose_disk_fails_stops_and_the_others_go_on(lab: Lab, disks: Disks) -> None:
-    lab.begin_cluster(3, election_timeout=CALM)
+    lab.start_cluster(3, election_timeout=CALM)
     leader = lab.write("before")
     told: list[object] = []
     leader.cluster.add_term_listener(told.append)
@@ -83,7 +83,7 @@ def test_a_node_whose_disk_fails_stops_and_the_others_go_on(lab: Lab, disks: Dis
 
 
 def test_a_leader_whose_disk_is_full_hands_over_and_may_lead_again(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
-    lab.begin_cluster(3, election_timeout=CALM)
+    lab.start_cluster(3, election_timeout=CALM)
     leader = lab.write("before")
     reason = "the disk is full: 5 bytes are free"
     journal = leader.cluster._journal
@@ -100,7 +100,7 @@ def test_a_leader_whose_disk_is_full_hands_over_and_may_lead_again(lab: Lab, mon
 
 
 def test_one_node_alone_whose_disk_is_full_waits_until_there_is_room(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
-    (node,) = lab.begin_cluster(1)
+    (node,) = lab.start_cluster(1)
     lab.write("before")
     journal = node.cluster._journal
     monkeypatch.setattr(type(journal), "unwritable_reason", property(lambda _: "full"))
@@ -115,7 +115,7 @@ def test_one_node_alone_whose_disk_is_full_waits_until_there_is_room(lab: Lab, m
 
 def test_a_damaged_entry_that_nobody_else_has_yet_stops_no_cluster(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     """Two of three nodes are up, and the leader can't give the other one what it has written last."""
-    lab.begin_cluster(3, election_timeout=CALM)
+    lab.start_cluster(3, election_timeout=CALM)
     leader = lab.write("before")
     follower, third = [node for node in lab.up() if node is not leader]
     third.stop()
@@ -141,7 +141,7 @@ def test_a_damaged_entry_that_nobody_else_has_yet_stops_no_cluster(lab: Lab, mon
 
 def test_an_order_that_found_no_room_is_given_again(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     """All disks are full. What was in the way of a short entry goes, and there is still no room for more."""
-    lab.begin_cluster(3, election_timeout=CALM)
+    lab.start_cluster(3, election_timeout=CALM)
     leader = lab.write("before")
     journal = leader.cluster._journal
     monkeypatch.setattr(type(journal), "low_on_space", property(lambda _: True))
@@ -154,7 +154,7 @@ def test_an_order_that_found_no_room_is_given_again(lab: Lab, monkeypatch: pytes
 
 
 def test_a_damaged_entry_that_is_committed_after_all_keeps_nobody_from_leading(lab: Lab) -> None:
-    lab.begin_cluster(3, election_timeout=CALM)
+    lab.start_cluster(3, election_timeout=CALM)
     leader = lab.write("before")
     journal = leader.cluster._journal
     journal.spoiled = leader.log.last_index + 1

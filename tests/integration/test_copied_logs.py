@@ -38,7 +38,7 @@ class Story:
     def __init__(self, lab: Lab, **options: object) -> None:
         self.lab = lab
         self.source = Source()
-        self.nodes = lab.begin_cluster(3, copy_behind=10, election_timeout=CALM, **options)
+        self.nodes = lab.start_cluster(3, copy_behind=10, election_timeout=CALM, **options)
         self.put([self.source.flavor(), self.source.file()])
         lab.settle()  # one that is late would have no log yet, and copy it
         self.files(8)
@@ -213,7 +213,7 @@ def test_what_a_copy_has_left_does_not_stay_when_the_log_comes_as_entries(
 
 def test_a_small_log_is_not_copied(lab: Lab, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO")
-    lab.begin_cluster(3)
+    lab.start_cluster(3)
     for number in range(5):
         lab.write(f"entry {number}")
     lab.check_equal()

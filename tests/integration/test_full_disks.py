@@ -67,7 +67,7 @@ def room(monkeypatch: pytest.MonkeyPatch) -> Room:
 
 
 def test_a_leader_that_finds_no_room_hands_over_and_comes_back(lab: Lab, room: Room) -> None:
-    lab.begin_cluster(3, election_timeout=CALM)
+    lab.start_cluster(3, election_timeout=CALM)
     leader = lab.write("before")
     room.take(leader)
     try:
@@ -86,7 +86,7 @@ def test_a_leader_that_finds_no_room_hands_over_and_comes_back(lab: Lab, room: R
 
 
 def test_a_follower_that_finds_no_room_acknowledges_nothing_and_catches_up(lab: Lab, room: Room) -> None:
-    nodes = lab.begin_cluster(3, election_timeout=CALM)
+    nodes = lab.start_cluster(3, election_timeout=CALM)
     leader = lab.write("before")
     follower = next(node for node in nodes if node is not leader)
     room.take(follower)
@@ -105,7 +105,7 @@ def test_a_follower_that_finds_no_room_acknowledges_nothing_and_catches_up(lab: 
 
 def test_when_all_are_full_nobody_leads_until_there_is_room(lab: Lab, room: Room) -> None:
     """Also when the time for a handover is longer than a refusal of the disk is believed."""
-    nodes = lab.begin_cluster(3, election_timeout=CALM)
+    nodes = lab.start_cluster(3, election_timeout=CALM)
     leader = lab.write("before")
     for node in nodes:
         room.take(node)
@@ -126,7 +126,7 @@ def test_when_all_are_full_nobody_leads_until_there_is_room(lab: Lab, room: Room
 @pytest.mark.long(but="3")
 def test_a_sync_that_finds_no_room_is_made_up_for(lab: Lab, room: Room, count: int) -> None:
     """The entries were taken, and are on their way: they are durable and shown once there is room."""
-    lab.begin_cluster(count, election_timeout=CALM)
+    lab.start_cluster(count, election_timeout=CALM)
     leader = lab.write("before")
     room.take(leader, syncs=True)
     try:
@@ -164,7 +164,7 @@ def test_a_node_alone_on_a_disk_that_fills_up_waits_for_room(tmp_path: Path, roo
     mounted = small_disk(place, 1 << 20)
     try:
         with Lab(place, segment_bytes=64 << 10) as lab:
-            (node,) = lab.begin_cluster(1, min_free_bytes=0)
+            (node,) = lab.start_cluster(1, min_free_bytes=0)
             written = 60 if mounted else 100
             for number in range(written):
                 lab.write(f"entry {number}", size=8000)

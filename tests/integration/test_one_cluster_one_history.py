@@ -33,7 +33,7 @@ def grown(lab: Lab, *, election_timeout: float = 3.0) -> list[Node]:
     """A cluster as people make it: it begins on one node, which adds the others."""
     nodes = [lab.add(lab.network.add_proxy(), election_timeout=election_timeout).start() for _ in range(3)]
     first, *others = nodes
-    first.cluster.begin_cluster(deadline=soon())
+    first.cluster.bootstrap(deadline=soon())
     lab.write("one")
     for node in others:
         first.cluster.add_member(node.name, node.address, deadline=soon())
@@ -56,7 +56,7 @@ def test_the_first_node_loses_its_disk_and_comes_back_to_the_cluster_that_it_beg
     lab.leader(others)
     first.start()
     with pytest.raises(ChangeRefusedError, match=r"will send it the log|is not empty|already"):
-        first.cluster.begin_cluster(deadline=soon())
+        first.cluster.bootstrap(deadline=soon())
     until(lambda: all(m.belongs and m.role == "voter" for m in lab.leader().cluster.members()), "it votes again")
     lab.write("three")
     lab.check_equal()
@@ -105,7 +105,7 @@ def test_a_second_and_a_third_voter_come_together(lab: Lab) -> None:
 
 def test_a_single_learner_waits_for_another_one(lab: Lab) -> None:
     first, second = (lab.add(lab.network.add_proxy()).start() for _ in range(2))
-    first.cluster.begin_cluster(deadline=soon())
+    first.cluster.bootstrap(deadline=soon())
     lab.write("one")
     first.cluster.add_member(second.name, second.address, deadline=soon())
     lab.settle()
@@ -125,7 +125,7 @@ def test_the_work_begins_when_the_awaited_voters_are_there(lab: Lab) -> None:
             begun.append(len(first.cluster._raft.configuration.voters)) if leader_term is not None else None
         )
     )
-    first.cluster.begin_cluster(voters=3, deadline=soon())
+    first.cluster.bootstrap(voters=3, deadline=soon())
     for node in nodes[1:]:
         first.cluster.add_member(node.name, node.address, deadline=soon())
     until(lambda: bool(begun), "the work to begin")
@@ -171,7 +171,7 @@ def test_a_disk_from_the_first_days_gives_up_the_history_that_it_began_when_nobo
     lab: Lab, tmp_path: Path
 ) -> None:
     first = lab.add(lab.network.add_proxy()).start()
-    first.cluster.begin_cluster(deadline=soon())
+    first.cluster.bootstrap(deadline=soon())
     lab.write("one")
     first.stop()
     shutil.copytree(first.directory, tmp_path / "copy")
@@ -233,7 +233,7 @@ def test_a_leader_never_counts_on_a_voter_whose_disk_is_new(lab: Lab) -> None:
 def test_what_is_left_of_a_majority_goes_on_by_order_only(lab: Lab) -> None:
     first, second, third = grown(lab, election_timeout=0.3)
     with pytest.raises(ChangeRefusedError, match="no new cluster is needed"):
-        first.cluster.begin_from_log(soon())
+        first.cluster.force_new_cluster(soon())
     old = first.cluster.cluster_id
     for node in (first, second, third):
         node.stop()
@@ -241,7 +241,7 @@ def test_what_is_left_of_a_majority_goes_on_by_order_only(lab: Lab) -> None:
     first.start()
     until(lambda: first.cluster.waiting_for is not None, "it knows that it is alone")
     assert first.cluster.leader is None
-    assert first.cluster.begin_from_log(soon()).cluster_id == first.cluster.cluster_id != old
+    assert first.cluster.force_new_cluster(soon()).cluster_id == first.cluster.cluster_id != old
     lab.write("on with what is here")
     second.start()
     first.cluster.add_member(second.name, second.address, deadline=soon())
@@ -262,7 +262,7 @@ def test_what_is_left_of_a_majority_goes_on_by_order_only(lab: Lab) -> None:
 def test_who_cannot_join_is_told_why(lab: Lab) -> None:
     first, other = (lab.add(lab.network.add_proxy()).start() for _ in range(2))
     for node in (first, other):
-        node.cluster.begin_cluster(deadline=soon())
+        node.cluster.bootstrap(deadline=soon())
     lab.leader([first])
     twin = lab.add(lab.network.add_proxy())
     twin.name = first.name
@@ -280,7 +280,7 @@ def test_who_cannot_join_is_told_why(lab: Lab) -> None:
 
 
 def test_of_two_members_with_one_name_neither_is_removed_by_it(lab: Lab) -> None:
-    nodes = lab.begin_cluster(3)
+    nodes = lab.start_cluster(3)
     leader = lab.leader()
     one, other = (node for node in nodes if node is not leader)
     one.stop()
@@ -307,12 +307,12 @@ def test_an_order_to_begin_can_be_given_again_and_is_for_one_disk(lab: Lab) -> N
     node = lab.add(lab.network.add_proxy()).start()
     assert "bootstrap with `kingbus init`" in (node.cluster.waiting_for or "")
     with pytest.raises(ChangeRefusedError, match="data directory was replaced"):
-        node.cluster.begin_cluster(incarnation=node.cluster.incarnation + 1, deadline=soon())
+        node.cluster.bootstrap(incarnation=node.cluster.incarnation + 1, deadline=soon())
     for _ in range(2):
-        born = node.cluster.begin_cluster(cluster_id="orders", incarnation=node.cluster.incarnation, deadline=soon())
+        born = node.cluster.bootstrap(cluster_id="orders", incarnation=node.cluster.incarnation, deadline=soon())
         assert born.cluster_id == "orders"
     with pytest.raises(ChangeRefusedError, match="already"):
-        node.cluster.begin_cluster(deadline=soon())
+        node.cluster.bootstrap(deadline=soon())
     lab.write("one")
 
 

@@ -65,7 +65,7 @@ def lab(tmp_path: Path) -> Iterator[Lab]:
 @pytest.fixture
 def kitchens(lab: Lab) -> list[Kitchen]:
     """The leader's first."""
-    nodes = lab.begin_cluster(3, election_timeout=6.0)  # no other leader, however busy the machine is
+    nodes = lab.start_cluster(3, election_timeout=6.0)  # no other leader, however busy the machine is
     leader = lab.write("known to all")
     until(lambda: {node.cluster.leader for node in nodes} == {leader.name}, "all to know the leader")
     return [Kitchen(node) for node in sorted(nodes, key=lambda node: node is not leader)]

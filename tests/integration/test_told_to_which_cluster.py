@@ -26,17 +26,17 @@ def test_what_a_person_types_begins_no_second_cluster(lab: Lab) -> None:
     assert node.cluster.waiting_for == "this data directory is new: waiting for cluster ours to add this node"
 
     with pytest.raises(ChangeRefusedError, match="cannot bootstrap: this node is assigned to cluster ours"):
-        node.cluster.begin_cluster(deadline=soon())
+        node.cluster.bootstrap(deadline=soon())
 
     assert node.cluster.cluster_id == ""
-    assert node.cluster.begin_cluster(cluster_id="ours", deadline=soon()).cluster_id == "ours"
+    assert node.cluster.bootstrap(cluster_id="ours", deadline=soon()).cluster_id == "ours"
 
 
 def test_a_disk_that_comes_into_another_cluster_does_not_lead_there(lab: Lab) -> None:
     """Not after its next start, but at once."""
     first = lab.add(lab.network.add_proxy()).start()
     second = lab.add(lab.network.add_proxy(), own_cluster="ours").start()
-    first.cluster.begin_cluster(cluster_id="theirs", deadline=soon())
+    first.cluster.bootstrap(cluster_id="theirs", deadline=soon())
     first.cluster.add_member(second.name, second.address, role="learner", deadline=soon())
 
     until(lambda: second.cluster.cluster_id == "theirs", "it has come into the other cluster")
@@ -44,7 +44,7 @@ def test_a_disk_that_comes_into_another_cluster_does_not_lead_there(lab: Lab) ->
     until(lambda: second.cluster.suspended is not None, "it knows that it has no say there")
     assert second.cluster.barred == second.cluster.suspended
     with pytest.raises(ChangeRefusedError, match="this data directory belongs to cluster theirs"):
-        second.cluster.begin_from_log(deadline=soon())
+        second.cluster.force_new_cluster(deadline=soon())
 
 
 @pytest.mark.parametrize(("host", "goes_on"), [("127.0.1.1", True), ("127.0.0.1", False)])
@@ -55,7 +55,7 @@ def test_a_copy_in_another_namespace_goes_on_by_itself_while_the_original_is_wel
     """A backup of a namespace, restored beside it, reaches the pods that it was made from. Of the same Service it would
     be one that was removed, and the cluster goes on without it.
     """
-    first, *others = lab.begin_cluster(3)
+    first, *others = lab.start_cluster(3)
     lab.write("one")
     lab.settle()
     others[1].stop()
@@ -67,9 +67,9 @@ def test_a_copy_in_another_namespace_goes_on_by_itself_while_the_original_is_wel
 
     if not goes_on:
         with pytest.raises(ChangeRefusedError, match="a majority of the voters is connected"):
-            copy.cluster.begin_from_log(deadline=soon())
+            copy.cluster.force_new_cluster(deadline=soon())
         return
-    born = copy.cluster.begin_from_log(deadline=soon()).cluster_id
+    born = copy.cluster.force_new_cluster(deadline=soon()).cluster_id
 
     assert born.startswith(f"{first.cluster.cluster_id}.")
     assert notes(copy.log) == ["one"]

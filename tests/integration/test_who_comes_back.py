@@ -23,7 +23,7 @@ def lab(tmp_path: Path) -> Iterator[Lab]:
 def three(lab: Lab) -> list[Node]:
     """A cluster of three that began with the first one."""
     nodes = [lab.add(lab.network.add_proxy(), election_timeout=1.0).start() for _ in range(3)]
-    nodes[0].cluster.begin_cluster(deadline=soon())
+    nodes[0].cluster.bootstrap(deadline=soon())
     for node in nodes[1:]:
         nodes[0].cluster.add_member(node.name, node.address, deadline=soon())
     until(lambda: [m.role for m in nodes[0].cluster.members()] == ["voter"] * 3, "all vote")
@@ -125,7 +125,7 @@ def test_an_only_voter_that_was_restored_keeps_its_log(lab: Lab, tmp_path: Path)
     """A second node has the log, and no vote: nobody could lead if the first one gave up what it has."""
     first = lab.add(lab.network.add_proxy(), election_timeout=1.0).start()
     second = lab.add(lab.network.add_proxy(), election_timeout=1.0).start()
-    first.cluster.begin_cluster(deadline=soon())
+    first.cluster.bootstrap(deadline=soon())
     lab.write("old")
     copy = image(first, tmp_path)
     lab.leader()
@@ -138,7 +138,7 @@ def test_an_only_voter_that_was_restored_keeps_its_log(lab: Lab, tmp_path: Path)
     until(lambda: "kingbus init --force-new-cluster" in str(first.cluster.waiting_for), "it says what to do")
     assert first.cluster.failure is None
     assert notes(first.log) == ["old"]
-    second.cluster.begin_from_log(soon())
+    second.cluster.force_new_cluster(soon())
     lab.write("later")
     assert notes(second.log) == ["old", "new", "later"]
 
@@ -153,7 +153,7 @@ def copied(lab: Lab, first: Node) -> Node:
 def test_a_copy_of_the_only_node_does_not_lead_beside_it(lab: Lab) -> None:
     """Somebody makes the second machine of the first one: with another name and another address, and the same data."""
     first = lab.add(lab.network.add_proxy(), election_timeout=1.0).start()
-    first.cluster.begin_cluster(deadline=soon())
+    first.cluster.bootstrap(deadline=soon())
     lab.write("old")
     second = copied(lab, first).start()
     until(lambda: second.cluster.waiting_for is not None, "it waits")
@@ -164,7 +164,7 @@ def test_a_copy_of_the_only_node_does_not_lead_beside_it(lab: Lab) -> None:
 def test_the_only_node_may_move(lab: Lab) -> None:
     """As a pod does with its namespace: the name is the same, and the address is not."""
     first = lab.add(lab.network.add_proxy(), election_timeout=1.0).start()
-    first.cluster.begin_cluster(deadline=soon())
+    first.cluster.bootstrap(deadline=soon())
     lab.write("old")
     first.stop()
     moved = copied(lab, first)

@@ -84,9 +84,9 @@ class Disk:
         self._lost: dict[tuple[int, int], Entry] = {}
         self._watcher = watcher
         self._dice = dice
-        self._begin()
+        self._format()
 
-    def _begin(self) -> None:
+    def _format(self) -> None:
         self._writes = 0
         self._entries: list[tuple[int, Entry]] = []
         self.configured: list[int] = []
@@ -130,7 +130,7 @@ class Disk:
         if not self.beside:
             self._lost |= {(e.index, e.term): e for number, e in self._entries if number <= self._durable_writes}
         self.beside = False
-        self._begin()
+        self._format()
         if image is not None:
             self._load(image)
 

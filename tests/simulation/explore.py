@@ -339,7 +339,7 @@ class Scenario:
             case "proposes":
                 raft.propose([Text(b"")], NOW)
             case "is founded":
-                raft.begin_cluster(f"of {raft.address}", raft.address, 1, NOW)
+                raft.bootstrap(f"of {raft.address}", raft.address, 1, NOW)
             case "syncs":
                 raft.sync_started()
                 raft.sync_finished(NOW)
@@ -364,7 +364,7 @@ class Scenario:
 
     # The global state
 
-    def _begin(self) -> State:
+    def _initial_state(self) -> State:
         nodes = tuple(self._number(self._boot(node, Memory(node + 1))) for node in range(self.size))
         return State(nodes, ((),) * self.size**2, Bounds())
 
@@ -522,7 +522,7 @@ class Scenario:
         return next((name for name in names if raft.configuration.get(name) is None), None)
 
     def _may_bootstrap(self, state: State, node: int) -> bool:
-        """Allow the first bootstrap, or one on a node that a member is connected to. See ``World.begin_cluster``."""
+        """Allow the first bootstrap, or one on a node that a member is connected to. See ``World.bootstrap``."""
         others = [self._nodes[state.nodes[other]] for other in range(self.size) if other != node]
         there = self._summaries[state.nodes[node]].peers
         clusters = {raft.address for raft in others if raft.data_dir.identity.cluster}
@@ -560,7 +560,7 @@ class Scenario:
 
     def prepared(self) -> State:
         """Return the initial state of the search."""
-        state = self._quiet(self._begin())
+        state = self._quiet(self._initial_state())
         for wanted in self.prepare:
             state = self._quiet(self._happens(state, wanted))
         for wanted in self.then:
@@ -584,7 +584,7 @@ class Scenario:
 
     def search(self, seconds: float = float("inf")) -> SearchResult:
         """Visit every reachable state. Stop early at the first violation, or after `seconds`."""
-        begun = time.monotonic()
+        started = time.monotonic()
         first = self.prepared()
         came_from = {hash(first): 0}
         level = [first]
@@ -594,15 +594,15 @@ class Scenario:
                 for label, after in self._events(state):
                     if isinstance(after, str):
                         path = (*self._path(first, came_from, hash(state)), label)
-                        return SearchResult(len(came_from), time.monotonic() - begun, False, after, path)
+                        return SearchResult(len(came_from), time.monotonic() - started, False, after, path)
                     key = hash(after)
                     if key not in came_from:
                         came_from[key] = hash(state)
                         following.append(after)
-                if time.monotonic() - begun > seconds:
-                    return SearchResult(len(came_from), time.monotonic() - begun, False)
+                if time.monotonic() - started > seconds:
+                    return SearchResult(len(came_from), time.monotonic() - started, False)
             level = following
-        return SearchResult(len(came_from), time.monotonic() - begun, True)
+        return SearchResult(len(came_from), time.monotonic() - started, True)
 
     def _path(self, first: State, came_from: dict[int, int], last: int) -> Iterator[str]:
         """Yield the events that lead from the first state to the state with hash `last`."""

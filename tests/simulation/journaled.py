@@ -39,8 +39,8 @@ class JournaledDisk(Disk):
         self._disks = 0
         super().__init__(address, watcher, dice)
 
-    def _begin(self) -> None:
-        super()._begin()
+    def _format(self) -> None:
+        super()._format()
         if self._disks:
             self._log.close()
         self._disks += 1

@@ -346,7 +346,7 @@ class AutoBootstrap(Raft):
 
     def _lost_leader(self) -> None:
         if self.data_dir.is_new and not any(greeting.cluster for greeting in self._greetings.values()):
-            self.begin_cluster(f"founded by {self.address}", self.address, 1, self.now)
+            self.bootstrap(f"founded by {self.address}", self.address, 1, self.now)
         super()._lost_leader()
 
 

@@ -39,7 +39,7 @@ class Stage(World):
         if empty:
             return
         if bootstrap:
-            self.begin_cluster(min(self.nodes))
+            self.bootstrap(min(self.nodes))
         leader = self.elect(min(self.nodes))
         self.propose(leader, 5)
         self.settle()
@@ -498,7 +498,7 @@ def copied_past(rules: Rules) -> None:
     )
     n1, n2, n3 = sorted(world.nodes)
     world.run(1)
-    world.begin_cluster(n1)
+    world.bootstrap(n1)
     first = world.nodes[n1]
     world.run_until(lambda: first.raft.commit_index > 0, 10)
     world.join(first, n2)
@@ -520,7 +520,7 @@ def second_init(rules: Rules) -> None:
     stage = Stage(3, rules, bootstrap=True)
     _, n2, n3 = sorted(stage.nodes)
     stage.run(1)
-    stage.begin_cluster(n2)
+    stage.bootstrap(n2)
     stage.run(1)
     stage.take_in(n2, n3)
     stage.end()
@@ -537,7 +537,7 @@ def majority_lost(rules: Rules) -> None:
         stage.kill(address, power=False)
     stage.run(0.05)
     stage.network.heal()
-    stage.begin_from_log(n3)
+    stage.force_new_cluster(n3)
     stage.run(1)
     assert stage.nodes[n3].raft.is_leader
     stage.start(n2)

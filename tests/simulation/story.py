@@ -75,7 +75,7 @@ class Story:
         world.log(f"seed {self.seed}: {len(world.nodes)} nodes")
         try:
             if self._bootstraps:
-                self._begin()
+                self._bootstrap()
             else:
                 world.run_until(lambda: world.leader() is not None, 20)
             self._write()
@@ -105,13 +105,13 @@ class Story:
 
     # Bootstrap
 
-    def _begin(self) -> None:
+    def _bootstrap(self) -> None:
         """Bootstrap a cluster on one machine, and start adding the others."""
         first = self.dice.choice(sorted(self.world.disks))
         awaited = self.dice.choice([1, self._machines])
         self.world.run(self.dice.choice([0, 0.1, 3]))
         self.world.log(f"a cluster is bootstrapped on {first}, expecting {awaited} voters")
-        self.world.begin_cluster(first, awaited)
+        self.world.bootstrap(first, awaited)
         self._first = first, self.world.disks[first].image()
         self._grow()
 
@@ -435,7 +435,7 @@ class Story:
             claimed = any(network.epoch(address, peer) == network.epoch(peer, address) for peer in members)
             if claimed or node.disk.identity().cluster:
                 self.world.log(f"{address} is asked to bootstrap another cluster")
-                self.world.begin_cluster(address)
+                self.world.bootstrap(address)
 
     # Drills
 

@@ -96,7 +96,7 @@ class Theatre:
                     self.stage.run(_STEP_SECONDS)
                     self._messages.clear()
             case ["begin", "cluster", "at", name]:
-                self.stage.begin_cluster(_address(name))
+                self.stage.bootstrap(_address(name))
             case ["add", *names]:
                 for name in names:
                     if _address(name) not in self.stage.disks:

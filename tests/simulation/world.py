@@ -138,7 +138,7 @@ class World:
 
     :param seed: decides every random choice
     :param size: the initial number of machines
-    :param bootstrap: the machines are empty, and wait for ``begin_cluster``. Otherwise they already form a cluster, as
+    :param bootstrap: the machines are empty, and wait for ``bootstrap``. Otherwise they already form a cluster, as
         release 0.1.0 created it
     """
 
@@ -285,25 +285,25 @@ class World:
             # The kernel resets the connections of a dead process. A dead machine sends nothing.
             self._notice_later(peer, address, self.dice.uniform(1, 4) if power else self.dice.uniform(0, 0.01))
 
-    def begin_cluster(self, address: str, awaited: int = 1) -> bool:
+    def bootstrap(self, address: str, awaited: int = 1) -> bool:
         """Bootstrap a cluster on a machine. Return False if the node refuses."""
         node = self.nodes[address]
         cluster = f"born on {address}"
 
         def command() -> int:
-            node.raft.begin_cluster(cluster, address, awaited, self.clock(node))
+            node.raft.bootstrap(cluster, address, awaited, self.clock(node))
             if not self.ledger.cluster:
                 self.ledger.bootstrapped(cluster, node.raft.configuration)
             return 1
 
         return self.act(node, command) is not None
 
-    def begin_from_log(self, address: str) -> bool:
+    def force_new_cluster(self, address: str) -> bool:
         """Force a new cluster from a node's log. Return False if the node refuses."""
         node = self.nodes[address]
 
         def command() -> int:
-            node.raft.begin_from_log(f"born again on {address}", address, self.clock(node))
+            node.raft.force_new_cluster(f"born again on {address}", address, self.clock(node))
             self.ledger.forced_new_cluster(node.disk)
             return 1
 

@@ -131,9 +131,9 @@ def play(pool: Pool, store: ObjectStore, flavor: Flavor, rounds: int, seed: int,
 def _commits(workload: Workload, cluster: ClusterProcess, seconds: float) -> str:
     """Commit twice a second, then rotate the binlog. Describe the commit latency and the leader's peak memory."""
     ends, took = time.monotonic() + seconds, []
-    while (begun := time.monotonic()) < ends:
+    while (started := time.monotonic()) < ends:
         workload.small(1)
-        took.append(1000 * (time.monotonic() - begun))
+        took.append(1000 * (time.monotonic() - started))
         time.sleep(0.5)
     workload.blobs((300_000,))
     workload.flush_logs()
@@ -159,9 +159,9 @@ def run_outage(pool: Pool, store: ObjectStore, flavor: Flavor, minutes: float, l
         assert "cannot archive binlogs" in str(chain.node.status()["verdict"])
         assert semi_sync.variable(workload.source, "status") == "ON"
         gate.heal()
-        begun = time.monotonic()
+        started = time.monotonic()
         wait_stored(chain.node)
-        log(f"all is stored {time.monotonic() - begun:.0f} s after the store came back")
+        log(f"all is stored {time.monotonic() - started:.0f} s after the store came back")
         _check_whole(pool, workload, cluster, gate)
         log(f"{len(_created(gate))} objects, each created once; all bytes are equal")
 

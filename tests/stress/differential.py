@@ -380,7 +380,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--seed", type=int, default=randrange(1 << 20))
     parser.add_argument("--flavor", type=Flavor, choices=list(Flavor))
     chosen = parser.parse_args(arguments)
-    begun, log = time.monotonic(), teller()
+    started, log = time.monotonic(), teller()
 
     failed = 0
     for seed in count(chosen.seed):
@@ -395,7 +395,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
                     log(str(error))
                 finally:
                     pool.close()
-        if time.monotonic() - begun > chosen.minutes * 60:
+        if time.monotonic() - started > chosen.minutes * 60:
             break
     sys.exit(failed > 0)
 

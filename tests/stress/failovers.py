@@ -34,10 +34,10 @@ _ROUNDS = len(FAULTS)
 def play(stage: Stage, ledger: Ledger, name: str, dice: random.Random) -> float:
     """Inject one fault, and return the seconds until clients write again and all their commits are verified."""
     source = stage.wait_source()
-    begun = time.monotonic()
+    started = time.monotonic()
     FAULTS[name](stage, source, dice)
     _wait_writing(stage, ledger)
-    took = time.monotonic() - begun
+    took = time.monotonic() - started
     present = stage.wait_source()
     missing = ledger.missing(present)
     assert not missing, f"{name}: {'; '.join(missing)}"
@@ -73,14 +73,14 @@ def main() -> int:
     times: dict[str, list[float]] = {name: [] for name in names}
     evidence: Counter[str] = Counter()
     missing, deck = 0, list[str]()
-    for begun in range(0, chosen.rounds, _ROUNDS):
+    for first in range(0, chosen.rounds, _ROUNDS):
         with own_pool("failover") as pool:
             stage = Stage.start(pool, release, Path(pool.directory) / "stage", servers=3)
             Ledger.create(stage.wait_source())
             log("all is protected")
             direct = [server.port for server in stage.servers]
             with Ledger(stage.way.port, APPLICATION, direct=direct, pause=chosen.pause) as ledger:
-                for number in range(begun, min(begun + _ROUNDS, chosen.rounds)):
+                for number in range(first, min(first + _ROUNDS, chosen.rounds)):
                     deck = deck or dice.sample(names, len(names))
                     name = deck.pop()
                     took = play(stage, ledger, name, dice)

@@ -247,7 +247,7 @@ class NodeBackend:
             )
             self.cluster.repairer.report(int(Path(str(corruption["file"])).stem), known=True)
 
-    def begin_from_archive(self, request: BootstrapRequest, wait: float | None = None) -> BootstrapResult:
+    def bootstrap_from_archive(self, request: BootstrapRequest, wait: float | None = None) -> BootstrapResult:
         if self.bootstrapper is None:
             raise CommandRejected(HTTPStatus.CONFLICT, "archive.url is not set in this configuration")
         return self.bootstrapper(request, wait)

@@ -240,9 +240,9 @@ def _at_time(reader: LogReader, when: int) -> BinlogPosition:
         raise _not_here("there is no binlog file yet")
     state, oldest = reader.state(), _head(reader, files[0])
     if oldest is not None and when < oldest.time and str(state.purged or ""):
-        begun = f"{files[0].name} is the oldest file, from {_utc(oldest.time)}"
-        raise _not_here(f"{_utc(when)} is before the oldest binlog: {begun}")
-    at = _last_begun(reader, files, when)
+        detail = f"{files[0].name} is the oldest file, from {_utc(oldest.time)}"
+        raise _not_here(f"{_utc(when)} is before the oldest binlog: {detail}")
+    at = _last_started(reader, files, when)
     while at + 1 < len(files) and _time_before(reader, files[at + 1]) < when:
         at += 1
     for records in reader.records(files[at].start_index, state.index):
@@ -255,7 +255,7 @@ def _at_time(reader: LogReader, when: int) -> BinlogPosition:
     raise _not_here(f"there is no transaction from {_utc(when)} or later: {newest}")
 
 
-def _last_begun(reader: LogReader, files: Sequence[FileInfo], when: int) -> int:
+def _last_started(reader: LogReader, files: Sequence[FileInfo], when: int) -> int:
     """Bisect the archive-only `files`, at a download per probe, for the last whose header is before `when`."""
     low, high = 0, sum(file.start_index < reader.first_here for file in files)
     while low < high:

@@ -65,13 +65,13 @@ class CommandHandlers:
 
         def bootstrap() -> BootstrapResult:
             if body.from_archive and request.query.get("progress") == "true":
-                return self._node.begin_from_archive(body, _PROGRESS_SECONDS)
+                return self._node.bootstrap_from_archive(body, _PROGRESS_SECONDS)
             if body.from_archive:
-                return self._node.begin_from_archive(body)
+                return self._node.bootstrap_from_archive(body)
             if body.from_this_log:
-                created = self._commands.begin_from_log()
+                created = self._commands.bootstrap_from_log()
             else:
-                created = self._commands.begin_cluster(body.cluster_id, body.disk, body.voters)
+                created = self._commands.bootstrap(body.cluster_id, body.disk, body.voters)
             return BootstrapResult(created.cluster_id, str(created.disk), warnings=created.warnings)
 
         return json_response(BootstrapResult, await self._carry_out(request, bootstrap))
@@ -170,7 +170,7 @@ class CommandHandlers:
         deadline = time.monotonic() + _START_TIMEOUT
         leaderless: LeaderlessError | None = None
 
-        def begin() -> _T:
+        def start() -> _T:
             if request.transport is None or time.monotonic() > deadline:
                 raise leaderless or CommandRejected(
                     HTTPStatus.SERVICE_UNAVAILABLE, "too many commands are running: nothing was done", later=True
@@ -179,7 +179,7 @@ class CommandHandlers:
 
         while True:
             try:
-                return await asyncio.get_running_loop().run_in_executor(self._threads, begin)
+                return await asyncio.get_running_loop().run_in_executor(self._threads, start)
             except LeaderlessError as error:
                 if time.monotonic() + _RETRY_INTERVAL > deadline:
                     raise

@@ -271,20 +271,20 @@ class AdminCommands:
 
     # -- this node
 
-    def begin_cluster(self, cluster_id: str | None, incarnation: str | None, voters: int) -> BootstrapResult:
+    def bootstrap(self, cluster_id: str | None, incarnation: str | None, voters: int) -> BootstrapResult:
         """Bootstrap a new cluster on this node, whose data directory must be empty."""
         with leading(), explained():
             number = None if incarnation is None else int(incarnation)
             warnings = tuple(self._init_warnings())  # before the new cluster stores anything itself
-            created = self._cluster.begin_cluster(
+            created = self._cluster.bootstrap(
                 cluster_id=cluster_id, incarnation=number, voters=voters, deadline=_deadline()
             )
             return replace(created, warnings=warnings)
 
-    def begin_from_log(self) -> BootstrapResult:
+    def bootstrap_from_log(self) -> BootstrapResult:
         """Bootstrap a new cluster from this node's log, to recover from the permanent loss of a majority."""
         with leading(), explained():
-            return self._cluster.begin_from_log(_deadline())
+            return self._cluster.force_new_cluster(_deadline())
 
     # -- the cluster
 

@@ -71,11 +71,11 @@ class QueryHandlers:
         """Serve the metrics. Scrapes need no token, so waiting ones share one collection that starts after them."""
         requested = time.monotonic()
         async with self._scrape_lock:
-            begun, text = self._last_scrape
-            if begun < requested:
-                begun = time.monotonic()
+            started, text = self._last_scrape
+            if started < requested:
+                started = time.monotonic()
                 text = await self._probe(self._metrics.exposition)
-                self._last_scrape = (begun, text)
+                self._last_scrape = (started, text)
         return web.Response(body=text, headers={"Content-Type": CONTENT_TYPE})
 
     # Routes that merge all nodes

@@ -328,7 +328,7 @@ class Node(Protocol):
     def report_corruption(self, corruptions: Sequence[Mapping[str, Json]]) -> None:
         """Report the corruption that a verification found, as `store.verify.Corruption` in JSON form."""
 
-    def begin_from_archive(self, request: BootstrapRequest, wait: float | None = None) -> BootstrapResult:
+    def bootstrap_from_archive(self, request: BootstrapRequest, wait: float | None = None) -> BootstrapResult:
         """Bootstrap an empty node from the archive, or return the progress after `wait` s. Raises ``CommandRejected``."""
 
     def repair(self, segment: str) -> RepairResult:

@@ -138,13 +138,13 @@ class Archive:
     def _run(self) -> None:
         backoff = Backoff(0.1, 10.0)
         while not self._stopping.is_set():
-            begun = time.monotonic()
+            started = time.monotonic()
             try:
                 self._accompany()
             except OSError as error:
                 logger.error("cannot start the archive process: %s", error)
             self.state = ArchiveState()
-            if time.monotonic() - begun > _BURIAL:
+            if time.monotonic() - started > _BURIAL:
                 backoff.reset()
             self._stopping.wait(backoff.next())
 

@@ -162,7 +162,7 @@ class AdminClient:
         for attempt in range(nodes + 1):  # the extra attempt falls back to a node that is out of date
             connected, last = False, attempt == nodes
             if last:
-                self._cut_off.pop(self._begin_with(next(iter(self._cut_off))))
+                self._cut_off.pop(self._prefer(next(iter(self._cut_off))))
             with contextlib.ExitStack() as opened:
                 try:
                     connection, base = self._connection(_CONNECT_SECONDS if attempt < nodes - 1 else self._timeout)
@@ -193,7 +193,7 @@ class AdminClient:
                 yield response
                 return
 
-    def _begin_with(self, url: str) -> str:
+    def _prefer(self, url: str) -> str:
         self._urls.remove(url)
         self._urls.insert(0, url)
         return url

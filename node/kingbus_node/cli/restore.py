@@ -151,7 +151,7 @@ class _Followed:
     def __init__(self, recovery: Restore) -> None:
         self._restore = recovery
         self._printed: dict[str, str] = {}
-        self._begun: dict[str, int] = {}  # the log index at which each server was first seen
+        self._first_index: dict[str, int] = {}  # the log index at which each server was first seen
 
     def poll(self) -> None:
         self._print("the archive", self._restore.last_error)
@@ -170,5 +170,5 @@ class _Followed:
             return "has received everything; the restore is complete when the wait statement returns"
         if not one.file:
             return ""
-        begun = self._begun[one.identity] = min(one.index, self._begun.get(one.identity, one.index))
-        return f"{100 * (one.index - begun) // (self._restore.last - begun)} %"
+        first = self._first_index[one.identity] = min(one.index, self._first_index.get(one.identity, one.index))
+        return f"{100 * (one.index - first) // (self._restore.last - first)} %"

@@ -55,7 +55,7 @@ class Bootstrapper:
         direct = listens_at.is_loopback and loop.raft.address == str(listens_at)
         self._claim_seconds = RECONNECT_SECONDS if direct else CLAIM_SECONDS
 
-    def begin_cluster(
+    def bootstrap(
         self, cluster_id: str | None, incarnation: int | None, voters: int, deadline: float
     ) -> BootstrapResult:
         """Bootstrap a cluster on this node's new data directory, and return once the node is its leader.
@@ -74,7 +74,7 @@ class Bootstrapper:
         check_bootstrap(cluster_id, self._own_cluster)
         self._await_peers(deadline)
         with self._loop.lock:
-            self._raft.begin_cluster(cluster_id or str(uuid.uuid4()), self._name, voters, time.monotonic())
+            self._raft.bootstrap(cluster_id or str(uuid.uuid4()), self._name, voters, time.monotonic())
         return self._await_leadership(deadline)
 
     def _check_incarnation(self, incarnation: int | None) -> None:
@@ -85,28 +85,28 @@ class Bootstrapper:
             )
 
     def check_new(self, cluster_id: str | None, incarnation: int | None) -> None:
-        """Raise ChangeRefusedError if that cluster could not be bootstrapped here now. See `begin_cluster`."""
+        """Raise ChangeRefusedError if that cluster could not be bootstrapped here now. See `bootstrap`."""
         self._check_incarnation(incarnation)
         check_bootstrap(cluster_id, self._own_cluster)
         with self._loop.lock:
             self._raft.check_new()
 
-    def begin_with(self, staged: Staged, cluster_id: str, deadline: float) -> BootstrapResult:
-        """Like `begin_cluster`, from a staged log whose last configuration has only this node. May raise StoreError.
+    def bootstrap_staged(self, staged: Staged, cluster_id: str, deadline: float) -> BootstrapResult:
+        """Like `bootstrap`, from a staged log whose last configuration has only this node. May raise StoreError.
 
         The caller must have called `check_new` at least `CLAIM_SECONDS` ago.
         """
         adopt = partial(self._journal.adopt_as, staged)
         with self._loop.lock:
-            self._raft.begin_with(cluster_id, staged.state.term, adopt, time.monotonic())
+            self._raft.bootstrap_staged(cluster_id, staged.state.term, adopt, time.monotonic())
         return self._await_leadership(deadline)
 
     def _await_peers(self, deadline: float) -> None:
         """Give the nodes that count this one as a member time to connect: the network may have been down until now."""
         time.sleep(max(0.0, min(self._claim_seconds, deadline - time.monotonic())))
 
-    def begin_from_log(self, deadline: float) -> BootstrapResult:
-        """Force a new single-node cluster from this node's log: see ``Raft.begin_from_log``."""
+    def force_new_cluster(self, deadline: float) -> BootstrapResult:
+        """Force a new single-node cluster from this node's log: see ``Raft.force_new_cluster``."""
         if (reason := cluster_mismatch(self._raft.data_dir.identity.cluster, self._own_cluster)) is not None:
             raise ChangeRefusedError(f"cannot bootstrap: {reason}")
         self._await_peers(deadline)
@@ -116,7 +116,7 @@ class Bootstrapper:
             if self._own_cluster is not None and is_copy(raft.address, members):
                 for peer in sorted(raft.peers):  # the loop closes these links, because the cluster id changes
                     raft.disconnected(peer, now)
-            raft.begin_from_log(successor(raft.data_dir.identity.cluster), self._name, now)
+            raft.force_new_cluster(successor(raft.data_dir.identity.cluster), self._name, now)
         return self._await_leadership(deadline)
 
     def _await_leadership(self, deadline: float) -> BootstrapResult:
@@ -157,11 +157,11 @@ def update_sole_address(journal: Journal, address: str, name: str, *, listens: b
 def run_standalone(raft: Raft, name: str) -> None:
     """Run a node without ``raft.listen`` as a single-node cluster. Raises RaftError if it belongs to a larger one."""
     if raft.data_dir.is_new:
-        raft.begin_cluster(str(uuid.uuid4()), name, 1, time.monotonic())
+        raft.bootstrap(str(uuid.uuid4()), name, 1, time.monotonic())
     members, identity = raft.configuration.members, raft.data_dir.identity
     if identity.outdated and not identity.cluster and {member.address for member in members} <= {raft.address}:
         # The identity file was lost, but the log has never had another member.
-        raft.begin_from_log(str(uuid.uuid4()), name, time.monotonic())
+        raft.force_new_cluster(str(uuid.uuid4()), name, time.monotonic())
     if not raft.configuration.is_voter(raft.address):
         addresses = ", ".join(member.address for member in members) or "members unknown"
         raise RaftError(

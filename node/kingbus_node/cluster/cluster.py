@@ -126,19 +126,19 @@ class Cluster:
 
     # Bootstrap: see `Bootstrapper`
 
-    def begin_cluster(
+    def bootstrap(
         self, *, cluster_id: str | None = None, incarnation: int | None = None, voters: int = 1, deadline: float
     ) -> BootstrapResult:
-        return self._bootstrap.begin_cluster(cluster_id, incarnation, voters, deadline)
+        return self._bootstrap.bootstrap(cluster_id, incarnation, voters, deadline)
 
     def check_new(self, cluster_id: str | None, incarnation: int | None) -> None:
         self._bootstrap.check_new(cluster_id, incarnation)
 
-    def begin_with(self, staged: Staged, cluster_id: str, deadline: float) -> BootstrapResult:
-        return self._bootstrap.begin_with(staged, cluster_id, deadline)
+    def bootstrap_staged(self, staged: Staged, cluster_id: str, deadline: float) -> BootstrapResult:
+        return self._bootstrap.bootstrap_staged(staged, cluster_id, deadline)
 
-    def begin_from_log(self, deadline: float) -> BootstrapResult:
-        return self._bootstrap.begin_from_log(deadline)
+    def force_new_cluster(self, deadline: float) -> BootstrapResult:
+        return self._bootstrap.force_new_cluster(deadline)
 
     @property
     def cluster_id(self) -> str:

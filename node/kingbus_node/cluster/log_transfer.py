@@ -219,14 +219,14 @@ class Copier:
                 return True
             return False
         if isinstance(message, Install) and message.index > self._log.commit_index:
-            if not self._begin(peer):
+            if not self._start(peer):
                 return False
             self._kept = (peer, message)
             return True
         if isinstance(message, Append):
             if not self._log.last_index:
                 if message.commit >= self._behind:
-                    self._begin(peer)
+                    self._start(peer)
             elif self._left and message.entries:
                 self._clear()
         return False
@@ -249,7 +249,7 @@ class Copier:
             clearing.start()
             self._left, self._clearing = False, clearing
 
-    def _begin(self, peer: str) -> bool:
+    def _start(self, peer: str) -> bool:
         if time.monotonic() < self._not_before or (self._clearing is not None and self._clearing.is_alive()):
             return False
         logger.info("copying the log from %s", peer)
@@ -310,7 +310,7 @@ class Copier:
         done, total = intake.done_bytes, intake.total_bytes
         self._progress = CopyProgress(peer, done, total)  # before the space check, so that retention sees the need
         self._journal.check_free_space(total - done)
-        begun, before, logged = time.monotonic(), done, time.monotonic()
+        started, before, logged = time.monotonic(), done, time.monotonic()
         while (needed := intake.next()) is not None:
             for count in _read(connection, responses, intake, *needed):
                 if self._stopping.is_set() or self._abandoned.is_set():
@@ -321,7 +321,7 @@ class Copier:
                     logged = time.monotonic()
                     logger.info("copied %d of %d MiB of the log", done >> 20, total >> 20)
         staged = intake.complete(self._log.segment_bytes)
-        seconds = time.monotonic() - begun
+        seconds = time.monotonic() - started
         logger.info("copied %d bytes of the log from %s in %.1f s", done - before, peer, seconds)
         return staged
 

@@ -165,7 +165,7 @@ class Loop:
         self._error: Exception | None = None
         self._committed = log.commit_index  # the last index passed to `Journal.commit`
         self._notified_index = log.commit_index  # the last index passed to the observer
-        self._sync_begun: float | None = None
+        self._sync_start: float | None = None
         self._last_poll = time.monotonic()
         self._next_beat = self._next_check = self._last_poll
         self._beat_interval = min(1.0, options.election_timeout / _BEATS)
@@ -589,13 +589,13 @@ class Loop:
         if not self.raft.unsynced:
             return False
         self.raft.sync_started()
-        self._sync_begun = now
+        self._sync_start = now
         return True
 
     def _finish_sync(self) -> None:
         """Tell the core that the sync in the loop's own thread is done."""
         with self.lock:
-            self._sync_begun = None
+            self._sync_start = None
             self.raft.sync_finished(time.monotonic())
         self.feed.acknowledge()
 
@@ -607,7 +607,7 @@ class Loop:
         with self.lock:
             raft, now = self.raft, time.monotonic()
             committed = raft.commit_index
-            self._sync_begun = None
+            self._sync_start = None
             raft.sync_finished(now)
             leads = raft.is_leader
             again = not leads and self._sync_begins(now)
@@ -680,10 +680,10 @@ class Loop:
         reason = cluster_mismatch(raft.data_dir.identity.cluster, self.options.own_cluster) or self._suspend_reason
         if reason is None:
             reason = self._journal.unwritable_reason or self._journal.spoiled_reason
-        begun = self._sync_begun
-        if reason is None and begun is not None and len(raft.configuration.voters) > 1:
+        started = self._sync_start
+        if reason is None and started is not None and len(raft.configuration.voters) > 1:
             limit = max(self.options.slow_sync, raft.settings.election_timeout)
-            if now - begun > limit:
+            if now - started > limit:
                 reason = f"an fsync has been running for more than {limit:g} s"
         if (reason is None) != (raft.suspended is None):
             logger.warning("this node %s", f"cannot be leader: {reason}" if reason else "can be leader again")

@@ -38,7 +38,7 @@ class Standby:
         self._interval = interval
         self._turn = threading.Lock()  # held by the loop's own thread, except during `cover`
         self._turn.acquire()
-        self._sync_begun: float | None = None
+        self._sync_start: float | None = None
         self._stopped = threading.Event()
         self._thread = threading.Thread(target=self._run, name="raft-standby", daemon=True)
 
@@ -52,12 +52,12 @@ class Standby:
 
     def cover(self, sync: Callable[[], bool]) -> bool:
         """Call `sync` and return its result. If it is slow, the standby thread runs the rounds meanwhile."""
-        self._sync_begun = time.monotonic()
+        self._sync_start = time.monotonic()
         self._turn.release()
         try:
             return sync()
         finally:
-            self._sync_begun = None
+            self._sync_start = None
             if not self._turn.acquire(blocking=False):
                 self._wake()
                 self._turn.acquire()
@@ -65,18 +65,18 @@ class Standby:
     def _run(self) -> None:
         try:
             while not self._stopped.wait(self._interval):
-                begun = self._sync_begun
-                if begun is not None and time.monotonic() - begun > SHORT_SYNC_SECONDS:
-                    self._take_over(begun)
+                started = self._sync_start
+                if started is not None and time.monotonic() - started > SHORT_SYNC_SECONDS:
+                    self._take_over(started)
         except Exception as error:  # noqa: BLE001 - the loop's own thread raises it
             self._fail(error)
 
-    def _take_over(self, begun: float) -> None:
-        """Run rounds until the sync that began at `begun` has returned."""
+    def _take_over(self, started: float) -> None:
+        """Run rounds until the sync that began at `started` has returned."""
         # Waiting for the turn could take forever: once the sync has returned, the other thread keeps it.
         while self._turn.acquire(blocking=False):
             try:
-                if self._sync_begun != begun or not self._run_round():
+                if self._sync_start != started or not self._run_round():
                     return
             finally:
                 self._turn.release()

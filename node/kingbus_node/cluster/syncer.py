@@ -93,14 +93,14 @@ class Syncer:
 
     def _try(self, *, defer_mark: bool = False) -> bool:
         """Sync the log. Returns False if the disk is full."""
-        begun = time.monotonic()
+        started = time.monotonic()
         try:
             self._log.sync(defer_mark=defer_mark)
         except LogFullError as error:
             # Nothing is lost: the sync is retried until there is space.
             logger.debug("cannot sync the log to disk yet: %s", error)
             return False
-        self.last_seconds = time.monotonic() - begun
+        self.last_seconds = time.monotonic() - started
         if self._on_sync is not None:
             self._on_sync(self.last_seconds)
         return True

@@ -47,7 +47,7 @@ def run(*, flavor: Literal["mysql", "mariadb"], seconds: float | None) -> int:
 
 class _Demo:
     def __init__(self, console: Console, flavor: Flavor, directory: Path, seconds: float, cleanup: ExitStack) -> None:
-        self._begun = time.monotonic()
+        self._started = time.monotonic()
         self._console, self._seconds = console, seconds
         with console.status("getting the database server (the first download takes a few minutes)"):
             binaries = ensure(SERVERS[flavor.value], self._report)
@@ -87,7 +87,7 @@ class _Demo:
         return missing
 
     def _report(self, text: str, style: str = "") -> None:
-        self._console.print(Text(f"{time.monotonic() - self._begun:6.1f} s  {text}", style=style), soft_wrap=True)
+        self._console.print(Text(f"{time.monotonic() - self._started:6.1f} s  {text}", style=style), soft_wrap=True)
 
     def _promoted(self) -> bool:
         return self._managed.post("/v1/source/promote", {})[0] == 200

@@ -156,10 +156,10 @@ class _Demo:
         leader = self._cluster.wait_leader()
         before = self._pulse() or 0.0
         leader.kill()
-        begun, killed_at = time.monotonic(), time.time()
+        started, killed_at = time.monotonic(), time.time()
         self._view.event(f"killed {leader.name}, the leader (SIGKILL)", "bold red")
         new = self._cluster.wait_leader(other_than=leader)
-        led = time.monotonic() - begun
+        led = time.monotonic() - started
 
         def has_news() -> bool:
             pulse = self._pulse() or 0.0
@@ -168,7 +168,7 @@ class _Demo:
         wait_until(has_news, _START_SECONDS, "the replica to receive a new transaction", interval=0.02)
         self._view.event(
             f"{new.name} became the leader after {led:.1f} s; the replica received its next transaction after "
-            f"{time.monotonic() - begun:.1f} s",
+            f"{time.monotonic() - started:.1f} s",
             "bold green",
         )
         return leader

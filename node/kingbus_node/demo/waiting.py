@@ -31,12 +31,12 @@ def wait_until(
     `what` completes the message "waited n s for ...", and `found` describes the actual state for that message. Without
     an `interval`, the pause between two checks grows with the time waited, so that a long wait costs little.
     """
-    begun = time.monotonic()
+    started = time.monotonic()
     while True:
         result = condition()
         if result:
             return result
-        waited = time.monotonic() - begun
+        waited = time.monotonic() - started
         if waited >= timeout:
             raise Timeout(f"waited {timeout:g} s for {what}" + (f"; found {found()}" if found else ""))
         time.sleep(min(max(_SHORTEST_PAUSE, waited / 15), _LONGEST_PAUSE) if interval is None else interval)

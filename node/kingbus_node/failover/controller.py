@@ -86,7 +86,7 @@ class Failover:
         self._switching = switching
         self._servers = Servers(config, log, cluster, work)
         self._promoting = Promoting(self._servers, work, switching)
-        self._reconciler = TopologyReconciler(self._servers, cluster, work, self._promoting, self._begin)
+        self._reconciler = TopologyReconciler(self._servers, cluster, work, self._promoting, self._request_promotion)
         self._changed = threading.Condition()
         self._leader_term: LeaderTerm | None = None
         self._closing = False
@@ -174,7 +174,7 @@ class Failover:
                 text = f"{warning}. To promote {target} anyway, use --accept-loss"
                 raise CommandRejected(HTTPStatus.CONFLICT, text)
             wanted = Promotion(0, str(target), str(former), lossy)
-            wanted = replace(wanted, number=self._begin(leader_term, wanted))
+            wanted = replace(wanted, number=self._request_promotion(leader_term, wanted))
         progress = self._progress(wanted.number)
         with self._changed:
             self._changed.wait_for(lambda: progress.over or leader_term.over, _WAIT)
@@ -279,7 +279,7 @@ class Failover:
         with self._changed:
             return self._progresses.setdefault(number, Progress())
 
-    def _begin(self, leader_term: LeaderTerm, wanted: Promotion) -> int:
+    def _request_promotion(self, leader_term: LeaderTerm, wanted: Promotion) -> int:
         """Commit a promotion request, which supersedes any earlier one, and return its number."""
         number = 0
 

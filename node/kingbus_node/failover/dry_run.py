@@ -21,13 +21,13 @@ def planned_steps(servers: Servers, target: Address, former: Address, lag: float
     """Return the steps that would replace `former` with `target`. `lag`: seconds that the log is behind the source.
     A step has a duration only if it can be measured without changing anything.
     """
-    begun = time.monotonic()
+    started = time.monotonic()
     with servers.connect(target) as server:
         candidate = server.poll()
-        checking = Step(f"check {target}", round(time.monotonic() - begun, 3), str(target))
-        begun, executed = time.monotonic(), servers.state.executed
+        checking = Step(f"check {target}", round(time.monotonic() - started, 3), str(target))
+        started, executed = time.monotonic(), servers.state.executed
         applied = executed is None or server.await_applied(executed, _APPLY_SECONDS)
-        apply_seconds = round(time.monotonic() - begun, 3) if applied else None
+        apply_seconds = round(time.monotonic() - started, 3) if applied else None
     poll = servers.polls.get(former, LastPoll())
     source = poll.status or candidate
 

@@ -82,9 +82,9 @@ class _Watch:
                 if server is None:
                     server = connect_admin(self._endpoint, self._settings, self._uuid, self._closing, self._line.opened)
                     checked, filters = 0.0, None
-                begun = time.monotonic()
-                if begun - checked > _SELDOM:
-                    refused, checked = _refused(server, self._endpoint, self._settings), begun
+                started = time.monotonic()
+                if started - checked > _SELDOM:
+                    refused, checked = _refused(server, self._endpoint, self._settings), started
                 status = server.poll()
                 if filters is None:
                     filters = self._filters(status)
@@ -94,7 +94,7 @@ class _Watch:
                     status = replace(status, unfit=(*status.unfit, refused))
                 if status.begins_closed is False and self._may_change(self._endpoint, status):
                     with contextlib.suppress(QueryError):  # the poll's result reports missing privileges
-                        server.begin_closed()
+                        server.persist_fencing()
                 if status.crowded and self._may_change(self._endpoint, status):
                     logger.warning(
                         "%s is out of connections while commits wait for semi-sync; raising max_connections",
@@ -110,7 +110,7 @@ class _Watch:
                 logger.exception("unexpected error while polling %s", self._endpoint)
                 self._fail(str(error))
             else:
-                self.last_poll = LastPoll(status, None, begun)
+                self.last_poll = LastPoll(status, None, started)
             if not self._closed:
                 self._closing.wait(_INTERVAL)
         if server is not None:

@@ -59,10 +59,10 @@ class Progress:
 
     @contextlib.contextmanager
     def step(self, text: str, server: str | None = None) -> Iterator[None]:
-        begun, self.now = time.monotonic(), text
+        started, self.now = time.monotonic(), text
         logger.info("promotion: %s", text)
         yield
-        self.steps.append(Step(text, round(time.monotonic() - begun, 3), server))
+        self.steps.append(Step(text, round(time.monotonic() - started, 3), server))
 
 
 class Promoting:
@@ -138,7 +138,7 @@ class Promoting:
         """Wait up to `timeout` seconds until the candidate has applied the current log. None sets no timeout, unless
         the failed source `gone` returns intact: then waiting would keep a usable source from taking writes.
         """
-        held, begun = self._servers.state.executed, time.monotonic()
+        held, started = self._servers.state.executed, time.monotonic()
         if held is None:
             raise CommandRejected(HTTPStatus.CONFLICT, "the cluster has no transactions yet")
         while not server.await_applied(held, 1):
@@ -153,7 +153,7 @@ class Promoting:
             back = None if gone is None else self._servers.status(gone)
             if back is not None and not back.lost(held):
                 timeout = _READY
-            if timeout is not None and time.monotonic() - begun > timeout:
+            if timeout is not None and time.monotonic() - started > timeout:
                 text = f"{wanted.to} is too far behind for a switchover: it lacks {status.lacking(held)}"
                 raise CommandRejected(HTTPStatus.CONFLICT, f"{text}. Let it catch up and try again")
 

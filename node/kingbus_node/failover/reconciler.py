@@ -50,13 +50,13 @@ class TopologyReconciler:
         cluster: Cluster,
         work: LeaderWork,
         promoting: Promoting,
-        begin: Callable[[LeaderTerm, Promotion], object],
+        request_promotion: Callable[[LeaderTerm, Promotion], object],
     ) -> None:
         self._servers = servers
         self._cluster = cluster
         self._work = work
         self._promoting = promoting
-        self._begin = begin
+        self._request_promotion = request_promotion
         self._unacknowledged = "", 0  # the source, and its count of unacknowledged commits at the last poll
         self._full: set[Address] = set()  # servers that were fenced, but may still have clients
         rpc.register(cluster, _REACH, self._reaches)
@@ -247,7 +247,7 @@ class TopologyReconciler:
                     HTTPStatus.CONFLICT, f"{gone} from the cluster, but {target} reaches it: check the network"
                 )
         logger.warning("%s from all nodes and from %s: starting automatic failover to that candidate", gone, target)
-        self._begin(leader_term, Promotion(0, str(target), str(source), automatic=True))
+        self._request_promotion(leader_term, Promotion(0, str(target), str(source), automatic=True))
 
     def _best(self) -> Address | None:
         """Return the promotable candidate that has applied the most of the log."""

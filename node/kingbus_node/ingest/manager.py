@@ -232,14 +232,14 @@ class LeaderWork:
 
     def _await_switch(self, switch: Switch, leader_term: LeaderTerm) -> str | None:
         """Wait until a new source's first events are committed. Return None, or the reason for giving up."""
-        begun = time.monotonic()
+        started = time.monotonic()
         refused: float | None = None
         while not (switch.is_made(self._log.state.metadata) and known_identity(self._log.state)):
             leader_term.check()
             now, status = time.monotonic(), self.status()
             refused = (refused or now) if status.state is SourceState.REFUSED else None
-            if now - begun >= FIRST_EVENT_TIMEOUT or (refused is not None and now - refused >= REFUSING):
-                return status.error or f"no events were received from it for {now - begun:.0f} s"
+            if now - started >= FIRST_EVENT_TIMEOUT or (refused is not None and now - refused >= REFUSING):
+                return status.error or f"no events were received from it for {now - started:.0f} s"
             time.sleep(_POLL_INTERVAL)  # there is no event to wait on, so poll
         return None
 
@@ -325,7 +325,7 @@ class LeaderWork:
         while (leader_term := self._next_term()) is not None:
             backoff = Backoff(_FIRST_RETRY, _SLOWEST_RETRY)
             while not self._is_over(leader_term):
-                begun = time.monotonic()
+                started = time.monotonic()
                 try:
                     if self._work(leader_term):
                         continue
@@ -337,7 +337,7 @@ class LeaderWork:
                     logger.warning("cannot start the source reader yet; retrying: %s", error)
                 except Exception:
                     logger.exception("unexpected error while running the source reader; retrying")
-                if time.monotonic() - begun > _LASTED:
+                if time.monotonic() - started > _LASTED:
                     backoff.reset()
                 self._back_off(leader_term, backoff.next())
 

@@ -92,13 +92,13 @@ def _without_gtid(connection: SourceConnection, place: LogEnd) -> str:
     names: list[str] = []
     with contextlib.suppress(QueryError, Refused):  # the account may lack the privilege
         names = [str(row[0]) for row in connection.query("SHOW BINARY LOGS")]
-    begin = f" FROM {place.position}"
+    offset = f" FROM {place.position}"
     for name in names[names.index(place.file) :] if place.file in names else ():
         with contextlib.suppress(QueryError, Refused):  # or there may be no event after that position
-            for row in connection.query(f"SHOW BINLOG EVENTS IN '{name}'{begin} LIMIT 4"):
+            for row in connection.query(f"SHOW BINLOG EVENTS IN '{name}'{offset} LIMIT 4"):
                 if row[2] == "Anonymous_Gtid":
                     return f"{name}:{row[1]}"
-        begin = ""
+        offset = ""
     return ""
 
 

@@ -116,8 +116,8 @@ class SourceProbe:
             return None
         try:
             if self._unlogged[0] < asked:  # otherwise share a newer result: after a failover, all replicas ask at once
-                begun = time.monotonic()
-                self._unlogged = begun, self._query_unlogged(deadline)
+                started = time.monotonic()
+                self._unlogged = started, self._query_unlogged(deadline)
             return self._unlogged[1]
         finally:
             self._turn.release()

@@ -68,8 +68,8 @@ class Turn:
         """Hold the lock. `what` describes the command, for the error that concurrent commands get."""
         with self._changed:
             while self._under_way is not None:
-                other, begun = self._under_way
-                lasts = time.monotonic() - begun
+                other, started = self._under_way
+                lasts = time.monotonic() - started
                 if lasts >= MAX_QUEUE_TIME:
                     raise CommandRejected(
                         HTTPStatus.SERVICE_UNAVAILABLE,
@@ -181,7 +181,7 @@ class Switching:
         uuid = state.metadata.get(KEY_CLUSTER_UUID)
         replica = Replica(wanted.server_id, str(uuid or ""), port=self._config.serve.listen.port)
         deleted, unlogged = forgotten(self._log), never_logged(state)
-        begun = moved = time.monotonic()
+        started = moved = time.monotonic()
         before = ""
         while True:
             held = None if reset_log else state.executed
@@ -210,7 +210,7 @@ class Switching:
                     logger.warning("forcing the switch to %s, although it lacks %s", result.endpoint, result.lacking)
                 return result
             now = time.monotonic()
-            if now - moved >= STUCK or now - begun >= CATCH_UP:
+            if now - moved >= STUCK or now - started >= CATCH_UP:
                 if again := reused(self._log, wanted, replica, result):
                     raise CommandRejected(
                         HTTPStatus.CONFLICT,

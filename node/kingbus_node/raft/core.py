@@ -458,7 +458,7 @@ class Raft:
 
     # Bootstrap
 
-    def begin_cluster(self, cluster: str, name: str, awaited: int, now: float) -> None:
+    def bootstrap(self, cluster: str, name: str, awaited: int, now: float) -> None:
         """Bootstrap `cluster` with this node as its sole voter. Durable on return; the node campaigns at once.
 
         `awaited`: see `Configuration`. Raises the errors of `check_new`. An empty log never triggers this; only a
@@ -466,11 +466,11 @@ class Raft:
         """
         self._advance(now)
         self.check_new()
-        self.data_dir.begin_cluster(cluster, name, awaited)
+        self.data_dir.bootstrap(cluster, name, awaited)
         self._configurations = [(0, self.data_dir.founders)]
         self.hurry()
 
-    def begin_with(
+    def bootstrap_staged(
         self, cluster: str, term: int, adopt: Callable[[Identity], tuple[int, Configuration | None]], now: float
     ) -> None:
         """Bootstrap from a prepared log whose last entry, of `term`, makes this incarnation the sole voter.
@@ -509,7 +509,7 @@ class Raft:
                     "will send it the log. If that cluster has no leader, run `kingbus status` there to see why"
                 )
 
-    def begin_from_log(self, cluster: str, name: str, now: float) -> None:
+    def force_new_cluster(self, cluster: str, name: str, now: float) -> None:
         """Force a new single-node cluster from this node's log, after the permanent loss of a majority.
 
         Entries that only the others held are lost, and the new id `cluster` keeps those nodes out. Raises
@@ -668,7 +668,7 @@ class Raft:
         logger.info("%s became leader in term %d", node_label(self.address), self.term)
         self.leadership = self.leadership_class(self)
         try:
-            self.leadership.begin()
+            self.leadership.start()
         except LogFullError as error:
             logger.warning("%s cannot become leader: %s", node_label(self.address), error)
             self.step_down()

@@ -6,7 +6,7 @@ committed entries. So each new data directory gets a random number, its *incarna
 incarnation (``belongs``), the node neither votes nor campaigns, and its acknowledgements do not count. It is admitted
 by:
 
-- **Bootstrap.** A command to one node (``begin_cluster``) persists, in one write, the cluster id and that incarnation
+- **Bootstrap.** A command to one node (``bootstrap``) persists, in one write, the cluster id and that incarnation
   as the sole voter. Bootstrap is never inferred from peers that seem empty: that observation may be stale, and two
   histories would result.
 - **Joining.** A configuration entry records the incarnation. All other nodes are admitted this way, including
@@ -140,7 +140,7 @@ class DataDirectory:
         """The bootstrap configuration, if this node took part in it. It applies until the log holds another."""
         return self.identity.founders
 
-    def begin_cluster(self, cluster: str, name: str, awaited: int) -> None:
+    def bootstrap(self, cluster: str, name: str, awaited: int) -> None:
         """Bootstrap a cluster on this data directory, which must be new. Durable on return."""
         only = Member(self._address, incarnation=self.identity.incarnation, name=name)
         self._save(replace(self.identity, belongs=True, founders=Configuration((only,), awaited), cluster=cluster))

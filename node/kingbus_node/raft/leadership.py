@@ -72,7 +72,7 @@ class Leadership:
         self._handover_deadline = 0.0
         self._handover_sent = False
         self._must_go = False
-        self._begun = raft.now
+        self._elected_at = raft.now
         self._next_heartbeat = raft.now + raft.settings.heartbeat_interval
         self._preferred: tuple[str, float] | None = None
 
@@ -86,7 +86,7 @@ class Leadership:
         """The time at which ``tick`` is due."""
         return self._next_heartbeat
 
-    def begin(self) -> None:
+    def start(self) -> None:
         """Append the no-op entry of this term. Committing it also commits the entries of earlier terms (6.4)."""
         self._follow_configuration()
         index = self._storage.last_index + 1
@@ -182,7 +182,7 @@ class Leadership:
         At first that is its vote request, because the votes may have been queued while this process was paused.
         """
         contact = self._majority_contact()
-        return contact if contact > self._begun else self._raft.stood_at
+        return contact if contact > self._elected_at else self._raft.stood_at
 
     def _majority_contact(self) -> float:
         """Like `contact`, but no earlier than the election, so that a new leader gets a full election timeout."""

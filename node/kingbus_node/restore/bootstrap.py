@@ -78,7 +78,7 @@ class Bootstrap:
         self.progress = ""  # the current step; empty while no cluster is being started from the archive
         shutil.rmtree(self._staging, ignore_errors=True)
 
-    def begin(self, request: BootstrapRequest, wait: float | None = None) -> BootstrapResult:
+    def start(self, request: BootstrapRequest, wait: float | None = None) -> BootstrapResult:
         """Return the result, or after `wait` seconds the progress (``fetching``): then call again. Raises CommandRejected."""
         if self._config.raft.listen is None:
             raise CommandRejected(HTTPStatus.CONFLICT, _ALONE)
@@ -86,8 +86,8 @@ class Bootstrap:
             if self._work is None or (self._work[0] != request and self._work[1].done()):
                 self._work = request, Future()
                 threading.Thread(target=self._run, args=self._work, name="bootstrap", daemon=True).start()
-            begun, outcome = work = self._work
-        if begun != request:
+            running, outcome = work = self._work
+        if running != request:
             raise CommandRejected(
                 HTTPStatus.CONFLICT, "a different bootstrap is running: restart the node to cancel it"
             )
@@ -107,7 +107,7 @@ class Bootstrap:
             finally:
                 self.progress = ""
             outcome.set_result(result)
-        except Exception as error:  # noqa: BLE001 - raised again in the caller of `begin`
+        except Exception as error:  # noqa: BLE001 - raised again in the caller of `start`
             logger.warning("cannot bootstrap from the archive: %s", error)
             shutil.rmtree(self._staging, ignore_errors=True)
             known = isinstance(error, StoreError | OSError)
@@ -148,7 +148,7 @@ class Bootstrap:
         open_archive(config.archive, catalog.parts[-1].name, latest=True)
         self.progress = "claiming the archive and starting the cluster"
         self._claim(catalog, end)
-        created = cluster.begin_with(staged, cluster_id, time.monotonic() + COMMIT_TIMEOUT)
+        created = cluster.bootstrap_staged(staged, cluster_id, time.monotonic() + COMMIT_TIMEOUT)
         for warning in warnings:
             logger.warning("%s", warning)
         return BootstrapResult(created.cluster_id, str(created.disk), warnings=warnings)

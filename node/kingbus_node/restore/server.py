@@ -193,7 +193,7 @@ class Restore:
             if rest is not None:
                 _append(log, rest)
             _append(log, Entry(Kind.STATE, meta=Meta(json={KEY_WRITERS: [*sorted(writers(state))]})))
-            self._begin(log)
+            self._choose_start(log)
         except BaseException:
             log.close()
             raise
@@ -206,7 +206,7 @@ class Restore:
             raise ObjectError(problem)
         return state
 
-    def _begin(self, log: Log) -> None:
+    def _choose_start(self, log: Log) -> None:
         """Start serving at the oldest source file of this history whose start can be read."""
         log.set_remote(self._cache)
         state = log.state
@@ -279,7 +279,7 @@ def _is_unreadable(error: LaterError) -> bool:
 
 
 def _not_purged(obj: ObjectMetadata, entries: bytes) -> tuple[ObjectMetadata, bytes]:
-    """Return an archive object with its purges undone, so that `Restore._begin` can choose the start of the log."""
+    """Return an archive object with its purges undone, so that `Restore._choose_start` can choose the start of the log."""
     kept, at = bytearray(), 0
     for header in headers_in(entries):
         if header.kind == Kind.PURGE:

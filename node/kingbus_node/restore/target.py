@@ -66,7 +66,7 @@ class End(NamedTuple):
     rest: Entry | None
 
 
-class _Begun(NamedTuple):
+class _Transaction(NamedTuple):
     """A transaction in the archive. Without a GTID, it marks a reset of the log or a forced source switch."""
 
     entry: Entry  # the entry in which it starts
@@ -134,8 +134,8 @@ class Finder:
         near = self._near(timestamp)
         if self._first > 1 and self._earliest > timestamp:
             raise _EarlierError  # commit times alone prove nothing: a new source may begin with old transactions
-        last: _Begun | None = None
-        reset: _Begun | None = None  # a reset after the target time; the new source's older commits follow it
+        last: _Transaction | None = None
+        reset: _Transaction | None = None  # a reset after the target time; the new source's older commits follow it
         gap = ""
         begin = self._catalog.first_behind(self._first) or 1 if near is None else max(self._first, _begins(near))
         for one in self._transactions(begin):
@@ -277,7 +277,7 @@ class Finder:
             index = self._catalog.first_behind(index + 1)
         return None
 
-    def _transactions(self, index: int) -> Iterator[_Begun | str]:
+    def _transactions(self, index: int) -> Iterator[_Transaction | str]:
         """Yield the complete transactions that start at or after entry `index`, and `walk`'s messages for gaps."""
         opened: Entry | None = None
         for found in walk(self._catalog, index):
@@ -294,15 +294,15 @@ class Finder:
                 if broken == KEY_ACCEPTED_PURGED:
                     yield "a source switch skipped transactions that the new source had purged"
                 elif broken == KEY_RESET or (entry.index >= index and given_up_in(entry.meta)):
-                    yield _Begun(entry, 0, 0, entry.index, False, "", *self._commit_time(obj, entry, 0))
+                    yield _Transaction(entry, 0, 0, entry.index, False, "", *self._commit_time(obj, entry, 0))
                 elif entry.kind is Kind.DATA and entry.index >= index:
                     opened = entry if entry.flags & Flag.FIRST else opened
                     if entry.flags & Flag.LAST and opened is not None:
-                        yield from self._begun_in(opened, obj, entry)
+                        yield from self._transactions_in(opened, obj, entry)
             if obj.last >= self._last:
                 return
 
-    def _begun_in(self, entry: Entry, obj: ObjectMetadata, last: Entry) -> Iterator[_Begun]:
+    def _transactions_in(self, entry: Entry, obj: ObjectMetadata, last: Entry) -> Iterator[_Transaction]:
         """Yield the transactions that start in `entry` and end in `last`, which is in the object `obj`."""
         events = Events.gather(entry.payload, entry.packets)
         for row, following in pairwise([*np.flatnonzero(np.isin(events.type, GTID_EVENTS)).tolist(), 0]):
@@ -310,7 +310,7 @@ class Finder:
             checksum = crc32(event[:-4]) == int.from_bytes(event[-4:], "little")  # the file's header may be unavailable
             logged = 0 if event[4] == EventType.MARIADB_GTID else Gtid.parse(event, checksum).immediate_commit_timestamp
             gtid, timestamp = gtid_in(event, checksum) or "", self._commit_time(obj, last, logged)
-            yield _Begun(entry, row, following, last.index, checksum, gtid, *timestamp)
+            yield _Transaction(entry, row, following, last.index, checksum, gtid, *timestamp)
 
     def _commit_time(self, obj: ObjectMetadata, entry: Entry, logged: int) -> tuple[int, str]:
         """Return a transaction's commit time, and why it is uncertain. `logged` is MySQL's commit timestamp. MariaDB logs
@@ -332,9 +332,9 @@ class Finder:
             self._unnoted = (entry.index, *(end or (self._last, _NEVER)))
         return self._unnoted[2], "no time was recorded for it, as archiving was not set up yet or a node was restarting"
 
-    def _cut(self, begun: _Begun, row: int) -> End:
+    def _cut(self, txn: _Transaction, row: int) -> End:
         """Return the stop position before event `row` of the entry in which a transaction starts."""
-        entry = begun.entry
+        entry = txn.entry
         if not row:
             return End(entry.index, None)
         events = Events.gather(entry.payload, entry.packets)
@@ -342,7 +342,7 @@ class Finder:
         end = int(entry.packets[packet]) & OFFSET_MASK
         payload, packets = bytes(memoryview(entry.payload)[:end]), entry.packets[:packet]
         kept = Events.gather(payload, packets)
-        checksum = ChecksumAlgorithm.CRC32 if begun.checksum else ChecksumAlgorithm.NONE
+        checksum = ChecksumAlgorithm.CRC32 if txn.checksum else ChecksumAlgorithm.NONE
         found = TransactionTracker(self._flavor, checksum).feed(payload, kept)
         rest = replace(
             entry,

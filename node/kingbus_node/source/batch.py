@@ -59,7 +59,7 @@ TARGET: Final = 1 << 20
 
 _FRAGMENTS: Final = 4
 """The maximum fragment size as a multiple of `TARGET`, unless a single packet is larger."""
-_BEGUN_BEFORE: Final = -1
+_IN_EARLIER_BLOCK: Final = -1
 _WRAP: Final = 1 << 32
 _FORMAT_CREATED: Final = slice(HEADER_LENGTH + 52, HEADER_LENGTH + 56)
 _LOG_POS: Final = 13
@@ -136,7 +136,7 @@ class Batcher:
         self._awaits_base = plan.base_in_file
         self._base: ExecutedSet | None = None
         self._positioned = False
-        self._begun = False  # whether this dump has delivered a transaction
+        self._got_transaction = False  # whether this dump has delivered a transaction
 
     # Public interface
 
@@ -222,7 +222,7 @@ class Batcher:
             found.transactions,
         )
         self._framer.skip(found.consumed)
-        self._pos, self._skip_to, self._begun = found.end_pos, None, True
+        self._pos, self._skip_to, self._got_transaction = found.end_pos, None, True
         tally = self._tally
         tally.events += len(found.packets)
         tally.bytes += len(found.payload)
@@ -248,7 +248,7 @@ class Batcher:
         checked, wrong = self._verify(block)
         self._missing = events.missing
         leading = block.packet_of(0)
-        if leading and wrong != _BEGUN_BEFORE:
+        if leading and wrong != _IN_EARLIER_BLOCK:
             self._go_on(block, leading)
         # Process the events before a corrupt one first: they may show that the source has diverged.
         good = len(events) if wrong is None else max(wrong, 0)
@@ -269,7 +269,7 @@ class Batcher:
 
     def _verify(self, block: FrameEvents) -> tuple[Bools, int | None]:
         """Verify the block's checksums. Returns which events have one, and the index of the first corrupt event: None
-        if there is none, `_BEGUN_BEFORE` if it started in an earlier block.
+        if there is none, `_IN_EARLIER_BLOCK` if it started in an earlier block.
         """
         events, packets = block.events, block.packets
         self._fix_edited_checksums(block)
@@ -361,7 +361,7 @@ class Batcher:
             # MariaDB reports neither skips nor positions beyond 32 bits, but it skips only what the log holds.
             known = max(self._pos, self._held_end if events.type[i] == EventType.MARIADB_GTID else 0)
             ahead = (begin - known) % _WRAP
-            if ahead >= _WRAP // 2 and (self._begun or self._held_end):
+            if ahead >= _WRAP // 2 and (self._got_transaction or self._held_end):
                 raise self._diverged(f"the source went back: {where}")
             target = known + ahead
         self._skip_to = None
@@ -414,7 +414,7 @@ class Batcher:
             self._refuse_taken(found.groups)
         self._skip_to = None
         self._positioned = True
-        self._begun = self._begun or self._tracker.open or len(found) > 0
+        self._got_transaction = self._got_transaction or self._tracker.open or len(found) > 0
         if self._awaits_base and (self._tracker.open or len(found)):
             self._learn_base(executed_set(self._flavor))  # the file has no PREVIOUS_GTIDS or GTID_LIST
         cut = block.is_cut(high)
@@ -594,7 +594,7 @@ class Batcher:
                 "have been reset (RESET BINARY LOGS, RESET MASTER)"
             )
         if position != FIRST_POSITION or int(block.events.log_pos[i]) != head:
-            self._begin_in_the_middle(block, i, event, name, position)
+            self._start_mid_file(block, i, event, name, position)
         if wanted is not None and self._pos < self._held_end:
             raise self._diverged(f"it ends before position {self._held_end}, where the log ends")
         self._cut_off(f"{self._file} ends within a transaction")
@@ -609,7 +609,7 @@ class Batcher:
         self._builder.add_whole(pending)
         self._pos = head
 
-    def _begin_in_the_middle(self, block: FrameEvents, i: int, event: bytes, name: str, position: int) -> None:
+    def _start_mid_file(self, block: FrameEvents, i: int, event: bytes, name: str, position: int) -> None:
         """Accept a file without its beginning: MariaDB 11.4 and later seek with the GTID index (MDEV-4991).
         The FORMAT_DESCRIPTION then arrives without its position, which is restored in the buffer.
         """

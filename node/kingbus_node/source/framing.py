@@ -197,18 +197,18 @@ class Framer:
         """Return whether the raw `packets` are known to be events with a correct CRC32; False if an event spans several
         packets. If events are large, start the CRC of the bytes after `end`.
         """
-        begun = self._sum
+        crc = self._sum
         self._sum = None
         if combine is None or (end - self._raw) // len(packets) < SUM_FROM:
             return False
         rest = self._sum = crc32(self.buffer[end : self._fill])
-        if begun is None or int(packets.max()) >= CONTINUATION or is_continued(self.buffer, packets):
+        if crc is None or int(packets.max()) >= CONTINUATION or is_continued(self.buffer, packets):
             return False
         at = packets.astype(np.int64)
         if int(np.diff(at, append=end).min()) <= self._before:
             return False
         expected = crc_if_correct(self.buffer, at, end, before=self._before)
-        return combine(expected, rest, self._fill - end) == begun
+        return combine(expected, rest, self._fill - end) == crc
 
     def check_end(self) -> None:
         """Raise the error that ended the stream, if any: an ERR packet, EOF (at shutdown), or another non-event."""

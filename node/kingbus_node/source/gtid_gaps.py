@@ -95,9 +95,9 @@ def refuse_skipped_errant(state: LogState, info: SourceInfo) -> None:
     ours, theirs = state.executed, info.executed
     assert isinstance(ours, MariadbState)
     assert isinstance(theirs, MariadbState)
-    begun = state.purged if isinstance(state.purged, MariadbState) else MariadbState()
+    log_purged = state.purged if isinstance(state.purged, MariadbState) else MariadbState()
     for newest in ours.position().values():
-        own, before = theirs.last_sequence(newest.domain, info.server_id), begun.newest(newest.domain)
+        own, before = theirs.last_sequence(newest.domain, info.server_id), log_purged.newest(newest.domain)
         if (
             own is None
             or not theirs.has(newest)

@@ -109,13 +109,13 @@ def find_reused_gtid(log: ReadableLog, info: SourceInfo, server_id: int, open_du
         events = [event_of(memoryview(entry.payload), one) for one in entry.packets.tolist() if one < CONTINUATION]
         checked = bool(events) and _is_checked(log, index)
         for event in reversed(events):
-            begun = _parse(event, checked) if event[4] in _BEGINNINGS else None
-            request = _dump_request(begun, None, info, log, server_id) if isinstance(begun, Gtid) else None
-            if request is None or not isinstance(begun, Gtid):
+            parsed = _parse(event, checked) if event[4] in _BEGINNINGS else None
+            request = _dump_request(parsed, None, info, log, server_id) if isinstance(parsed, Gtid) else None
+            if request is None or not isinstance(parsed, Gtid):
                 continue  # the newest common transaction is older
             with closing(open_dump(request.command, None)) as link:
                 committed = _committed(link, request.gtid, threading.Event())
-            known = _Known(begun, begun.original_commit_timestamp)
+            known = _Known(parsed, parsed.original_commit_timestamp)
             return "" if committed is None or _alike(known, committed) else request.gtid
     return ""
 
@@ -153,13 +153,13 @@ def _newest(log: ReadableLog, checked: bool) -> tuple[_Known | None, MariadbGtid
         if of_group:
             of_group = False
             continue
-        begun = _parse(event, checked)
-        if isinstance(begun, Gtid):
-            return _Known(begun, begun.original_commit_timestamp), None
+        parsed = _parse(event, checked)
+        if isinstance(parsed, Gtid):
+            return _Known(parsed, parsed.original_commit_timestamp), None
         if known is None:
-            known = _Known(begun, latest)
-        elif begun.gtid.domain == cast("MariadbGtidEvent", known.gtid).gtid.domain:
-            return known, begun.gtid
+            known = _Known(parsed, latest)
+        elif parsed.gtid.domain == cast("MariadbGtidEvent", known.gtid).gtid.domain:
+            return known, parsed.gtid
     return known, None
 
 
@@ -224,8 +224,8 @@ def _committed(link: DumpSocket, gtid: str, stopping: threading.Event) -> int | 
                 continue
             if event[4] == EventType.FORMAT_DESCRIPTION:
                 checked = format_checksum(event) is ChecksumAlgorithm.CRC32
-            elif event[4] in _BEGINNINGS and _name(begun := _parse(event, checked)) == gtid:
-                return begun.original_commit_timestamp if isinstance(begun, Gtid) else begun.header.timestamp
+            elif event[4] in _BEGINNINGS and _name(parsed := _parse(event, checked)) == gtid:
+                return parsed.original_commit_timestamp if isinstance(parsed, Gtid) else parsed.header.timestamp
         framer.drop(0, frame.end)
         framer.check_end()
         if not count:
@@ -243,11 +243,11 @@ def _alike(known: _Known, committed: int) -> bool:
     return committed <= known.committed
 
 
-def _name(begun: Gtid | MariadbGtidEvent) -> str:
-    if isinstance(begun, MariadbGtidEvent):
-        return str(begun.gtid)
+def _name(parsed: Gtid | MariadbGtidEvent) -> str:
+    if isinstance(parsed, MariadbGtidEvent):
+        return str(parsed.gtid)
     one = GtidSet()
-    one.add(begun.uuid, begun.number, begun.tag)
+    one.add(parsed.uuid, parsed.number, parsed.tag)
     return str(one)
 
 

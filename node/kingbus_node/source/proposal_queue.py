@@ -107,7 +107,7 @@ class ProposalQueue:
             self.check()  # only after the test above: a failure also empties the queue
             self._propose(batch)
             return
-        if self._thread is None and not self._begin():
+        if self._thread is None and not self._start_thread():
             self._propose(batch)
             return
         with self._changed:
@@ -117,7 +117,7 @@ class ProposalQueue:
             self._cost += cost
             self._changed.notify_all()
 
-    def _begin(self) -> bool:
+    def _start_thread(self) -> bool:
         thread = threading.Thread(target=self._run, name="source-outbox", daemon=True)
         try:
             thread.start()

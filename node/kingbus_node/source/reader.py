@@ -252,7 +252,7 @@ class SourceReader:
         self._newest_came = 0.0
         self._before = 0  # transactions received on earlier connections
         self._earlier_ack_requests = 0  # acknowledgements that were requested on former connections
-        self._begun = 0.0
+        self._started_at = 0.0
         self._unasked_since: float | None = None
         self._newest_whole = 0.0
         self._counted = Tally()  # the tally as `_record_progress` saw it last
@@ -359,7 +359,7 @@ class SourceReader:
         # counts as the last one only after a period of silence.
         if self._all_here and (self._is_fresh() or now - self._newest_came > self._heartbeat):
             return 0.0
-        if self._tally.transactions == self._before or now - self._begun < _LAG_GRACE:
+        if self._tally.transactions == self._before or now - self._started_at < _LAG_GRACE:
             return None  # the first events may be old even though there is no backlog
         return max(0.0, now + self.clock_offset - self._tally.timestamp)
 
@@ -591,7 +591,7 @@ class SourceReader:
         if variables is not None and (KEY_SOURCE in changes or variables != stored_variables(state.metadata)):
             changes[KEY_VARIABLES] = variables.to_metadata(info.identity)
         self._batcher = batcher
-        self._before, self._begun = self._tally.transactions, time.monotonic()
+        self._before, self._started_at = self._tally.transactions, time.monotonic()
         self._earlier_ack_requests = self._tally.ack_requests
         with ProposalQueue(self._consensus, self._notice.set) as queue:
             try:

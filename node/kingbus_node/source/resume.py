@@ -160,7 +160,7 @@ def make_plan(
     """
     held = None if switch is not None and switch.reset_log else held_file(log)
     if held is None:
-        return _begin(info, server_id, start)
+        return _first_plan(info, server_id, start)
     settings = log.state.metadata if switch is None else {KEY_SETTINGS: dict(switch.settings)}
     same = switch is None and known_identity(log.state) == info.identity
     by_position = same and not file_is_gone
@@ -201,7 +201,7 @@ def make_plan(
     return Plan(command, connect_state, held, None, skips=True, same_source=False, base=base or None, taken=taken)
 
 
-def _begin(info: SourceInfo, server_id: int, start: str) -> Plan:
+def _first_plan(info: SourceInfo, server_id: int, start: str) -> Plan:
     theirs, purged = info.executed, info.purged
     flags = _mysql_flags(info) if info.flavor is Flavor.MYSQL else int(DumpFlag.MARIADB_ANNOTATE_ROWS)
     first_file = requests.binlog_dump("", FIRST_POSITION, flags, server_id)

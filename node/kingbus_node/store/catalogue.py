@@ -196,7 +196,7 @@ def files_in(segments: Segments, state: LogState) -> tuple[int, Sequence[FileInf
     """Return the id of the first source file that starts in `segments`, and all files from there up to `state`."""
     files: list[FileInfo] = []
     end_pos, closed = 0, False
-    held = begun = 0  # event bytes so far, and before the last file
+    held = file_start = 0  # event bytes so far, and before the last file
     index = segments.oldest
     while index <= state.index:
         segment = segments.open(segments.containing(index))
@@ -209,9 +209,9 @@ def files_in(segments: Segments, state: LogState) -> tuple[int, Sequence[FileInf
             if record["flags"] & Flag.FILE_START:
                 if files:
                     end_pos = int(records[at - 1]["end_pos"]) if at else end_pos
-                    left_out = end_pos - FIRST_POSITION - (int(sums[at]) - begun)
+                    left_out = end_pos - FIRST_POSITION - (int(sums[at]) - file_start)
                     files[-1] = replace(files[-1], end_pos=end_pos, closed=closed, left_out=left_out)
-                begun = int(sums[at])
+                file_start = int(sums[at])
                 located, _ = next(segments.entries(int(record["index"]), int(record["index"])))
                 names = Meta.decode(located.meta).file
                 if names is None:

@@ -99,7 +99,7 @@ class Intake:
         for one, following in pairwise(wanted):
             if following.first_index != one.last_index + 1:
                 raise CopyError(f"the offered segments have a gap at entry {one.last_index + 1}")
-        self._begun = time.time()  # the time that the offers' ages refer to
+        self._offered_at = time.time()  # the time that the offers' ages refer to
         self._directory = log_directory / INCOMING
         self._wanted = {offer.first_index: offer for offer in wanted}
         self._part: FileHandle | None = None
@@ -151,7 +151,7 @@ class Intake:
             part.unlink()
             raise CopyError(f"segment {offer.first_index} failed verification: {error}") from error
         if offer.age is not None:
-            written = self._begun - offer.age
+            written = self._offered_at - offer.age
             os.utime(file.fd, (written, written))
         fdatasync(file.fd)
         part.rename(path)

@@ -86,7 +86,7 @@ class _Verifier:
         self._directory = directory
         self._progress = progress
         self._rate = rate
-        self._begun = time.monotonic()
+        self._started = time.monotonic()
         self._report = Report()
         self._last = Watermark.open(directory).visible_index
         self._newest = max(list_segments(directory), default=0)
@@ -224,7 +224,7 @@ class _Verifier:
     def _read(self, count: int) -> None:
         self._report.bytes += count
         if self._rate:
-            early = self._begun + self._report.bytes / self._rate - time.monotonic()
+            early = self._started + self._report.bytes / self._rate - time.monotonic()
             if early > _SHORTEST_PAUSE:
                 time.sleep(early)
         if self._progress is not None and self._report.bytes - self._reported_bytes >= _STEP:

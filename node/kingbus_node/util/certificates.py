@@ -20,11 +20,11 @@ def first_end(files: Iterable[Path]) -> int | None:
     A short-lived certificate counts only in the last quarter of its life; otherwise it would always expire soon.
     """
     lives = [_life(file, stamp([file])) for file in files]
-    return min((end for begin, end in filter(None, lives) if _counts(begin, end)), default=None)
+    return min((end for start, end in filter(None, lives) if _counts(start, end)), default=None)
 
 
-def _counts(begin: int, end: int) -> bool:
-    return end - begin > _SHORT or end - time.time() < (end - begin) / 4
+def _counts(start: int, end: int) -> bool:
+    return end - start > _SHORT or end - time.time() < (end - start) / 4
 
 
 @lru_cache(maxsize=16)

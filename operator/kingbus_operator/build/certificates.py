@@ -72,7 +72,7 @@ def host_names(names: Names, cluster_domain: str, further: Sequence[str] = ()) -
 def renewed(existing: Certificates | None, common_name: str, names: Sequence[str], now: datetime) -> Certificates:
     """Return the Secrets' next contents, or ``existing`` if nothing is due. Missing or invalid ones are regenerated."""
     held = _load(existing, now) if existing is not None else None
-    step = _rotate(held, common_name, now) if held is not None else _begin(existing, common_name, now)
+    step = _rotate(held, common_name, now) if held is not None else _new_authority(existing, common_name, now)
     if step.leaf is None or not _good(step.leaf, step, names, now):
         step = _with_leaf(step, names, now)
     elif _issued(step.leaf, step.authority.certificate) and _known(step.leaf.certificate, now):
@@ -81,7 +81,7 @@ def renewed(existing: Certificates | None, common_name: str, names: Sequence[str
     return existing if existing is not None and made == existing else made
 
 
-def _begin(existing: Certificates | None, common_name: str, now: datetime) -> _Held:
+def _new_authority(existing: Certificates | None, common_name: str, now: datetime) -> _Held:
     """Create a new CA, and keep trusting those that the pods already trust."""
     tls = existing.tls_secret if existing is not None else {}
     return _Held(_make_authority(common_name, now), None, _trusted(tls), _leaf(tls))

@@ -86,7 +86,7 @@ class OwnVolume:
 
 
 @dataclass(frozen=True, slots=True)
-class BeginCluster:
+class BootstrapCluster:
     """A bootstrap of the recorded cluster on one incarnation. Repeating it is safe, and updates `voters`."""
 
     pod: str
@@ -170,7 +170,7 @@ Action = (
     | PointLeaderService
     | MarkVolume
     | OwnVolume
-    | BeginCluster
+    | BootstrapCluster
     | AddMember
     | RemoveMember
     | TransferLeadership

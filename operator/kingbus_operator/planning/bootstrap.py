@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from kingbus_operator.api import KIND
-from kingbus_operator.planning.actions import Action, BeginCluster, MarkVolume, Problem, Step
+from kingbus_operator.planning.actions import Action, BootstrapCluster, MarkVolume, Problem, Step
 from kingbus_operator.planning.observed import Desired, Observed
 from kingbus_operator.planning.quorum import Quorum
 from kingbus_operator.planning.volume_ownership import (
     all_are_empty,
+    bootstrap_target,
     chosen,
     foreign_pods,
     goes_on,
     holding_up,
     last_users,
-    may_begin,
     own_cluster,
     remains,
 )
@@ -23,7 +23,7 @@ from kingbus_operator.planning.volume_ownership import (
 
 def bootstrap_steps(desired: Desired, observed: Observed) -> Iterator[Step]:
     """Yield the next of the three bootstrap steps. Each is observed to be complete before the next starts."""
-    place, claim = may_begin(observed), chosen(observed)
+    place, claim = bootstrap_target(observed), chosen(observed)
     if place is not None:
         first, node = place
         mark = MarkVolume(first.name, first.uid, first.version, desired.new_cluster_id, node.incarnation)
@@ -39,7 +39,7 @@ def bootstrap_steps(desired: Desired, observed: Observed) -> Iterator[Step]:
         # second cluster.
         spec = desired.cluster.spec
         archive = None if spec.bootstrap is None else spec.bootstrap.archive
-        action = BeginCluster(pod.name, claim.cluster, claim.chosen, spec.replicas, archive)
+        action = BootstrapCluster(pod.name, claim.cluster, claim.chosen, spec.replicas, archive)
         how = "" if archive is None else " from the archive"
         yield Step(f"bootstrapping cluster {claim.cluster} on pod {pod.name}{how}", action)
 

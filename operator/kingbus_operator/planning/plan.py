@@ -45,7 +45,7 @@ from kingbus_operator.planning.actions import (
     Action,
     AddMember,
     Apply,
-    BeginCluster,
+    BootstrapCluster,
     DeleteObject,
     ExpandVolume,
     LabelPod,
@@ -558,7 +558,7 @@ def _growing(desired: Desired, observed: Observed, view: Quorum) -> Iterator[Ste
     """Add responding pods as members. A single voter gets two at once, because they become voters only together."""
     wanted = desired.cluster.spec.replicas
     if view.node.awaited_voters > wanted:
-        action = BeginCluster(view.leader, own_cluster(observed), view.node.incarnation, wanted)
+        action = BootstrapCluster(view.leader, own_cluster(observed), view.node.incarnation, wanted)
         yield Step(f"changing the initial number of voters from {view.node.awaited_voters} to {wanted}", action)
     if len(view.joining) >= (2 if len(view.voters) == 1 else 1):
         return

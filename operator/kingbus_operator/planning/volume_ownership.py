@@ -85,7 +85,7 @@ def is_new(observed: Observed) -> bool:
     return not (written or led) and all(node.empty for _, node in _up(observed))
 
 
-def may_begin(observed: Observed) -> tuple[ClaimView, NodeView] | None:
+def bootstrap_target(observed: Observed) -> tuple[ClaimView, NodeView] | None:
     """Return the first claim and its node if a new cluster may be bootstrapped there now, otherwise None."""
     if not is_new(observed):
         return None

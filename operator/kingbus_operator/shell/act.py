@@ -24,7 +24,7 @@ from kingbus_operator.planning.actions import (
     Action,
     AddMember,
     Apply,
-    BeginCluster,
+    BootstrapCluster,
     DeleteObject,
     ExpandVolume,
     LabelPod,
@@ -90,10 +90,10 @@ class Actor:
                 reference: Json = owner(self._cluster) if owned else {"$patch": "delete", "uid": self._cluster.uid}
                 place: Json = {"metadata": {"resourceVersion": version, "ownerReferences": [reference]}}
                 await self._api.strategic_patch("PersistentVolumeClaim", namespace, claim, place)
-            case BeginCluster(pod, mark, incarnation, voters, archive):
+            case BootstrapCluster(pod, mark, incarnation, voters, archive):
                 warnings = await self._nodes.init(self._target(pod), mark, incarnation, voters, archive)
-                begun = f"bootstrapped cluster {mark} on pod {pod}; initial voters: {voters}"
-                return Event("Normal", "ClusterBegun", "; ".join([begun, *warnings]))
+                message = f"bootstrapped cluster {mark} on pod {pod}; initial voters: {voters}"
+                return Event("Normal", "ClusterBegun", "; ".join([message, *warnings]))
             case AddMember(pod, address):
                 await self._nodes.add_member(self._target(), pod, address)
                 return Event(

@@ -112,7 +112,7 @@ class Reconciler:
         self._kinds: tuple[datetime, frozenset[str]] | None = None
         self._since = datetime.min.replace(tzinfo=UTC)
 
-    def begin(self) -> None:
+    def activate(self) -> None:
         """Drop stale cached state, because this operator has just become active."""
         self._memories.clear()
         self._since = self._clock()

@@ -60,7 +60,7 @@ async def run(configuration: Configuration, options: Options) -> None:
 
         def gained() -> None:
             metrics.leading.set(1)
-            reconciler.begin()
+            reconciler.activate()
             queue.resume()
 
         async def lost() -> None:

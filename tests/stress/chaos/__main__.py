@@ -59,13 +59,13 @@ def main() -> int:
     arguments += f" --seed {chosen.seed} --flavor {chosen.flavor} --nodes {chosen.nodes}"
     arguments += " --kills" if chosen.kills else ""
     arguments += f' --only "{chosen.only}"' if chosen.only else ""
-    begun = datetime.now(UTC).strftime("%Y-%m-%d %H:%M")
-    run = Run(f"make chaos ARGS='{arguments}'", begun, str(chosen.flavor), chosen.nodes, chosen.seed)
+    started_at = datetime.now(UTC).strftime("%Y-%m-%d %H:%M")
+    run = Run(f"make chaos ARGS='{arguments}'", started_at, str(chosen.flavor), chosen.nodes, chosen.seed)
     log = teller()
     log(run.command)
     for number in (signal.SIGTERM, signal.SIGINT):  # unwind, which stops the servers and nodes
         signal.signal(number, signal.default_int_handler)
-    begin = time.monotonic()
+    start = time.monotonic()
     dice = random.Random(chosen.seed)
     if not root:
         log("skipping network partitions: only root can create network namespaces")
@@ -73,13 +73,13 @@ def main() -> int:
 
     def is_over() -> bool:
         if chosen.rounds is None:
-            return time.monotonic() >= begin + chosen.minutes * 60
+            return time.monotonic() >= start + chosen.minutes * 60
         return len(run.rounds) >= chosen.rounds * len(names)
 
     while not is_over():
         for one in _rounds(plan, dice, chosen, log, is_over):
             run.rounds.append(one)
-            run.seconds = time.monotonic() - begin
+            run.seconds = time.monotonic() - start
             if chosen.report:
                 run.write(chosen.report)
     print(table([run], list(FAULTS)))

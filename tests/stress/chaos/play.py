@@ -62,13 +62,13 @@ def _play(stage: Stage, result: Round, number: int, dice: random.Random) -> None
     with arrivals.watched(clients.numbers):
         with clients.writing():
             _wait_arrived(stage, result)
-            begun = time.monotonic()
+            started = time.monotonic()
             with ExitStack() as faults:
                 for name in sorted(result.faults, key=lambda name: Touches.RUNNING not in FAULTS[name].touches):
                     faults.enter_context(FAULTS[name].play(scene))
                     time.sleep(dice.uniform(0.0, 1.0))  # stagger the faults
                 time.sleep(dice.choice(_HOLD))
-            result.lasted = time.monotonic() - begun
+            result.lasted = time.monotonic() - started
             for work in scene.afterwards:
                 work()
             _wait_arrived(stage, result)
@@ -88,7 +88,7 @@ def _judged(stage: Stage) -> Counts:
 def _wait_arrived(stage: Stage, result: Round) -> None:
     """Wait until each client has committed again, if it still writes, and the replica has its latest commit."""
     clients, arrivals = stage.clients, stage.arrivals
-    begun = time.monotonic()
+    started = time.monotonic()
 
     def arrived() -> bool:
         result.restarts += stage.restart_replica()
@@ -98,7 +98,7 @@ def _wait_arrived(stage: Stage, result: Round) -> None:
             len(committed) >= _LEAST
             and len(last) == len(clients.numbers)
             and all(
-                (one.sent > begun or not clients.write) and arrivals.newest(client) >= one.rows[0].number
+                (one.sent > started or not clients.write) and arrivals.newest(client) >= one.rows[0].number
                 for client, one in last.items()
             )
         )

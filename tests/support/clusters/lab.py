@@ -138,7 +138,7 @@ class Lab:
             node.stop()
         self.network.close()
 
-    def begin_cluster(self, count: int, **changes: object) -> list[Node]:
+    def start_cluster(self, count: int, **changes: object) -> list[Node]:
         """Start a cluster of `count` members."""
         addresses = [self.network.add_proxy() for _ in range(count)]
         nodes = [self.add(address, addresses, **changes).start() for address in addresses]

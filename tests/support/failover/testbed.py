@@ -15,7 +15,7 @@ from kingbus_node.demo.nodes.cluster_process import ClusterProcess
 from kingbus_node.demo.nodes.forwarder import Forwarder
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server
-from kingbus_node.demo.servers.managed import BEGIN_CLOSED, accounts, failover_settings
+from kingbus_node.demo.servers.managed import START_FENCED, accounts, failover_settings
 from kingbus_node.demo.servers.releases import RELEASES
 from kingbus_node.demo.servers.replication import Upstream, replicate, status
 from kingbus_node.demo.waiting import wait_until
@@ -53,7 +53,7 @@ class Stage:
     @classmethod
     def start(cls, pool, release, directory, *, servers=2, nodes=3, mode="manual", options=None) -> Stage:
         """Start everything and wait until the source is protected."""
-        options = {**BEGIN_CLOSED[RELEASES[release].flavor], **(options or {})}
+        options = {**START_FENCED[RELEASES[release].flavor], **(options or {})}
         ours = [pool.server(release, options) for _ in range(servers)]
         lines = [pool.proxy(server.port) for server in ours]
         ours[0].sql(*accounts(ours[0].binaries))

@@ -79,7 +79,7 @@ class FakeNodes:
         self, target: Target, cluster: str, incarnation: str, voters: int, archive: FromArchive | None = None
     ) -> list[str]:
         with self._ordered(f"begin {_pod_of(target)}, {voters} voters{', from the archive' if archive else ''}"):
-            self.rafts.begin(_pod_of(target), cluster, incarnation, voters)
+            self.rafts.bootstrap(_pod_of(target), cluster, incarnation, voters)
         return []
 
     async def add_member(self, target: Target, name: str, address: str) -> None:

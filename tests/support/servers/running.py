@@ -16,10 +16,10 @@ Report = Callable[[str], None]
 
 def teller() -> Report:
     """Return a function that prints a line with the time elapsed since this call."""
-    begun = time.monotonic()
+    started = time.monotonic()
 
     def report(text: str) -> None:
-        sys.stdout.write(f"{time.monotonic() - begun:7.1f} s  {text}\n")
+        sys.stdout.write(f"{time.monotonic() - started:7.1f} s  {text}\n")
         sys.stdout.flush()
 
     return report

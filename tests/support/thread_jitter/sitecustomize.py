@@ -104,7 +104,7 @@ class Tests:
 
     def __init__(self) -> None:
         self._dice = random.Random()
-        self._begun = time.monotonic()
+        self._started = time.monotonic()
         self._stood = 0.0
 
     def install(self) -> None:
@@ -118,7 +118,7 @@ class Tests:
         return self._line if code.co_name.startswith("test_") or self._dice.random() < 0.1 else None
 
     def _line(self, _frame: FrameType, event: str, _argument: object) -> TraceFunction:
-        if event == "line" and self._dice.random() < 0.08 and self._stood < (time.monotonic() - self._begun) / 2:
+        if event == "line" and self._dice.random() < 0.08 and self._stood < (time.monotonic() - self._started) / 2:
             pause = self._dice.uniform(0, 0.3)
             time.sleep(pause)
             self._stood += pause

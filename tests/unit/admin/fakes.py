@@ -116,7 +116,7 @@ class FakeNode:
     def report_corruption(self, corruptions: Sequence[Mapping[str, Json]]) -> None:
         self.damages += [str(damage["file"]) for damage in corruptions]
 
-    def begin_from_archive(self, request: BootstrapRequest) -> BootstrapResult:
+    def bootstrap_from_archive(self, request: BootstrapRequest) -> BootstrapResult:
         self.births.append(request)
         if len(self.births) == 1:
             return BootstrapResult("", "7", fetching=True)
@@ -195,11 +195,11 @@ class FakeOrders:
             raise self.refusal
         self.told.append(order)
 
-    def begin_cluster(self, cluster_id: str | None, disk: str | None, voters: int) -> BootstrapResult:
+    def bootstrap(self, cluster_id: str | None, disk: str | None, voters: int) -> BootstrapResult:
         self._note("found", cluster_id, disk, voters)
         return BootstrapResult(cluster_id or "a-new-one", int(disk or "7"))
 
-    def begin_from_log(self) -> BootstrapResult:
+    def bootstrap_from_log(self) -> BootstrapResult:
         self._note("found again")
         return BootstrapResult("another", 7)
 

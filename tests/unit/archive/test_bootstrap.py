@@ -86,21 +86,21 @@ def test_it_has_the_whole_transactions_and_none_of_the_members(lost: Lost) -> No
     lost.store(source.fragment(first=True), *(source.fragment() for _ in range(6)), source.fragment(last=True))
     max((lost.bucket / "a").iterdir()).unlink()
     with lost.node() as (node, log, cluster):
-        founded = node.begin(ORDER)
-        assert node.begin(ORDER) == founded
+        founded = node.start(ORDER)
+        assert node.start(ORDER) == founded
         assert "ends at 2023-11-14 22:13:40 UTC" in founded.warnings[0]
         assert (str(log.state.executed), log.state.file, log.state.open_index) == (executed(20), end.file, None)
         assert (cluster.cluster_id, len(cluster.members()), cluster.awaited_voters) == ("new", 1, 3)
         assert offers(log)[-1].last_index > end.index, "others can copy it"
         assert not is_stopped(log.state.metadata)
         with pytest.raises(CommandRejected, match="already belongs to a running cluster"):
-            node.begin(BootstrapRequest(from_archive=True))
+            node.start(BootstrapRequest(from_archive=True))
 
 
 def test_the_new_cluster_may_be_lost_after_its_first_parcel(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(uploader, "MAX_OBJECT_BYTES", 1 << 20)
     with lost.node() as (node, log, _):
-        node.begin(ORDER)
+        node.start(ORDER)
         fact = log.state.metadata["archive"]
         assert isinstance(fact, dict)
         parts = Part.all_of(fact["parts"])
@@ -112,10 +112,10 @@ def test_the_new_cluster_may_be_lost_after_its_first_parcel(lost: Lost, monkeypa
     with lost.node("third") as (node, log, _):
         # it may be waiting for its voters
         with pytest.raises(CommandRejected, match="already bootstrapped from this archive"):
-            node.begin(BootstrapRequest(from_archive=True))
+            node.start(BootstrapRequest(from_archive=True))
         (claim,) = lost.bucket.glob("a/claim-*")
         claim.unlink()
-        node.begin(BootstrapRequest(from_archive=True))
+        node.start(BootstrapRequest(from_archive=True))
         assert str(log.state.executed) == executed(20)
 
 
@@ -123,7 +123,7 @@ def test_the_new_cluster_may_be_lost_after_its_first_parcel(lost: Lost, monkeypa
 def test_what_was_known_of_the_source_is_not_believed(lost: Lost, known: dict[str, Json]) -> None:
     lost.note({"protected": ["db1:3306"], "promotion": {"number": 1}, "cluster_uuid": "old", **known})
     with lost.node() as (node, log, _):
-        assert "kingbus source start" in node.begin(ORDER).warnings[1]
+        assert "kingbus source start" in node.start(ORDER).warnings[1]
         facts = log.state.metadata
     assert (is_stopped(facts), facts["opened"], facts.keys() & {"protected", "promotion"}) == (True, False, set())
     assert facts["cluster_uuid"] != "old"
@@ -141,13 +141,13 @@ def test_none_begins_beside_one_that_was_seen_to_store(lost: Lost, monkeypatch: 
     with lost.node() as (node, log, cluster):
         with monkeypatch.context() as patch:
             patch.setattr(bootstrap, "_PROGRESS_AFTER", 0)
-            assert node.begin(ORDER).fetching
+            assert node.start(ORDER).fetching
         assert fetched.wait(60)
         lost.store(lost.source.transaction())
         grown.set()
         for _ in range(2):  # also once it has stopped growing
             with pytest.raises(CommandRejected, match="has grown"):
-                node.begin(ORDER)
+                node.start(ORDER)
         assert (cluster.cluster_id, log.last_index) == ("", 0)
 
 
@@ -162,10 +162,10 @@ def test_each_step_is_reported(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> N
     monkeypatch.setattr(bootstrap, "_download", noting)
     with lost.node() as (node, _, _):
         wait_until(
-            lambda: node.begin(ORDER, 0).progress == f"looking for the end of file://{lost.bucket}", 60, "a step"
+            lambda: node.start(ORDER, 0).progress == f"looking for the end of file://{lost.bucket}", 60, "a step"
         )
         go_on.set()
-        assert node.begin(ORDER).cluster_id == "new"
+        assert node.start(ORDER).cluster_id == "new"
         assert node.progress == ""
     percents = [int(step.split()[-2]) for step in steps if step.startswith("downloading the newest binlog")]
     assert len(percents) > 1
@@ -178,9 +178,9 @@ def test_none_begins_with_a_hole_in_its_binlog(lost: Lost) -> None:
     away = parcel.rename(lost.bucket.with_name("away"))
     with lost.node() as (node, _, _):
         with pytest.raises(CommandRejected, match="has a gap in its newest binlog"):
-            node.begin(ORDER)
+            node.start(ORDER)
         away.rename(parcel)
-        assert node.begin(ORDER).cluster_id == "new"
+        assert node.start(ORDER).cluster_id == "new"
 
 
 def test_a_kill_leaves_an_empty_disk_or_the_whole_cluster(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -196,12 +196,12 @@ def test_a_kill_leaves_an_empty_disk_or_the_whole_cluster(lost: Lost, monkeypatc
     with lost.node() as (node, log, _), monkeypatch.context() as patch:
         patch.setattr(os, "rename", note)
         patch.setattr(os, "replace", note)
-        node.begin(ORDER)
+        node.start(ORDER)
     found = set()
     for name in left:
         with lost.node(name) as (node, log, cluster):
             found.add((cluster.cluster_id, cluster.votes, log.last_index > 0))
-            assert node.begin(ORDER).cluster_id == "new"
+            assert node.start(ORDER).cluster_id == "new"
             assert (str(log.state.executed), cluster.awaited_voters) == (executed(20), 3)
     assert found == {("", False, False), ("new", True, True)}
     with lost.node(left[-1]) as (_, _, cluster):
@@ -210,23 +210,23 @@ def test_a_kill_leaves_an_empty_disk_or_the_whole_cluster(lost: Lost, monkeypatc
 
 def test_an_archive_is_taken_over_only_by_one_that_has_all_of_it(lost: Lost) -> None:
     with lost.node() as (node, log, _):
-        node.begin(ORDER)
+        node.start(ORDER)
         fact = log.state.metadata["archive"]
         assert isinstance(fact, dict)
         stored(log.directory, catalog_in(lost.bucket, *Part.all_of(fact["parts"]), keys=Keys()))
     with lost.node("third") as (node, log, _):
         with pytest.raises(CommandRejected, match="that is not superseded"):
-            node.begin(BootstrapRequest(from_archive=True, archive="a"))
+            node.start(BootstrapRequest(from_archive=True, archive="a"))
         lost.store(lost.source.transaction())  # the old cluster was only idle
         with pytest.raises(CommandRejected, match="choose with --archive"):
-            node.begin(BootstrapRequest(from_archive=True))
-        node.begin(BootstrapRequest(from_archive=True, archive="a"))
+            node.start(BootstrapRequest(from_archive=True))
+        node.start(BootstrapRequest(from_archive=True, archive="a"))
         assert str(log.state.executed) == executed(21)
 
 
 def test_a_cold_archive_that_was_taken_over_is_not_needed(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:
     with lost.node() as (node, log, _):
-        node.begin(ORDER)
+        node.start(ORDER)
         parts = Part.all_of(log.state.metadata["archive"]["parts"])
         stored(log.directory, catalog_in(lost.bucket, *parts, keys=Keys()))
     read = Bucket.read
@@ -265,7 +265,7 @@ def test_none_begins_beside_one_that_has_begun_meanwhile(lost: Lost, monkeypatch
     def overtaken(staged: Log) -> Staged:
         monkeypatch.setattr(bootstrap, "stage", stage)
         with lost.node("other") as (node, log, _):
-            node.begin(BootstrapRequest(from_archive=True))
+            node.start(BootstrapRequest(from_archive=True))
             fact = log.state.metadata["archive"]
             assert isinstance(fact, dict)
             stored(log.directory, catalog_in(lost.bucket, *Part.all_of(fact["parts"]), keys=Keys()))
@@ -273,23 +273,23 @@ def test_none_begins_beside_one_that_has_begun_meanwhile(lost: Lost, monkeypatch
 
     monkeypatch.setattr(bootstrap, "stage", overtaken)
     with lost.node() as (node, _, _), pytest.raises(CommandRejected, match="that is not superseded"):
-        node.begin(ORDER)
+        node.start(ORDER)
 
 
 def test_of_two_nodes_that_are_told_one_begins_though_it_stores_nothing(lost: Lost) -> None:
     with lost.node("first") as (first, _, one), lost.node("second") as (second, _, other):
         with ThreadPoolExecutor() as threads:
-            told = [threads.submit(node.begin, BootstrapRequest(from_archive=True)) for node in (first, second)]
+            told = [threads.submit(node.start, BootstrapRequest(from_archive=True)) for node in (first, second)]
         (refusal,) = filter(None, (outcome.exception() for outcome in told))
         (born,) = (cluster for cluster in (one, other) if cluster.cluster_id)
         assert f"disk {born.incarnation} of node-1" in str(refusal)
     with lost.node("third") as (node, log, _):
         with pytest.raises(CommandRejected, match=r"delete a/claim-2-\d+ in file://"):
-            node.begin(ORDER)
+            node.start(ORDER)
         assert log.last_index == 0
         (claim,) = lost.bucket.glob("a/claim-*")
         claim.unlink()
-        assert node.begin(ORDER).cluster_id == "new"
+        assert node.start(ORDER).cluster_id == "new"
 
 
 def test_a_claim_that_the_store_has_taken_and_then_replaced_does_not_count(
@@ -301,7 +301,7 @@ def test_a_claim_that_the_store_has_taken_and_then_replaced_does_not_count(
 
     monkeypatch.setattr(Bucket, "create", takes_both)
     with lost.node() as (node, _, _), pytest.raises(CommandRejected, match="disk 7 of node-2"):
-        node.begin(ORDER)
+        node.start(ORDER)
 
 
 def test_it_reaches_as_far_as_the_source_was_read_however_late_an_entry_came(lost: Lost) -> None:
@@ -309,4 +309,4 @@ def test_it_reaches_as_far_as_the_source_was_read_however_late_an_entry_came(los
     write(lost.log, lost.source.transaction(), NOOP, term=8)
     assert writer.step()
     with lost.node() as (node, _, _):
-        assert "ends at 2023-11-14 22:13:41 UTC" in node.begin(ORDER).warnings[0]
+        assert "ends at 2023-11-14 22:13:41 UTC" in node.start(ORDER).warnings[0]

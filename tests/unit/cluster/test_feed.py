@@ -59,7 +59,7 @@ class Texts:
 @pytest.fixture
 def lab(tmp_path: Path) -> Iterator[Lab]:
     with Lab(tmp_path) as lab:
-        lab.begin_cluster(3, election_timeout=CALM, slow_sync=120)
+        lab.start_cluster(3, election_timeout=CALM, slow_sync=120)
         yield lab
 
 

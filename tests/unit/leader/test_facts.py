@@ -122,7 +122,7 @@ def test_a_leader_knows_the_latest_facts_when_all_that_it_holds_is_committed(
 
 def test_only_the_leader_changes_facts(tmp_path: Path) -> None:
     with Lab(tmp_path) as lab:
-        nodes = lab.begin_cluster(3)
+        nodes = lab.start_cluster(3)
         leader = lab.leader()
         follower = next(node for node in nodes if node is not leader)
         with pytest.raises(NotLeaderError) as refused:

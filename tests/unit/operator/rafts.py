@@ -110,7 +110,7 @@ class Rafts:
 
     # Commands. They raise RefusedError.
 
-    def begin(self, own: str, cluster: str, number: str, voters: int) -> None:
+    def bootstrap(self, own: str, cluster: str, number: str, voters: int) -> None:
         """Simulate ``POST /v1/init``."""
         disk = self.reached().get(own)
         if disk is None or str(disk.number) != number or disk.cluster not in ("", cluster):

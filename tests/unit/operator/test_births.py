@@ -13,7 +13,14 @@ from unit.operator.world import NAME, Claim, World, desired, name, running
 from kingbus_operator.api.types import FromArchive, Json
 from kingbus_operator.build.common import POD_NAME_LABEL
 from kingbus_operator.kube.nodes import node_view
-from kingbus_operator.planning.actions import Apply, BeginCluster, MarkVolume, RemoveMember, ReplaceVolume, RestartPod
+from kingbus_operator.planning.actions import (
+    Apply,
+    BootstrapCluster,
+    MarkVolume,
+    RemoveMember,
+    ReplaceVolume,
+    RestartPod,
+)
 from kingbus_operator.planning.observed import PodView, dig
 from kingbus_operator.planning.plan import NOWHERE, plan
 from kingbus_operator.planning.status import status
@@ -67,7 +74,7 @@ def test_made_again_over_kept_volumes_it_is_the_same_cluster(
 
     is_whole(world)
     assert world.raft.index > acknowledged
-    assert not world.taken(BeginCluster)
+    assert not world.taken(BootstrapCluster)
 
 
 @pytest.mark.parametrize("how", [deleted, World.empty_volume, World.lose_volume])
@@ -155,18 +162,18 @@ def test_a_cluster_begins_with_the_archive_if_the_spec_says_so(which: dict[str, 
     world = World(desired(replicas=3, archive={"url": "s3://binlogs/orders"}, bootstrap={"archive": which}))
     world.settle()
     is_whole(world)
-    (order,) = world.taken(BeginCluster)
-    assert isinstance(order, BeginCluster)
+    (order,) = world.taken(BootstrapCluster)
+    assert isinstance(order, BootstrapCluster)
     assert (order.voters, order.archive) == (3, FromArchive(**which))
 
 
 def test_the_order_is_written_down_before_it_is_given() -> None:
     world = World(desired(replicas=3))
-    while not world.taken(BeginCluster):
+    while not world.taken(BootstrapCluster):
         world.turn()
-    (order,) = world.taken(BeginCluster)
+    (order,) = world.taken(BootstrapCluster)
     mark = world.taken(MarkVolume)[0]
-    assert isinstance(order, BeginCluster)
+    assert isinstance(order, BootstrapCluster)
     assert isinstance(mark, MarkVolume)
     assert (mark.claim, mark.cluster, mark.incarnation) == (f"data-{name(0)}", order.cluster, order.incarnation)
     assert (order.pod, order.voters, world.written) == (name(0), 3, order.cluster)
@@ -226,7 +233,7 @@ def test_who_types_init_in_another_pod_meanwhile_does_not_get_a_second_cluster()
     world = World(desired(replicas=3), unschedulable={2})
     while not world.written:
         world.turn()
-    world.rafts.begin(name(1), "typed", str(world.claims[1].incarnation.number), 1)
+    world.rafts.bootstrap(name(1), "typed", str(world.claims[1].incarnation.number), 1)
     world.unschedulable.clear()
     world.settle()
     assert world.raft.id == "typed"
@@ -251,7 +258,7 @@ def test_pods_that_were_told_of_a_cluster_that_came_to_nothing_are_made_again() 
     world.controller()
     world.settle()
     is_whole(world)
-    assert len(world.taken(BeginCluster)) == 1
+    assert len(world.taken(BootstrapCluster)) == 1
 
 
 def test_kept_volumes_behind_new_claims_are_asked_before_a_cluster_begins() -> None:
@@ -289,7 +296,7 @@ def test_a_cluster_that_is_only_written_down_gives_way_to_one_that_disks_have() 
         world.keep_volume(ordinal, disk)
     for _ in range(10):
         world.turn()
-    assert not world.taken(BeginCluster)
+    assert not world.taken(BootstrapCluster)
     assert "VolumeNotAsked" in problems(world)
 
     world.unschedulable.clear()
@@ -383,7 +390,7 @@ def test_an_upgraded_cluster_is_not_taken_for_a_new_one() -> None:
     world.unschedulable = {1, 2}
     for _ in range(10):
         world.turn()
-    assert not world.taken(BeginCluster)
+    assert not world.taken(BootstrapCluster)
 
     world.unschedulable.clear()
     world.settle()

@@ -15,7 +15,7 @@ from kingbus_operator.build.common import TEMPLATE_ANNOTATION, labels
 from kingbus_operator.planning.actions import (
     AddMember,
     Apply,
-    BeginCluster,
+    BootstrapCluster,
     LabelPod,
     PointLeaderService,
     RemoveMember,
@@ -38,7 +38,7 @@ def test_a_new_cluster_is_made_and_then_left_alone(replicas: int) -> None:
     assert world.raft.voters == {name(ordinal) for ordinal in range(replicas)}
     assert all(pod.ready for pod in world.pods.values())
     assert not world.taken(RestartPod)
-    assert len(world.taken(BeginCluster)) == 1
+    assert len(world.taken(BootstrapCluster)) == 1
     made = plan(world.wanted, world.observed())
     assert (made.actions, made.progress) == ((), None)
 

@@ -221,6 +221,6 @@ def test_an_operator_that_has_just_begun_updates_nobody() -> None:
     now = datetime(2026, 12, 24, tzinfo=UTC)
     settings = Settings("kingbus:2", "operator")
     reconciler = Reconciler(cast("Api", None), HttpNodes(), settings, Metrics(), lambda: True, lambda: now)
-    reconciler.begin()
+    reconciler.activate()
     assert reconciler._others_updated(_Memory(), now + timedelta(seconds=30))
     assert not reconciler._others_updated(_Memory(), now + timedelta(minutes=1))

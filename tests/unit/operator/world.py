@@ -29,7 +29,7 @@ from kingbus_operator.planning.actions import (
     Action,
     AddMember,
     Apply,
-    BeginCluster,
+    BootstrapCluster,
     DeleteObject,
     ExpandVolume,
     LabelPod,
@@ -257,11 +257,11 @@ class World:
                 self._mark(action)
             case OwnVolume(claim, _, owned):
                 self.claims[_ordinal(claim)].owned = owned
-            case BeginCluster(pod, cluster, disk, voters):
-                begun = [raft for raft in self.rafts.clusters if self.disks(raft)]
-                assert [raft.id for raft in begun] in ([], [cluster]), "there is a cluster already"
+            case BootstrapCluster(pod, cluster, disk, voters):
+                existing = [raft for raft in self.rafts.clusters if self.disks(raft)]
+                assert [raft.id for raft in existing] in ([], [cluster]), "there is a cluster already"
                 assert self.written == cluster == self.claims[_ordinal(pod)].cluster, "it is written down first"
-                self.rafts.begin(pod, cluster, disk, voters)
+                self.rafts.bootstrap(pod, cluster, disk, voters)
             case AddMember(pod, address):
                 assert address == f"{pod}.{NAME}-nodes.default.svc:7401"
                 raft = self.rafts.add(str(leader), pod)

@@ -192,10 +192,10 @@ class Transport:
                 peer.wanted = address in wanted
             for address in wanted:
                 self._peers.setdefault(address, _Peer()).wanted = True
-            self._begin_to_dial()
+            self._start_dialers()
             self._changed.notify_all()
 
-    def _begin_to_dial(self) -> None:
+    def _start_dialers(self) -> None:
         """Start a dialing thread for each wanted peer that has none. The caller holds ``_changed``."""
         for address, peer in self._peers.items():
             if peer.wanted and peer.thread is None and not self._closing:
@@ -221,7 +221,7 @@ class Transport:
         """Drop half-open links that have timed out, and start missing dialing threads. Call it periodically."""
         with self._changed:
             self._expire_halves(time.monotonic())
-            self._begin_to_dial()
+            self._start_dialers()
 
     def close(self) -> None:
         """Abort all handshakes and streams, and stop the threads. The loop closes the finished links."""
@@ -485,8 +485,8 @@ class Transport:
             if peer is None and len(self._peers) >= MAX_LINKS:
                 raise RefusedError(f"the limit of {MAX_LINKS} peers is reached, and {theirs.sender} is not a member")
             now = time.monotonic()
-            begun = None if peer is None else peer.dialing if peer.link is None else peer.since
-            if begun is not None and self._address < theirs.sender and now - begun < _YOUNG:
+            started = None if peer is None else peer.dialing if peer.link is None else peer.since
+            if started is not None and self._address < theirs.sender and now - started < _YOUNG:
                 raise _BusyError(_BUSY)
             if theirs.purpose is Purpose.CONTROL:
                 self._expire_halves(now)

@@ -21,7 +21,7 @@ __all__ = [
     "ADMINISTRATOR",
     "ADMINISTRATORS_PASSWORD",
     "APPLICATION",
-    "BEGIN_CLOSED",
+    "START_FENCED",
     "Managed",
     "accounts",
     "failover_settings",
@@ -34,7 +34,7 @@ ADMINISTRATORS_PASSWORD = "secret"
 
 _TIMEOUT = 120.0
 
-BEGIN_CLOSED: Mapping[Flavor, Options] = {
+START_FENCED: Mapping[Flavor, Options] = {
     Flavor.MYSQL: {"plugin-load-add": "semisync_source.so", "innodb-flush-log-at-trx-commit": 1},
     Flavor.MARIADB: {"read-only": "ON", "init-connect": CLOSED, "innodb-flush-log-at-trx-commit": 1},
 }
@@ -82,7 +82,7 @@ class Managed:
     """
 
     def __init__(self, binaries: ServerBinaries, directory: Path, mode: str, cleanup: ExitStack) -> None:
-        options = BEGIN_CLOSED[binaries.flavor]
+        options = START_FENCED[binaries.flavor]
         self.servers = [
             cleanup.enter_context(Server(binaries, directory / name, server_id=number, options=options))
             for number, name in enumerate(("source", "replica"), 1)

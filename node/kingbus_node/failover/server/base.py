@@ -421,7 +421,7 @@ class ManagedServer(ABC):
         """Raise max_connections by one, so that the cluster can connect and acknowledge the waiting commits."""
         self.do(None, "SET GLOBAL max_connections = @@GLOBAL.max_connections + 1")
 
-    def begin_closed(self) -> None:
+    def persist_fencing(self) -> None:
         """Make the server start fenced. This does nothing on MariaDB, which needs the settings in my.cnf."""
         return
 

@@ -111,7 +111,7 @@ class MysqlServer(ManagedServer):
         if f"{SEMI_SYNC}enabled" not in variables:
             yield "lacks semi-sync: INSTALL PLUGIN rpl_semi_sync_source SONAME 'semisync_source.so'"
 
-    def begin_closed(self) -> None:
+    def persist_fencing(self) -> None:
         self.do(None, "SET PERSIST_ONLY super_read_only = ON, PERSIST_ONLY offline_mode = ON")
 
     def reaches(self, endpoint: Address) -> bool:

@@ -178,7 +178,7 @@ class _Stream:
         self._unfinished = 0  # remaining bytes of the event being sent
         self._next_input = 0.0  # when a live dump may next be woken by input, by time.monotonic
         self._last_size = 0  # of the last event that was sent
-        self._begun_in = 0  # the id of the file in which the dump started
+        self._start_file_id = 0  # the id of the file in which the dump started
         self._known_gaps: frozenset[int] = frozenset()  # the gaps that existed when the dump started: see `_cross`
         dump.semi_sync = bool(info.number("rpl_semi_sync_replica", "rpl_semi_sync_slave"))
         self._out = SemiSyncOutgoing(dump.channel) if dump.semi_sync else Outgoing(dump.channel)
@@ -283,7 +283,7 @@ class _Stream:
     def _begin(self, start: Start) -> Cursor:
         """Send the events that precede the first requested one, and return a cursor at that event."""
         self._filter = start.filter
-        self._begun_in = start.file.id
+        self._start_file_id = start.file.id
         dump = self._dump
         initial = decode_set(dump.request.gtid_set) if dump.request.kind is DumpKind.GTID else None
         sent = SentGtids(self._reader, self._registry.reported, initial)
@@ -528,14 +528,14 @@ class _Stream:
     def _check_log_reset(self) -> None:
         """Disconnect the client if the log was reset during the dump: its transactions may have been discarded."""
         reset_at = self._reader.metadata().get(KEY_RESET)
-        if isinstance(reset_at, int) and self._begun_in < reset_at:
+        if isinstance(reset_at, int) and self._start_file_id < reset_at:
             self._flush()
             raise shutting_down()
 
     def _cross(self, file: FileInfo) -> None:
         """Fail if the client may lack the transactions of an accepted gap before `file` (rule 7)."""
         gap = self._gaps().get(file.id)
-        if gap is None or file.id == self._begun_in:
+        if gap is None or file.id == self._start_file_id:
             return
         self._flush()
         if self._dump.by_gtid:
