@@ -126,7 +126,7 @@ def ingest(pool: Pool, store: ObjectStore, log: Report) -> None:
             samples[f"ingest {name}, MB/s"].append(size / 1e6 / (time.monotonic() - started))
             if name == "with":
                 wait_stored(node)
-                (pid,) = (one for one in children(node.pid) if b"archive.process" in command_line(one))
+                (pid,) = (item for item in children(node.pid) if b"archive.process" in command_line(item))
                 samples["processor seconds a GB"].append(processor_seconds(pid) / size * 1e9)
                 samples["stored, of the binlog's bytes"].append(int(str(archived(node)["bytes"])) / size)
                 log(f"{size / 1e6:.0f} MB in {archived(node)['parcels']} objects by {_kinds(gate)}")
@@ -157,7 +157,7 @@ def requests(pool: Pool, store: ObjectStore, log: Report) -> None:
 
 
 def _kinds(gate: Gate) -> dict[str, int]:
-    return dict(Counter("LIST" if "?" in one.path else one.method for one in gate.requests))
+    return dict(Counter("LIST" if "?" in item.path else item.method for item in gate.requests))
 
 
 def cluster(pool: Pool, store: ObjectStore, log: Report) -> None:
@@ -215,10 +215,10 @@ def crowd(pool: Pool, store: ObjectStore, log: Report) -> None:
             checksums = ["SET @source_binlog_checksum = 'CRC32'"]
             lines = [stack.enter_context(dumping(node.port, command, checksums)) for _ in range(200)]
             reading = [readers.submit(read, line) for line in lines]  # only now, so that all read at once
-            while not all(one.done() for one in reading):
+            while not all(item.done() for item in reading):
                 samples[f"lag in ms, 200 read from the {name}"].append(lag())
-            for one in reading:
-                one.result()
+            for item in reading:
+                item.result()
         node.kill()
     _print_medians(samples, log)
 
@@ -260,7 +260,7 @@ def files(pool: Pool, _store: ObjectStore, report: Report) -> None:
 
 def main() -> None:
     known: dict[str, Callable[[Pool, ObjectStore, Report], None]]
-    known = {one.__name__: one for one in (restore, ingest, requests, cluster, crowd, files)}
+    known = {item.__name__: item for item in (restore, ingest, requests, cluster, crowd, files)}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("what", nargs="*", help=", ".join(known))
     chosen, log = parser.parse_args(), teller()

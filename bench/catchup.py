@@ -64,7 +64,7 @@ def report(workload: str, megabytes: int, directory: Path) -> None:
 
 
 def _print_result(workload: str, size: int, tool: tuple[float, float], rounds: list[_Round]) -> None:
-    best = min(rounds, key=lambda one: one.took)
+    best = min(rounds, key=lambda result: result.took)
     gigabytes = size / 1e9
     speed = size / 1e6 / best.took
     print(f"\ncatching up, {workload}, {size / 1e6:.0f} MB, three nodes, committed by a majority of disks")
@@ -72,7 +72,7 @@ def _print_result(workload: str, size: int, tool: tuple[float, float], rounds: l
     print(f"  mysqlbinlog     {size / 1e6 / tool[0]:8.1f} MB/s, processor time {tool[1] / gigabytes:.1f} s a GB")
     each = ", ".join(f"{seconds / gigabytes:.1f}" for seconds in best.processor)
     print(f"  processor time  {each} s a GB on the leader and the followers, beside the source's")
-    peak = max(memory for one in rounds for memory in one.memory) / 1e6
+    peak = max(memory for result in rounds for memory in result.memory) / 1e6
     print(f"  memory at most  {', '.join(f'{memory / 1e6:.0f}' for memory in best.memory)} MB, the leader first")
     name = f"catching up with {workload}, three nodes"
     figure(

@@ -67,30 +67,30 @@ class Crowd:
 async def _all(works: Iterable[Awaitable[object]]) -> None:
     gate = asyncio.Semaphore(16)
 
-    async def one(work: Awaitable[object]) -> None:
+    async def limited(work: Awaitable[object]) -> None:
         async with gate:
             await work
 
-    await asyncio.gather(*map(one, works))
+    await asyncio.gather(*map(limited, works))
 
 
 async def _make(api: Api, where: dict[str, str]) -> None:
     """Create the clusters. `where` maps their names to their namespaces."""
 
-    async def one(name: str, namespace: str) -> None:
+    async def create(name: str, namespace: str) -> None:
         await secret(api, namespace, "orders-source", username="repl", password="pw")
         await secret(api, namespace, "orders-replicas", replica="pw")
         await api.create(changed(plain(name, replicas=1), "metadata.namespace", namespace))
 
     names = sorted(set(where.values()))
     await _all(api.create({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}}) for name in names)
-    await _all(one(*item) for item in where.items())
+    await _all(create(*item) for item in where.items())
 
 
 async def _play(api: Api, where: dict[str, str]) -> None:
     """Run one round of all controllers and kubelets."""
 
-    async def one(name: str, namespace: str) -> None:
+    async def step(name: str, namespace: str) -> None:
         try:
             await statefulset_controller(api, namespace, name)
             await kubelet(api, namespace, name, FakeNodes())
@@ -98,7 +98,7 @@ async def _play(api: Api, where: dict[str, str]) -> None:
             if not error.conflict:
                 raise
 
-    await _all(one(*item) for item in where.items())
+    await _all(step(*item) for item in where.items())
 
 
 async def _until(

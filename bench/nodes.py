@@ -146,9 +146,9 @@ class Nodes:
     def __init__(self, directory: Path) -> None:
         self._runs: list[subprocess.Popen[str]] = []
         reserved = [socket.create_server(("127.0.0.1", 0)) for _ in range(NODES)]
-        ports = [str(one.getsockname()[1]) for one in reserved]
-        for one in reserved:
-            one.close()
+        ports = [str(item.getsockname()[1]) for item in reserved]
+        for item in reserved:
+            item.close()
         for number in range(NODES):
             command = [sys.executable, "-m", "bench.nodes", "--node", str(number), "--ports", *ports]
             self._runs.append(
@@ -182,9 +182,9 @@ class Nodes:
 
     def command(self, do: str, **how: int | str) -> tuple[dict[str, Any], list[float]]:
         """Send the leader a command. Return its response and each node's CPU seconds, the leader's first."""
-        before = [processor_seconds(one.pid) for one in self._runs]
+        before = [processor_seconds(item.pid) for item in self._runs]
         response = self._call(self._leader, {"do": do, **how})
-        spent = [processor_seconds(one.pid) - was for one, was in zip(self._runs, before, strict=True)]
+        spent = [processor_seconds(item.pid) - was for item, was in zip(self._runs, before, strict=True)]
         spent.insert(0, spent.pop(self._leader))
         return response, spent
 
@@ -192,7 +192,7 @@ class Nodes:
         """Return each node's commit times by index (on one clock) and peak memory in bytes, the leader's first."""
         others = [number for number in range(NODES) if number != self._leader]
         responses = [self._call(number, {"do": "tell"}) for number in (self._leader, *others)]
-        return [({int(index): at for index, at in one["seen"].items()}, one["memory"]) for one in responses]
+        return [({int(index): at for index, at in item["seen"].items()}, item["memory"]) for item in responses]
 
     def stop(self) -> None:
         """Stop all nodes."""

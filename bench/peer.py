@@ -35,7 +35,7 @@ def run_node(directory: Path, number: int, ports: Sequence[int], size: int, coun
     addresses = [f"127.0.0.1:{port}" for port in ports]
     directory.mkdir(parents=True, exist_ok=True)
     conf = SyncObjConf(journalFile=str(directory / f"journal-{number}"), appendEntriesUseBatch=not one_by_one)
-    node = Taker(addresses[number], [one for one in addresses if one != addresses[number]], conf=conf)
+    node = Taker(addresses[number], [item for item in addresses if item != addresses[number]], conf=conf)
     over = threading.Event()
 
     def wait_for_the_end() -> None:
@@ -77,7 +77,7 @@ def _measure(node: Taker, size: int, count: int, *, one_by_one: bool) -> list[fl
 def measured(directory: Path, size: int, count: int, *, one_by_one: bool) -> list[float]:
     """Start three new nodes, and return the leader's measurement."""
     reserved = [ReservedPort() for _ in range(NODES)]
-    ports = [str(one.number) for one in reserved]
+    ports = [str(item.number) for item in reserved]
     command = [sys.executable, "-m", "bench.peer", str(directory), *ports, str(size), str(count), str(int(one_by_one))]
     nodes = [
         subprocess.Popen([*command, str(number)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)

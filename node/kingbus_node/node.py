@@ -317,7 +317,7 @@ class Node:
     def _hand_over(self) -> None:
         """Transfer leadership before the replicas are disconnected, which is faster than waiting for an election."""
         cluster = self._cluster
-        if cluster.failure is not None or len([one for one in cluster.members() if one.role != "learner"]) < 2:
+        if cluster.failure is not None or len([member for member in cluster.members() if member.role != "learner"]) < 2:
             return
         if cluster.is_leader:
             try:

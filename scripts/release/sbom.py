@@ -34,7 +34,7 @@ def bill(layout: Path, name: str, version: str, locks: str) -> str:
         "specVersion": "1.6",
         "version": 1,
         "metadata": {"component": {"type": "container", "name": name, "version": version}},
-        "components": sorted(found, key=lambda one: (str(one["type"]), str(one["name"]), str(one["version"]))),
+        "components": sorted(found, key=lambda item: (str(item["type"]), str(item["name"]), str(item["version"]))),
     }
     return json.dumps(document, indent=1) + "\n"
 

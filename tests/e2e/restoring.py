@@ -33,7 +33,7 @@ def run_restore_pod(stage: Stage, until: str) -> None:
     pod = manifest("pod")
     (container,) = pod["spec"]["containers"]
     container["image"] = environment("E2E_IMAGE")
-    container["args"] = [f"--until={until}" if one.startswith("--until=") else one for one in container["args"]]
+    container["args"] = [f"--until={until}" if item.startswith("--until=") else item for item in container["args"]]
     kubectl("apply", "-n", stage.where, "-f", "-", text=json.dumps(pod))
 
 
@@ -82,7 +82,7 @@ def drill_output(stage: Stage) -> str:
 
     def outcome():
         conditions = dig(stage.get("job", "drill"), "status", "conditions") or []
-        return {one["type"] for one in conditions if one["status"] == "True"} & {"Complete", "Failed"}
+        return {item["type"] for item in conditions if item["status"] == "True"} & {"Complete", "Failed"}
 
     ended = stage.wait(outcome, "the drill to end")
     (pod,) = items("pods", stage.where, "job-name=drill")

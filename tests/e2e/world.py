@@ -245,7 +245,7 @@ class Stage:
 
     def condition(self, kind: str) -> Json:
         found = self.status().get("conditions")
-        held = [one for one in found if dig(one, "type") == kind] if isinstance(found, list) else []
+        held = [item for item in found if dig(item, "type") == kind] if isinstance(found, list) else []
         return held[0] if held else {}
 
     def pods(self) -> list[Json]:
@@ -468,7 +468,7 @@ class Watch:
 def _is_ready(pod: Json) -> bool:
     found = dig(pod, "status", "conditions")
     held = found if isinstance(found, list) else []
-    return any(dig(one, "type") == "Ready" and dig(one, "status") == "True" for one in held)
+    return any(dig(item, "type") == "Ready" and dig(item, "status") == "True" for item in held)
 
 
 @dataclass(frozen=True, slots=True)

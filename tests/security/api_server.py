@@ -101,8 +101,8 @@ class ApiServer:
         """Return the events for a kind after a resourceVersion, waiting briefly if there are none."""
         with self._changed:
             for _ in range(2):
-                found = [one for one in self._history if one[0] > version and one[2]["kind"] == kind]
-                found = [one for one in found if namespace in ("", dig(one[2], "metadata", "namespace"))]
+                found = [change for change in self._history if change[0] > version and change[2]["kind"] == kind]
+                found = [change for change in found if namespace in ("", dig(change[2], "metadata", "namespace"))]
                 if found:
                     return found
                 self._changed.wait(0.2)

@@ -150,7 +150,7 @@ def silence(stage: Stage) -> None:
     stage.wait()
 
 
-def one_by_one(stage: Stage) -> None:
+def trickle(stage: Stage) -> None:
     """Send an event at one byte per second."""
     for byte in stage.framed(next(stage.new_events())):
         stage.raw(bytes((byte,)))
@@ -199,7 +199,7 @@ LIES = (
     Lie("a heartbeat of another file", heartbeat("other.000099", 1 << 31), None),
     Lie("acknowledgements wanted for everything", acknowledge_everything, None),
     Lie("silence", silence, "no data from the source"),
-    Lie("a byte a second", one_by_one, "no data from the source"),
+    Lie("a byte a second", trickle, "no data from the source"),
     Lie("an answer without an end", endless_rows, _TOO_MUCH, Phase.RESULT),
     Lie("an answer in packets without an end", endless_packet, _TOO_MUCH, Phase.RESULT),
     Lie("a greeting in packets without an end", endless_packet, _TOO_MUCH, Phase.GREETING),

@@ -532,7 +532,7 @@ class Scenario:
     def _is_bearable(self, state: State, lost: int) -> bool:
         """Return whether the cluster must survive the loss of this node's disk. See ``Losses``."""
         rafts = {raft.address: raft for raft in (self._nodes[number] for number in state.nodes)}
-        known = [one for raft in rafts.values() for one in raft._configurations]
+        known = [item for raft in rafts.values() for item in raft._configurations]
         since = max(
             max(i for i, _ in raft._configurations if i <= raft.commit_index or not i) for raft in rafts.values()
         )

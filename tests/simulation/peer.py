@@ -118,7 +118,7 @@ class PeerTheatre:
             for node in self._nodes.values():
                 node.destroy()
             shutil.rmtree(self._directory)
-        return "\n".join([*written, *(f"VIOLATION: {one}" for one in self.violations)]) + "\n"
+        return "\n".join([*written, *(f"VIOLATION: {item}" for item in self.violations)]) + "\n"
 
     def _do(self, words: Sequence[str]) -> bool:
         match words:
@@ -186,7 +186,7 @@ class PeerTheatre:
 
     def _stop(self, name: str) -> None:
         self._nodes.pop(name).destroy()
-        self._mail = [one for one in self._mail if name not in one[:2]]
+        self._mail = [item for item in self._mail if name not in item[:2]]
         for other in self._nodes:
             self._wires[other]._onNodeDisconnected(Node(name))
 
@@ -215,8 +215,8 @@ class PeerTheatre:
             self.now += _TICK
             for name in list(self._nodes):
                 self._nodes[name].doTick(0)
-            due = [one for one in self._mail if one[:2] not in self._cut]
-            self._mail = [one for one in self._mail if one[:2] in self._cut]  # delivered when the partition heals
+            due = [item for item in self._mail if item[:2] not in self._cut]
+            self._mail = [item for item in self._mail if item[:2] in self._cut]  # delivered when the partition heals
             for sender, receiver, message in due:
                 self._record_message(sender, receiver, message)
                 self._wires[receiver]._onMessageReceived(Node(sender), message)

@@ -369,10 +369,10 @@ def second_history(rules: Rules) -> None:
     stage.add_machine("n4:1")
     stage.start("n4:1")
     stage.run(1)
-    for one in (n1, "n4:1"):
-        stage.hush(one, n2, n3)
-        stage.hush(n2, one)
-        stage.hush(n3, one)
+    for address in (n1, "n4:1"):
+        stage.hush(address, n2, n3)
+        stage.hush(n2, address)
+        stage.hush(n3, address)
     stage.losses.take(n1)
     stage.losses.put(n1, snapshot)
     stage.disks[n1].beside = stage.disks["n4:1"].beside = True

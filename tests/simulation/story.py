@@ -201,7 +201,7 @@ class Story:
                 if blow in ("deafen", "isolate"):
                     self.world.cut(other, address, seconds)
 
-    def _some(self) -> str | None:
+    def _pick_node(self) -> str | None:
         nodes = sorted(self.world.nodes)
         leader = self.world.leader()
         if leader is not None and self.dice.random() < 0.3:
@@ -212,7 +212,7 @@ class Story:
         machines = sorted(self.world.disks)
         if len(machines) < 2:
             return None
-        a = self._some() or self.dice.choice(machines)
+        a = self._pick_node() or self.dice.choice(machines)
         return a, self.dice.choice([m for m in machines if m != a])
 
     def _drop(self) -> None:
@@ -227,7 +227,7 @@ class Story:
             self.world.cut(*pair, seconds)
 
     def _isolate(self) -> None:
-        if address := self._some():
+        if address := self._pick_node():
             self._divide([address], self.dice.choice([0.5, 2, 6]))
 
     def _split(self) -> None:
@@ -244,13 +244,13 @@ class Story:
                     self.world.cut(b, a, seconds)
 
     def _kill(self) -> None:
-        if address := self._some():
+        if address := self._pick_node():
             self._stop(address, power=False, seconds=self.dice.choice([0.01, 0.5, 3]))
 
     def _power_failure(self) -> None:
         seconds = self.dice.choice([0.01, 0.5, 3])
         everybody = self.dice.random() < 0.2
-        victims = sorted(self.world.nodes) if everybody else [self._some()]
+        victims = sorted(self.world.nodes) if everybody else [self._pick_node()]
         for address in victims:
             if address is not None:
                 self._stop(address, power=True, seconds=seconds)
@@ -270,14 +270,14 @@ class Story:
             self.world.start(address)
 
     def _pause(self) -> None:
-        if address := self._some():
+        if address := self._pick_node():
             seconds = self.dice.choice([0.3, 1.5, 4])
             self.world.log(f"{address} is stopped for {seconds} s")
             self.world.pause(address, seconds)
 
     def _jump(self) -> None:
         """Advance one clock, or all of them, as when a host suspends all its guests."""
-        address = self._some()
+        address = self._pick_node()
         if address is None:
             return
         seconds = self.dice.choice([0.3, 1.5, 30])
@@ -322,7 +322,7 @@ class Story:
             self.world.remove(leader, address)
 
     def _purge(self) -> None:
-        if (address := self._some()) and (node := self.world.nodes.get(address)) is not None:
+        if (address := self._pick_node()) and (node := self.world.nodes.get(address)) is not None:
             first, last = node.disk.first_index, min(node.checked_commit, node.raft.readable_index)
             if last > first:
                 upto = self.dice.randint(first, last)
@@ -330,7 +330,7 @@ class Story:
                 node.disk.purge(upto)
 
     def _fill(self) -> None:
-        if (address := self._some()) and (node := self.world.nodes.get(address)) is not None:
+        if (address := self._pick_node()) and (node := self.world.nodes.get(address)) is not None:
             seconds = self.dice.choice([0.2, 2, 5])
             self.world.log(f"the disk of {address} is full for {seconds} s")
             node.disk.low = True
@@ -356,7 +356,7 @@ class Story:
             self._restart_soon(victim)
 
     def _copy_disk(self) -> None:
-        if address := self._some():
+        if address := self._pick_node():
             self.world.log(f"a snapshot is taken of the disk of {address}")
             self._images.append((address, self.world.disks[address].image()))
 
@@ -429,7 +429,7 @@ class Story:
 
     def _bootstrap_again(self) -> None:
         """Request a second bootstrap, on a node that is in a cluster or that a member is connected to."""
-        if (address := self._some()) and (node := self.world.nodes.get(address)) is not None:
+        if (address := self._pick_node()) and (node := self.world.nodes.get(address)) is not None:
             members = [peer for peer in node.peers if self.world.disks[peer].identity().cluster]
             network = self.world.network
             claimed = any(network.epoch(address, peer) == network.epoch(peer, address) for peer in members)

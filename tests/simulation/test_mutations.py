@@ -62,9 +62,9 @@ def test_decision_record_lists_every_mutation() -> None:
     """Compare each row of the document's last table: the rule, the seed or case that fails, and what breaks."""
 
     def breaks(mutation: Mutation) -> str:
-        others = [one for one in mutation.expected if one not in SAFETY]
+        others = [item for item in mutation.expected if item not in SAFETY]
         return ", ".join((["safety"] if set(SAFETY) <= set(mutation.expected) else []) + others)
 
     table = DECISION.read_text().partition("| rule switched off |")[2].splitlines()
     rows = [line for line in table[2:] if line.startswith("|")]
-    assert rows == [f"| `{name}` | {one.story} | {breaks(one)} |" for name, one in MUTATIONS.items()]
+    assert rows == [f"| `{name}` | {item.story} | {breaks(item)} |" for name, item in MUTATIONS.items()]

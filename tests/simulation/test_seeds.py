@@ -23,11 +23,11 @@ def test_no_seed_violates_an_invariant(seeds) -> None:
     failed = [played for played in results if played.violation is not None]
     report = [
         line
-        for one in failed[:3]
+        for result in failed[:3]
         for line in (
-            f"seed {one.seed}: {one.violation}",
-            *one.schedule,
-            f"replay: python -m tests.simulation --seed {one.seed}",
+            f"seed {result.seed}: {result.violation}",
+            *result.schedule,
+            f"replay: python -m tests.simulation --seed {result.seed}",
         )
     ]
     assert not failed, "\n".join([f"{len(failed)} of {len(seeds)} seeds fail", *report])

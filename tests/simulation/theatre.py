@@ -199,7 +199,7 @@ class Theatre:
         raft, disks = self.stage.nodes[voter].raft, self.stage.disks
         if raft._has_leader():
             return "no, I lead" if raft.is_leader else f"no, I follow {_name(raft.leader or '')}"
-        mine, yours = (disks[one].entry(disks[one].last_index) for one in (voter, candidate))
+        mine, yours = (disks[address].entry(disks[address].last_index) for address in (voter, candidate))
         if mine is not None and (yours is None or (mine.term, mine.index) > (yours.term, yours.index)):
             return f"no, I have {_title(mine)}"
         return "no"

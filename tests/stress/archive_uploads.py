@@ -75,7 +75,9 @@ class _Trap:
 
 def _created(gate: Gate) -> Counter[str]:
     return Counter(
-        one.path for one in gate.requests if (one.method, one.status) == ("PUT", 200) and "/probe/" not in one.path
+        request.path
+        for request in gate.requests
+        if (request.method, request.status) == ("PUT", 200) and "/probe/" not in request.path
     )
 
 
@@ -123,7 +125,7 @@ def play(pool: Pool, store: ObjectStore, flavor: Flavor, rounds: int, seed: int,
                 log(f"{number + 1:3}  the leader {'is killed' if number % 2 else 'hangs'} {step}")
         gate.heal()
         _check_whole(pool, workload, cluster, gate)
-        refused = sum(one.status == 412 and "/probe/" not in one.path for one in gate.requests)
+        refused = sum(request.status == 412 and "/probe/" not in request.path for request in gate.requests)
         log(", ".join(f"{fate}: {count}" for fate, count in trap.dealt.most_common()))
         log(f"{len(_created(gate))} objects, each created once, {refused} second ones refused; all bytes are equal")
 

@@ -86,7 +86,7 @@ class Restores:
     def run(self, rounds: int, report: Callable[[str], object]) -> None:
         """Run `rounds` restores. Raise AssertionError or Timeout at the first wrong one."""
         with ThreadPoolExecutor(CLIENTS) as threads:
-            clients = [threads.submit(self._write, one, random.Random(self._dice.random())) for one in self._commits]
+            clients = [threads.submit(self._write, lock, random.Random(self._dice.random())) for lock in self._commits]
             try:
                 snapshots = [self._snapshot(number, None) for number in range(rounds // 3)]
                 node = self._pool.node(self._source, self._settings)

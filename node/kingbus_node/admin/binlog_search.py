@@ -28,7 +28,7 @@ from kingbus_node.binlog.checksum import is_correct
 from kingbus_node.binlog.constants import GTID_EVENTS, HEADER_LENGTH, ChecksumAlgorithm, EventType
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import EventHeader, FormatDescription, GtidList, PreviousGtids, gtid_in
-from kingbus_node.binlog.executed import ExecutedSet, one_gtid
+from kingbus_node.binlog.executed import ExecutedSet, parse_single_gtid
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.scan import EVENT_AT
@@ -248,7 +248,7 @@ def _at_time(reader: LogReader, when: int) -> BinlogPosition:
     for records in reader.records(files[at].start_index, state.index):
         ends = (records["kind"] == Kind.DATA) & (records["flags"] & (Flag.LAST | Flag.CANCELLED) == Flag.LAST)
         for record in records[ends & (records["timestamp"] >= when)]:
-            found = _transaction(reader, int(record["index"]), lambda one: one.time >= when)
+            found = _transaction(reader, int(record["index"]), lambda txn: txn.time >= when)
             if found is not None:
                 return found
     newest = f"the last event, in {files[-1].name}, is from {_utc(state.timestamp)}"
@@ -273,13 +273,13 @@ def _of_gtid(reader: LogReader, text: str) -> BinlogPosition:
     if state.flavor is None or state.executed is None or state.purged is None:
         raise _not_here("there is no binlog file yet")
     try:
-        wanted, holds = one_gtid(state.flavor, text)
+        wanted, holds = parse_single_gtid(state.flavor, text)
     except BinlogError as error:
         raise CommandRejected(HTTPStatus.BAD_REQUEST, f"gtid={error}") from error
     if not holds(state.executed):
         raise _not_here(f"{wanted} has not been received from the source: see `kingbus gtid executed`")
     index = None if holds(state.purged) else reader.first_entry_where(holds)
-    found = None if index is None else _transaction(reader, index, lambda one: one.gtid == wanted)
+    found = None if index is None else _transaction(reader, index, lambda txn: txn.gtid == wanted)
     if found is None:
         oldest = reader.oldest_file()
         left = "" if oldest is None else f": the oldest file is {oldest.name}"

@@ -70,6 +70,6 @@ def findings_of(health: object) -> list[Finding]:
     if not isinstance(health, dict) or health.get("state") == "healthy":
         return []
     if listed := health.get("findings"):
-        return [Finding(one["summary"], one["reason"], one["advice"], one["nodes"]) for one in listed]
+        return [Finding(item["summary"], item["reason"], item["advice"], item["nodes"]) for item in listed]
     parts = (part.partition(": ") for part in str(health.get("text")).split("; "))
     return [Finding(summary, reason) for summary, _, reason in parts]

@@ -48,9 +48,9 @@ def judge(status: Status) -> Health:
 
 def worst(reports: Iterable[object], further: Sequence[Finding] = ()) -> Health:
     """Combine the nodes' verdicts, given as JSON, with `further` findings. The cluster is down if all nodes are."""
-    known = [one for one in reports if isinstance(one, dict)]
-    down = all(one.get("state") == "down" for one in known)
-    findings = [finding for one in known for finding in findings_of(one)]
+    known = [item for item in reports if isinstance(item, dict)]
+    down = all(item.get("state") == "down" for item in known)
+    findings = [finding for item in known for finding in findings_of(item)]
     return _health("down" if down else "degraded", [*findings, *further])
 
 
@@ -59,8 +59,8 @@ def to_rpc(health: Health, request: object) -> list[Json]:
     if request != WITH_FINDINGS:
         return [health.state, health.text]
     findings: list[Json] = [
-        {"summary": one.summary, "reason": one.reason, "advice": one.advice, "nodes": [*one.nodes]}
-        for one in health.findings
+        {"summary": item.summary, "reason": item.reason, "advice": item.advice, "nodes": [*item.nodes]}
+        for item in health.findings
     ]
     return [health.state, health.text, findings]
 
@@ -164,10 +164,10 @@ def _binlogs(status: Status) -> Iterator[Finding]:
             yield Finding(f"the archive is {_span(lag)} behind")
         if archive.hole:
             yield Finding("the archive has a gap", archive.hole, "A restore cannot cross it: take a new backup")
-    for one in status.losing[:_NAMED]:
+    for reader in status.losing[:_NAMED]:
         yield Finding(
             "a disconnected reader is about to lose binlogs",
-            f"those that {one.id} (user {one.user}) needs are purged in {_span(one.seconds)}",
+            f"those that {reader.id} (user {reader.user}) needs are purged in {_span(reader.seconds)}",
             "Reconnect it, or run `kingbus replicas forget ID`",
         )
 

@@ -48,9 +48,9 @@ class History:
 
 def merged(responses: Iterable[object]) -> list[dict[str, object]]:
     """Combine the nodes' responses into the cluster's last hour. Drop future samples from a clock that was ahead."""
-    found = [one for body in responses if isinstance(body, list) for one in body if isinstance(one, dict)]
+    found = [sample for body in responses if isinstance(body, list) for sample in body if isinstance(sample, dict)]
     now = time.time()
-    return sorted((one for one in found if now - _LENGTH < _time(one) < now + STEP), key=_time)
+    return sorted((sample for sample in found if now - _LENGTH < _time(sample) < now + STEP), key=_time)
 
 
 def _time(sample: dict[str, object]) -> float:

@@ -205,7 +205,7 @@ def _histogram(name: str, text: str, latency: LatencyHistogram) -> Metric:
 
 def _replicas(replicas: Sequence[Replica]) -> Iterator[Metric]:
     """Yield the per-replica metrics. A reconnecting replica briefly has two connections; the newer one counts."""
-    newest = {one.id: one for one in sorted(replicas, key=lambda one: one.connection)}.values()
+    newest = {r.id: r for r in sorted(replicas, key=lambda r: r.connection)}.values()
     text = "Age of the next event to send."
     yield _gauges("replica_lag_seconds", text, "replica", [(r.id, r.lag_seconds) for r in newest])
     text = "Committed bytes not sent yet."

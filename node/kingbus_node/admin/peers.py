@@ -118,7 +118,7 @@ def put_together(
         reports[leader] = asdict(leaders)
     elif leader in unheard:
         further.append(Finding(f"leader {leader} is not responding, so the source's state is unknown"))
-    if refused := [_who(one) for one in replicas if isinstance(one, dict) and _is_refused(one)]:
+    if refused := [_who(r) for r in replicas if isinstance(r, dict) and _is_refused(r)]:
         summary = "a replica was refused" if len(refused) == 1 else f"{len(refused)} replicas were refused"
         further.append(Finding(summary, ", ".join(refused), "For the error, run `kingbus replicas list --all`"))
     # The leader comes first because it sees the causes. A fixed order also gives the same summary on every node.
@@ -144,7 +144,7 @@ def _once_each(replicas: Sequence[object]) -> list[object]:
     connected = [replica for replica in known if replica.get("connected", True)]
     here, left = {replica["id"] for replica in connected}, dict[str, dict[str, object]]()
     gone = (replica for replica in known if not replica.get("connected", True) and replica["id"] not in here)
-    for replica in sorted(gone, key=lambda one: one["last_seen"]):
+    for replica in sorted(gone, key=lambda r: r["last_seen"]):
         earlier = left.pop(replica["id"], replica)
         place = {name: earlier[name] for name in _PLACE} if not (replica["file"] or replica["error"]) else {}
         left[replica["id"]] = {**replica, **place}

@@ -121,7 +121,7 @@ class QueryHandlers:
         leaders = await asyncio.to_thread(self._node.leader_health) if status.leader in silent else None
         result = put_together(local, status.leader, responses, silent, leaders)
         if not remembered and isinstance(result["replicas"], list):
-            result["replicas"] = [one for one in result["replicas"] if one.get("connected", True)]
+            result["replicas"] = [r for r in result["replicas"] if r.get("connected", True)]
         return result
 
     async def kill_replica(self, request: web.Request) -> web.Response:

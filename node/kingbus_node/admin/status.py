@@ -34,22 +34,22 @@ _Ends = Mapping[str, tuple[int, int]]
 
 def members(cluster: Cluster) -> list[Member]:
     """Return the cluster's members, with the admin API URLs that they have published."""
-    return [_member(one, cluster.info_of(one.name).get(INFO_ADMIN)) for one in cluster.members()]
+    return [_member(member, cluster.info_of(member.name).get(INFO_ADMIN)) for member in cluster.members()]
 
 
-def _member(one: MemberStatus, admin: str | None) -> Member:
-    role: Role = "leader" if one.leader else "follower" if one.role == "voter" else one.role
+def _member(member: MemberStatus, admin: str | None) -> Member:
+    role: Role = "leader" if member.leader else "follower" if member.role == "voter" else member.role
     return Member(
-        name=one.name,
-        address=_shown_address(one.address),
+        name=member.name,
+        address=_shown_address(member.address),
         role=role,
-        match_index=one.match,
-        connected=one.reachable,
-        priority=one.priority,
+        match_index=member.match,
+        connected=member.reachable,
+        priority=member.priority,
         admin=admin,
-        joining=one.joining,
-        round_trip_seconds=one.round_trip,
-        in_flight_bytes=one.in_flight_bytes,
+        joining=member.joining,
+        round_trip_seconds=member.round_trip,
+        in_flight_bytes=member.in_flight_bytes,
     )
 
 
@@ -65,7 +65,7 @@ def copying(cluster: Cluster) -> Copying | None:
 def own_role(cluster: Cluster, members: Sequence[Member]) -> Role:
     if cluster.is_leader:
         return "leader"
-    if any(one.belongs is False for one in cluster.members() if one.address == cluster.address):
+    if any(member.belongs is False for member in cluster.members() if member.address == cluster.address):
         return "learner"  # whatever role this address has, this incarnation has no vote
     own = _shown_address(cluster.address)
     role: Role = next((member.role for member in members if member.address == own), "learner")

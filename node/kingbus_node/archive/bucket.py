@@ -119,10 +119,10 @@ class Bucket:
         try:
             if self._directory is not None:  # a file system lists files unsorted
                 with os.scandir(self._directory / directory) as files:
-                    later = (one.name for one in files if one.name > last)
+                    later = (item.name for item in files if item.name > last)
                     return [*map(int, heapq.nsmallest(PAGE, filter(_NUMBER.fullmatch, later)))]
             pages = obstore.list(self._store, f"{directory}/", offset=f"{directory}/{last}", chunk_size=PAGE)
-            names = (str(one["path"]).removeprefix(f"{directory}/") for page in pages for one in page)
+            names = (str(item["path"]).removeprefix(f"{directory}/") for page in pages for item in page)
             found = [*map(int, islice(filter(_NUMBER.fullmatch, names), PAGE))]
         except FileNotFoundError as error:
             if self._directory is None:
@@ -130,7 +130,7 @@ class Bucket:
             return []
         except BaseError as error:
             raise self._error("list", error) from error
-        if found != sorted({one for one in found if one > after}):
+        if found != sorted({item for item in found if item > after}):
             raise BucketError(f"{self.url} does not list objects in order: use a general purpose bucket")
         return found
 
@@ -140,7 +140,7 @@ class Bucket:
             found = obstore.list_with_delimiter(self._store)["common_prefixes"]
         except (BaseError, OSError) as error:
             raise self._error("list", error) from error
-        return sorted(str(one).strip("/") for one in found if str(one).strip("/") != _PROBE)
+        return sorted(str(item).strip("/") for item in found if str(item).strip("/") != _PROBE)
 
     def probe(self) -> None:
         """Check that the store refuses to overwrite an object. Raises BucketError."""

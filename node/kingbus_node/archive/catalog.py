@@ -47,7 +47,7 @@ class Part(NamedTuple):
     def all_of(cls, value: Json) -> list[Part]:
         """Parse the list of parts in `KEY_ARCHIVE`."""
         rows = value if isinstance(value, list) else []
-        return [cls(str(one[0]), int(str(one[1]))) for one in rows if isinstance(one, list)]
+        return [cls(str(row[0]), int(str(row[1]))) for row in rows if isinstance(row, list)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -198,8 +198,8 @@ class ArchiveCatalog:
         if firsts := self._names[number].known_from(index):
             return self.read(name_of(part, firsts[0]))
         with self._lock:
-            holders = ((name, one) for name, one in self._known.items() if one.first <= index <= one.last)
-            return next((one for name, one in holders if name == name_of(part, one.first)), None)
+            holders = ((name, cached) for name, cached in self._known.items() if cached.first <= index <= cached.last)
+            return next((cached for name, cached in holders if name == name_of(part, cached.first)), None)
 
     def _part_of(self, index: int) -> int:
         """Return the number of the part that holds an entry; -1 if it is before the first part."""

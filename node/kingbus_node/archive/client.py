@@ -86,7 +86,7 @@ class Archive:
 
     def follow(self, parts: Sequence[Part], *, writes: bool) -> None:
         """Send the process the archive's current parts. `writes` is true on the node that should upload."""
-        message: Message = {"op": "parts", "parts": [list(one) for one in parts], "writes": writes}
+        message: Message = {"op": "parts", "parts": [list(part) for part in parts], "writes": writes}
         if message != self._parts_message:
             self._parts_message = message
             self._send(message)
@@ -109,8 +109,8 @@ class Archive:
         while (
             isinstance(rows := self._request("files", 10 * _TIMEOUT, index, oldest=oldest).get("files"), list) and rows
         ):
-            for one in rows:
-                file = FileInfo(*one)  # type: ignore[misc]
+            for row in rows:
+                file = FileInfo(*row)  # type: ignore[misc]
                 index = file.start_index
                 yield file
 

@@ -208,7 +208,7 @@ class Archiving:
         if not self._cluster.is_leader:
             with contextlib.suppress(rpc.UnansweredError):
                 rows = rpc.call_leader(self._cluster, _LISTED, index, _TIMEOUT)
-                if isinstance(rows, list) and (files := [FileInfo(*one) for one in rows if one[0] >= oldest]):
+                if isinstance(rows, list) and (files := [FileInfo(*row) for row in rows if row[0] >= oldest]):
                     return files
         return islice(self._archive.files_before(index, oldest), _FILES)
 
@@ -218,7 +218,7 @@ class Archiving:
             known = CatalogueReader(self._log.directory)
             file = known.starting_from(index, known.first_id, known.last_id) if isinstance(index, int) else None
             if file is not None and file.start_index == index:
-                return [one.to_row() for one in known.range(file.id - _FILES, file.id - 1)][::-1]
+                return [item.to_row() for item in known.range(file.id - _FILES, file.id - 1)][::-1]
         return None
 
     def _check_current(self) -> None:
@@ -258,7 +258,7 @@ class Archiving:
         """
         state = self._log.state
         begins, oldest = state.first_index, state.oldest_file
-        wanted = {one for one in (begins, self._missed or 0, *self._lost) if begins <= one < self._log.first_index}
+        wanted = {item for item in (begins, self._missed or 0, *self._lost) if begins <= item < self._log.first_index}
         behind = {index: self._archive.oldest(index) or index for index in wanted}
         before, self._lost = self._lost, {index for index in wanted if behind[index] > index}
         found = max((behind[index] for index in before & self._lost), default=None)

@@ -170,7 +170,7 @@ def pack(obj: ObjectMetadata, entries: bytes | bytearray, keys: Keys, name: str)
         "previous_term": obj.previous_term,
         "times": obj.times,
         "snapshot": obj.snapshot,
-        "files": [one.to_row() for one in obj.files],
+        "files": [file.to_row() for file in obj.files],
         "cancelled": obj.cancelled,
         "number": obj.number,
         "offset": obj.offset,

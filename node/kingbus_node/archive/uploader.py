@@ -60,8 +60,8 @@ class CommitTimes:
     def within(self, first: int, last: int) -> list[tuple[int, int]]:
         """Return the (index, Unix milliseconds) samples for these entries, ascending. The time is 0 if unknown."""
         with self._lock:
-            found = [one for one in self._samples if first <= one[0]]
-        inside = [one for one in found if one[0] < last]
+            found = [sample for sample in self._samples if first <= sample[0]]
+        inside = [sample for sample in found if sample[0] < last]
         following = found[len(inside) : len(inside) + 1]
         return inside + [(last, at) for _, at in following]
 
@@ -214,11 +214,11 @@ class Writer:
     def _is_same(self, there: ObjectMetadata) -> bool:
         """Return whether an object matches this log, for the entries that are still on the disk."""
         first = max(there.first, self._segments.oldest)
-        ours = [self._fingerprint(one.header) for one, _ in self._segments.entries(first, there.last)]
+        ours = [self._fingerprint(entry.header) for entry, _ in self._segments.entries(first, there.last)]
         found = self._catalog.entries(there.first)  # download all of it: the local copies will be deleted
         if found is None:
             raise NoObjectError(f"the object that held entry {there.first} was just deleted")
-        return [self._fingerprint(one) for one in headers_in(found[1])][first - there.first :] == ours
+        return [self._fingerprint(entry) for entry in headers_in(found[1])][first - there.first :] == ours
 
     @staticmethod
     def _fingerprint(header: Header) -> tuple[int, int, int]:

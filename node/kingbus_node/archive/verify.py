@@ -161,7 +161,7 @@ class Check:
                     yield from _restorable(since, _before(obj, entries, index))
                     yield f"Break: at {when(arrival_time(obj, index))} {breaks}"
                 since = None if breaks else since or _before(obj, entries, index)
-            events = [one.index for one in headers_in(entries) if one.kind == Kind.DATA and one.index <= obj.last]
+            events = [h.index for h in headers_in(entries) if h.kind == Kind.DATA and h.index <= obj.last]
             if events or before is None or until is None:
                 until = _Point(None, arrival_time(obj, max(events, default=obj.first)))
             before, until = state, until._replace(executed=state.executed)

@@ -23,16 +23,16 @@ def executed_set(flavor: Flavor) -> ExecutedSet:
     return MariadbState() if flavor is Flavor.MARIADB else GtidSet()
 
 
-def one_gtid(flavor: Flavor, text: str) -> tuple[str, Callable[[ExecutedSet], bool]]:
+def parse_single_gtid(flavor: Flavor, text: str) -> tuple[str, Callable[[ExecutedSet], bool]]:
     """Parse one GTID. Return its canonical text and a test for whether a set contains it. Raises BinlogError."""
     text = normalize_gtids(text)
     try:
         if flavor is Flavor.MARIADB:
             gtid = MariadbGtid.parse(text)
             return str(gtid), lambda executed: isinstance(executed, MariadbState) and executed.has(gtid)
-        one = GtidSet.parse(text)
-        if one.count == 1:
-            return str(one), lambda executed: isinstance(executed, GtidSet) and executed >= one
+        single = GtidSet.parse(text)
+        if single.count == 1:
+            return str(single), lambda executed: isinstance(executed, GtidSet) and executed >= single
     except BinlogError:
         pass
     example = "0-1-5" if flavor is Flavor.MARIADB else "3e11fa47-71ca-11e1-9e33-c80aa9429562:5"

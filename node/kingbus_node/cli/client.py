@@ -302,7 +302,7 @@ def asks_a_node(command: Callable[_P, _R]) -> Callable[..., _R]:
 def _urls(addresses: str) -> list[str]:
     """Split a list at its commas. An address that is not a URL gets http://, and the default port if it has none."""
     given = filter(None, map(str.strip, addresses.split(",")))
-    urls = [one if "://" in one else f"http://{with_port(one, ADMIN_PORT)}" for one in given]
+    urls = [address if "://" in address else f"http://{with_port(address, ADMIN_PORT)}" for address in given]
     if not urls or not all(url.startswith(("http://", "https://")) for url in urls):
         raise click.BadParameter(
             "expected an address such as http://127.0.0.1:8080, or several with commas", param_hint="--admin"

@@ -159,7 +159,7 @@ def leader() -> None:
 def show_leader(client: AdminClient, form: Format) -> None:
     """Show the cluster's leader and the current term."""
     status = client.get("/v1/status?local=true")
-    found = next((one for one in items(field(status, "members")) if field(one, "role") == "leader"), None)
+    found = next((member for member in items(field(status, "members")) if field(member, "role") == "leader"), None)
     names = ("leader", "term")
     response = {name: field(status, name) for name in names} | {
         name: field(found, name) for name in ("address", "admin")
@@ -189,7 +189,7 @@ def transfer(client: AdminClient, form: Format, node: str | None) -> None:
     response = client.send("POST", "/v1/leader/transfer", {"to": node}, COMMAND_TIMEOUT)
     leads = text(field(response, "leader"))
     print_result(response, form, f"{leads} is the leader")
-    priorities = {text(field(one, "name")): field(one, "priority") for one in items(client.get("/v1/members"))}
+    priorities = {text(field(member, "name")): field(member, "priority") for member in items(client.get("/v1/members"))}
     higher = [name for name, priority in priorities.items() if _number(priority) > _number(priorities.get(leads))]
     if higher:
         click.echo(f"leadership will soon return to {', '.join(higher)}, with a higher raft.priority", err=True)

@@ -113,7 +113,7 @@ class Report:
         self, columns: Sequence[str], rows: Sequence[Sequence[str]], *, narrow: Sequence[Sequence[str]] = ()
     ) -> Report:
         """Add a table. `narrow` has the same rows in a shorter form, for narrow terminals."""
-        rows, narrow = ([[visible(value) for value in row] for row in some] for some in (rows, narrow))
+        rows, narrow = ([[visible(value) for value in row] for row in rowset] for rowset in (rows, narrow))
         self._parts.append((_Fitting(columns, rows, narrow), _aligned([[column.upper() for column in columns], *rows])))
         return self
 

@@ -67,7 +67,7 @@ def _replicas(response: object) -> Report:
 
 def add_connected(made: Report, replicas: Sequence[object]) -> Report:
     made.table(REPLICA_COLUMNS, [replica_row(replica) for replica in replicas])
-    alone = {text(field(one, "id")): text(field(one, "only_there")) for one in replicas if field(one, "only_there")}
+    alone = {text(field(r, "id")): text(field(r, "only_there")) for r in replicas if field(r, "only_there")}
     if alone:
         made.pairs({f"Errant transactions on {replica}:": gtids for replica, gtids in alone.items()})
     return made
@@ -80,7 +80,7 @@ def _all(response: object) -> Report:
 def add_replicas(made: Report, replicas: Sequence[object]) -> Report:
     """Add a table of replicas that may be disconnected, and the errors of those that were refused."""
     made.table(_ALL_COLUMNS, [_remembered_row(replica) for replica in replicas])
-    refused = {text(field(one, "id")): text(field(one, "error")) for one in replicas if field(one, "error")}
+    refused = {text(field(r, "id")): text(field(r, "error")) for r in replicas if field(r, "error")}
     if refused:
         made.pairs({f"{replica} was refused:": why for replica, why in refused.items()})
     return made

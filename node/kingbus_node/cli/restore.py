@@ -65,7 +65,7 @@ def restore(
     A server that was restored from a backup replicates from this command, with parallel workers, and stops at the
     target by itself. No running cluster is needed. Without a target, the whole archive is served.
     """
-    if sum(one is not None for one in (until, until_gtid, before_gtid)) > 1:
+    if sum(value is not None for value in (until, until_gtid, before_gtid)) > 1:
         raise click.UsageError("give only one of --until, --until-gtid and --before-gtid")
     cache_dir = cache_dir or old_dir
     with needs_node_extra():
@@ -155,20 +155,22 @@ class _Followed:
 
     def poll(self) -> None:
         self._print("the archive", self._restore.last_error)
-        for one in self._restore.readers():
-            self._print(f"{one.host} (server_id {one.server_id})", self._of(one), one.identity)
+        for replica in self._restore.readers():
+            self._print(f"{replica.host} (server_id {replica.server_id})", self._of(replica), replica.identity)
 
     def _print(self, name: str, now: str, identity: str = "") -> None:
         if now and self._printed.get(name + identity) != now:
             self._printed[name + identity] = now
             click.echo(f"{time.strftime('%H:%M:%S')} {name}: {now}")
 
-    def _of(self, one: ReplicaReport) -> str:
-        if one.last_seen:
-            return f"disconnected{f': {one.error}' if one.error else ''}"
-        if one.index >= self._restore.last:
+    def _of(self, replica: ReplicaReport) -> str:
+        if replica.last_seen:
+            return f"disconnected{f': {replica.error}' if replica.error else ''}"
+        if replica.index >= self._restore.last:
             return "has received everything; the restore is complete when the wait statement returns"
-        if not one.file:
+        if not replica.file:
             return ""
-        first = self._first_index[one.identity] = min(one.index, self._first_index.get(one.identity, one.index))
-        return f"{100 * (one.index - first) // (self._restore.last - first)} %"
+        first = self._first_index[replica.identity] = min(
+            replica.index, self._first_index.get(replica.identity, replica.index)
+        )
+        return f"{100 * (replica.index - first) // (self._restore.last - first)} %"

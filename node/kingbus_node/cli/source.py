@@ -60,7 +60,7 @@ def _settings(command: Callable[_P, _R]) -> Callable[..., _R]:
             "flavor": flavor,
             "server_id": server_id,
             "semi_sync": semi_sync,
-            "compression": None if compression is None else [one.strip() for one in compression.split(",")],
+            "compression": None if compression is None else [item.strip() for item in compression.split(",")],
             "start": start,
             "tls": None if tls_mode is None else {"mode": tls_mode},
             "retry": {name: value for name, value in retry.items() if value is not None} or None,
@@ -241,19 +241,19 @@ def report_primary(response: object) -> Report:
             "Protected": _PROTECTED.get(state, state),
             **{f"Reason {number}": reason for number, reason in enumerate(reasons, 1)},
             **({"Promotion": text(field(response, "promotion"))} if field(response, "promotion") else {}),
-            **{f"Warning {number}": text(one) for number, one in enumerate(items(field(response, "warnings")), 1)},
+            **{f"Warning {number}": text(item) for number, item in enumerate(items(field(response, "warnings")), 1)},
         }
     )
     made.table(
         ("candidate", "promotable", "access", "reason"),
         [
             [
-                text(field(one, "server")),
-                "yes" if field(one, "able") else "no",
-                _ACCESS.get(mode := text(field(one, "door")), mode),
-                "; ".join(text(reason) for reason in items(field(one, "reasons"))) or "-",
+                text(field(item, "server")),
+                "yes" if field(item, "able") else "no",
+                _ACCESS.get(mode := text(field(item, "door")), mode),
+                "; ".join(text(reason) for reason in items(field(item, "reasons"))) or "-",
             ]
-            for one in items(field(response, "candidates"))
+            for item in items(field(response, "candidates"))
         ],
     )
     return made
@@ -275,7 +275,7 @@ def report_promotion(response: object) -> Report:
         {
             "Source": f"{text(field(response, 'to'))}, previously {text(field(response, 'former'))}",
             **({"Writes paused": f"for {closed:.3f} s"} if isinstance(closed, float) else {}),
-            **{f"Warning {number}": text(one) for number, one in enumerate(items(field(response, "warnings")), 1)},
+            **{f"Warning {number}": text(item) for number, item in enumerate(items(field(response, "warnings")), 1)},
         }
     )
     return made
@@ -287,7 +287,7 @@ def report(response: object) -> Report:
     settings, now = field(response, "settings"), field(response, "status")
     version = field(now, "version")
     semi_sync = "allowed" if field(settings, "semi_sync") else "disabled"
-    allowed = ", ".join(text(one) for one in items(field(settings, "compression")))
+    allowed = ", ".join(text(item) for item in items(field(settings, "compression")))
     made.pairs(
         {
             "Endpoints": ", ".join(text(endpoint) for endpoint in items(field(settings, "endpoints"))),

@@ -144,7 +144,7 @@ def report(response: object) -> Report:
             ),
             "Source": _source(source),
             "Error": health.once([error]) if (error := field(source, "error")) else "-",
-            **{f"Warning {number}": text(one) for number, one in enumerate(items(field(source, "warnings")), 1)},
+            **{f"Warning {number}": text(item) for number, item in enumerate(items(field(source, "warnings")), 1)},
             **_protected(field(response, "protected"), health),
             **({"Archive": recoverable(archived)} if (archived := field(response, "archive")) else {}),
             **_queries(field(response, "query_connections")),
@@ -158,7 +158,7 @@ def report(response: object) -> Report:
         }
     )
     members = items(field(response, "members"))
-    made.table((*MEMBER_COLUMNS, "version"), [[*member_row(one), text(field(one, "version"))] for one in members])
+    made.table((*MEMBER_COLUMNS, "version"), [[*member_row(item), text(field(item, "version"))] for item in members])
     replicas = items(field(response, "replicas"))
     here = [replica for replica in replicas if field(replica, "connected") is not False]
     add_connected(made, here)

@@ -103,8 +103,10 @@ def _timestamp(found: datetime) -> float:
     """Refuse a time in the hour that is repeated when daylight saving time ends."""
     first, second = found.replace(fold=0), found.replace(fold=1)
     if first.timestamp() < second.timestamp():
-        one, other = ((each if each.tzinfo else each.astimezone()).isoformat(" ") for each in (first, second))
-        raise _UnclearError(f"this time occurred twice because the clocks were set back. Write '{one}' or '{other}'")
+        earlier, other = ((each if each.tzinfo else each.astimezone()).isoformat(" ") for each in (first, second))
+        raise _UnclearError(
+            f"this time occurred twice because the clocks were set back. Write '{earlier}' or '{other}'"
+        )
     return first.timestamp()
 
 

@@ -224,7 +224,7 @@ class Repairer:
         """Wait for the next segment that is due, and return its first index; None when closing."""
         with self._changed:
             while not self._closing:
-                first = min(self._cases, key=lambda one: self._cases[one].due, default=None)
+                first = min(self._cases, key=lambda index: self._cases[index].due, default=None)
                 left = None if first is None else self._cases[first].due - time.monotonic()
                 if left is not None and left <= 0:
                     return first

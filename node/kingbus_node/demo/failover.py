@@ -39,8 +39,8 @@ def run(*, flavor: Literal["mysql", "mariadb"], seconds: float | None) -> int:
     missing = played(console, lambda directory, cleanup: _Demo(console, wanted, directory, writes, cleanup).run())
     if isinstance(missing, int):
         return missing
-    for one in missing:
-        console.print(Text(f"MISSING  {one}", style="bold red"), soft_wrap=True)
+    for problem in missing:
+        console.print(Text(f"MISSING  {problem}", style="bold red"), soft_wrap=True)
     console.print(Text(f"Acknowledged commits missing: {len(missing)}", style="bold red" if missing else "bold green"))
     return 1 if missing else 0
 

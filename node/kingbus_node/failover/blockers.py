@@ -30,7 +30,7 @@ def long_writes(query: Query, seconds: int) -> str:
         for row in query("SHOW PROCESSLIST")
         if row["User"] != "system user" and (write := _WRITE.match(row["Info"] or ""))
     ]
-    writes.sort(key=lambda one: -one[0])
+    writes.sort(key=lambda write_: -write_[0])
     return _joined([f"{_session(row)}, {verb} running for {age} s" for age, row, verb in writes if age >= seconds])
 
 

@@ -251,7 +251,7 @@ class Failover:
                     rejoin(self._servers, leader_term, endpoint, server)
             except LateError as error:
                 raise CommandRejected(HTTPStatus.SERVICE_UNAVAILABLE, f"{error}: try again") from error
-            lack: list[Json] = [one for one in listed(self._servers.state, KEY_SKIPPED) if one != str(endpoint)]
+            lack: list[Json] = [other for other in listed(self._servers.state, KEY_SKIPPED) if other != str(endpoint)]
             self._servers.record(leader_term, {KEY_SKIPPED: lack or None})
 
     def _chosen(self, to: str | None, *, tries: bool = False) -> Address:
@@ -261,17 +261,17 @@ class Failover:
             )
         candidates = self._servers.candidates()
         if to is None:
-            able = [one for one in candidates if one.able]
+            able = [c for c in candidates if c.able]
             if not able:
-                summary = "; ".join(f"{one.server} {one.reasons[0]}" for one in candidates) or "there are no candidates"
+                summary = "; ".join(f"{c.server} {c.reasons[0]}" for c in candidates) or "there are no candidates"
                 raise CommandRejected(HTTPStatus.CONFLICT, f"no candidate can be promoted: {summary}")
             return Address.parse(able[0].server)
         target = self._servers.known(to)
         if target == self._servers.source():
             raise CommandRejected(HTTPStatus.CONFLICT, f"{target} is already the source")
-        chosen = next((one for one in candidates if one.server == str(target)), None)
+        chosen = next((c for c in candidates if c.server == str(target)), None)
         # Lag is no obstacle here: the promotion waits for the candidate to catch up.
-        if chosen is not None and (reasons := [one for one in chosen.reasons if not one.startswith("is behind")]):
+        if chosen is not None and (reasons := [c for c in chosen.reasons if not c.startswith("is behind")]):
             raise CommandRejected(HTTPStatus.CONFLICT, f"{target} {'; '.join(reasons)}")
         return target
 

@@ -39,18 +39,23 @@ def planned_steps(servers: Servers, target: Address, former: Address, lag: float
 
     old, new = str(former), str(target)
     closing = [
-        Step(f"make {old} read-only", None, old, _statements(source, lambda one: one.refuse_writes())),
+        Step(f"make {old} read-only", None, old, _statements(source, lambda server: server.refuse_writes())),
         Step("wait for its last transactions to reach the cluster", lag),
     ]
     promoting = [
         Step(f"wait for {new} to apply the whole log", apply_seconds, new),
-        Step(f"stop replication on {new}", None, new, _statements(candidate, lambda one: one.pause_replication())),
         Step(
-            f"enable semi-sync on {new}", None, new, _statements(candidate, lambda one: one.demand_acknowledgements())
+            f"stop replication on {new}", None, new, _statements(candidate, lambda server: server.pause_replication())
+        ),
+        Step(
+            f"enable semi-sync on {new}",
+            None,
+            new,
+            _statements(candidate, lambda server: server.demand_acknowledgements()),
         ),
         Step(f"switch the cluster to {new}", None),
-        Step(f"reset replication on {new}", None, new, _statements(candidate, lambda one: one.end_replication())),
-        Step(f"make {new} writable", None, new, _statements(candidate, lambda one: one.open())),
+        Step(f"reset replication on {new}", None, new, _statements(candidate, lambda server: server.end_replication())),
+        Step(f"make {new} writable", None, new, _statements(candidate, lambda server: server.open())),
     ]
     joining = Step(f"fence {old} and make it a replica of the cluster", None, old, _statements(source, rejoin))
     return [checking, *promoting] if poll.failed else [checking, *closing, *promoting, joining]

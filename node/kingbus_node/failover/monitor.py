@@ -144,7 +144,7 @@ class Watching:
 
     def __init__(self, settings: SourceSettings, uuid: str, may_change: MayChange) -> None:
         """Start polling ``settings.servers``. `uuid` is the cluster's UUID as a replica."""
-        self._watches = {one: _Watch(one, settings, uuid, may_change) for one in settings.servers}
+        self._watches = {server: _Watch(server, settings, uuid, may_change) for server in settings.servers}
 
     @property
     def polls(self) -> Mapping[Address, LastPoll]:

@@ -140,14 +140,14 @@ def ignores_persisted_settings(endpoint: Address, status: ServerStatus, state: L
             return False
 
 
-def is_same_boot(one: int, other: int) -> bool:
+def is_same_boot(boot: int, other: int) -> bool:
     """Return whether two values of `ServerStatus.unproven_boot` are equal within their rounding and the time of a poll."""
-    return abs(one - other) <= 2
+    return abs(boot - other) <= 2
 
 
 def listed(state: LogState, name: str) -> list[str]:
     value = state.metadata.get(name)
-    return [str(one) for one in value] if isinstance(value, list) else []
+    return [str(item) for item in value] if isinstance(value, list) else []
 
 
 def _replication(status: ServerStatus, state: LogState, server_id: int) -> Iterator[str]:
@@ -184,6 +184,6 @@ def unprotected_reasons(
     yield from source_problems(source, servers.get(source, LastPoll()), state)
     if not candidates:
         yield "no candidate can be promoted: add one to source.failover.candidates"
-    elif not any(one.able for one in candidates):
-        reasons = "; ".join(f"{one.server} {one.reasons[0]}" for one in candidates)
+    elif not any(c.able for c in candidates):
+        reasons = "; ".join(f"{c.server} {c.reasons[0]}" for c in candidates)
         yield f"no candidate can be promoted: {reasons}"

@@ -86,7 +86,7 @@ class TopologyReconciler:
             self._servers.record(leader_term, known | events_of(status))
             if not status.demands and self._work.status().state is SourceState.CONNECTED:
                 logger.info("enabling semi-sync on %s: its commits will wait for this cluster", source)
-                others: list[Json] = [one for one in self._servers.protected() if one != str(source)]
+                others: list[Json] = [name for name in self._servers.protected() if name != str(source)]
                 unprotected: dict[str, Json] = {KEY_PROTECTED: others or None}
                 self._servers.record(leader_term, unprotected)  # until the log has the earlier, unacknowledged commits
                 with self._servers.changing(source) as connection:
@@ -209,7 +209,7 @@ class TopologyReconciler:
             and not opens
             and (sure or (self._servers.reads(source) and not self._servers.own(status)))
         )
-        kept = [one for one in known if one != str(source) and self._is_stopped(Address.parse(one))]
+        kept = [name for name in known if name != str(source) and self._is_stopped(Address.parse(name))]
         self._servers.record(leader_term, {KEY_PROTECTED: [*([str(source)] if safe else []), *kept] or None})
 
     def _is_stopped(self, endpoint: Address) -> bool:
@@ -251,7 +251,7 @@ class TopologyReconciler:
 
     def _best(self) -> Address | None:
         """Return the promotable candidate that has applied the most of the log."""
-        able = [Address.parse(one.server) for one in self._servers.candidates() if one.able]
+        able = [Address.parse(c.server) for c in self._servers.candidates() if c.able]
         held = self._servers.state.executed
 
         def lacks(endpoint: Address) -> int:
@@ -267,7 +267,7 @@ class TopologyReconciler:
         none of them answered. Raises CommandRejected if the server responds but refuses the login.
         """
         unanswered, own = True, self._cluster.address
-        for member in (one for one in self._cluster.members() if one.address != own and one.role == "voter"):
+        for member in (m for m in self._cluster.members() if m.address != own and m.role == "voter"):
             with contextlib.suppress(rpc.UnansweredError):
                 response = rpc.call(self._cluster, member, _REACH, str(source), _REACH_SECONDS)
                 if response is True:
@@ -280,7 +280,7 @@ class TopologyReconciler:
 
     def _reaches(self, request: object) -> object:
         """Return whether a managed server responds with the source's identity, or the error if it refuses the login."""
-        servers = {str(one): one for one in self._servers.settings().servers}
+        servers = {str(address): address for address in self._servers.settings().servers}
         endpoint = servers.get(str(request))
         if endpoint is None:
             return None

@@ -205,7 +205,7 @@ class Servers:
         """Record how candidates reach this cluster, so that one that loses its replication settings can rejoin."""
         statuses = [poll.present for poll in self.polls.values()]
         working = [status.upstream for status in statuses if status is not None and self.replicates_here(status)]
-        found: list[Json] = [[one.host, one.port, one.user, one.tls] for one in working if one is not None]
+        found: list[Json] = [[up.host, up.port, up.user, up.tls] for up in working if up is not None]
         if found and self.state.metadata.get(KEY_UPSTREAM) not in found:
             self.record(leader_term, {KEY_UPSTREAM: found[0]})
 
@@ -229,16 +229,16 @@ class Servers:
         polls, source, state = self.polls, self.source(), self.state
         old = self.held_before(time.monotonic() - _BEHIND)
         found = []
-        identities = [one.status.identity for one in polls.values() if one.status is not None]
-        for endpoint, one in polls.items():
+        identities = [poll.status.identity for poll in polls.values() if poll.status is not None]
+        for endpoint, poll in polls.items():
             if endpoint != source:
-                reasons = list(candidate_problems(endpoint, one, state, old, self.config.serve.server_id))
-                if one.present is not None and self._is_old(endpoint, one):
+                reasons = list(candidate_problems(endpoint, poll, state, old, self.config.serve.server_id))
+                if poll.present is not None and self._is_old(endpoint, poll):
                     reasons = ["has not been polled since it was last changed: try again"]
-                same = one.status is not None and identities.count(one.status.identity) > 1
-                if same or (one.status is not None and one.status.identity == known_identity(state)):
+                same = poll.status is not None and identities.count(poll.status.identity) > 1
+                if same or (poll.status is not None and poll.status.identity == known_identity(state)):
                     reasons.insert(0, "has the same server_uuid or server_id as another server: was its disk copied?")
-                access_mode = None if one.present is None else one.present.access_mode.value
+                access_mode = None if poll.present is None else poll.present.access_mode.value
                 found.append(Candidate(str(endpoint), not reasons, reasons, access_mode))
         return found
 
@@ -247,7 +247,7 @@ class Servers:
         ends = time.monotonic() + _POLL_WAIT
         while time.monotonic() < ends:
             polls = self.polls.items()  # briefly empty while polling starts with new settings
-            if polls and all(one.failed or (one.error is None and not self._is_old(at, one)) for at, one in polls):
+            if polls and all(poll.failed or (poll.error is None and not self._is_old(at, poll)) for at, poll in polls):
                 return
             time.sleep(_GLANCE)
 
@@ -263,7 +263,7 @@ class Servers:
     def loss(self, source: Address) -> str | None:
         """Describe what replacing this source now could lose; None if no commit that a client saw succeed."""
         status = self.polls.get(source, LastPoll()).present
-        if status is not None and any(one.startswith(FILTERED) for one in status.lapses):
+        if status is not None and any(risk.startswith(FILTERED) for risk in status.lapses):
             return f"{source} {FILTERED}: the filtered writes are on no other server"
         if status is not None or self.is_protected():
             return None  # it is up and will be made read-only first, or all its visible commits are in the log

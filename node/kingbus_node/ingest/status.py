@@ -104,7 +104,7 @@ def settings_view(shown: Mapping[str, Json]) -> SourceSettings:
         user=str(shown["user"]),
         server_id=int(str(shown["server_id"])),
         semi_sync=shown["semi_sync"] is True,
-        compression=[str(one) for one in compression] if isinstance(compression, list) else [],
+        compression=[str(name) for name in compression] if isinstance(compression, list) else [],
         tls={key: str(value) for key, value in tls.items()} if isinstance(tls, dict) else {},
         start=str(shown["start"]),
         retry={key: float(str(value)) for key, value in retry.items()} if isinstance(retry, dict) else {},

@@ -126,7 +126,7 @@ def lead_to(slices: Services, name: str, server: Address | None, addresses: Sequ
         owner, _, last = str(annotations.get(SOURCE_ANNOTATION)).partition("=")
         # Nodes of earlier releases change the endpoints and leave the annotation as it is.
         addresses = [last] if owner == str(server) and live.get("endpoints") == _endpoints([last]) else []
-    chosen = [one for one in addresses if (":" in one) == (live.get("addressType") == "IPv6")][:1]
+    chosen = [address for address in addresses if (":" in address) == (live.get("addressType") == "IPv6")][:1]
     endpoints = _endpoints(chosen)
     ports = [{"name": "mysql", "port": 3306 if server is None else server.port, "protocol": "TCP"}]
     source = f"{server}={chosen[0]}" if chosen else ""
@@ -144,4 +144,4 @@ def lead_to(slices: Services, name: str, server: Address | None, addresses: Sequ
 
 
 def _endpoints(addresses: Sequence[str]) -> list[Json]:
-    return [{"addresses": [one], "conditions": {"ready": True}} for one in addresses]
+    return [{"addresses": [address], "conditions": {"ready": True}} for address in addresses]

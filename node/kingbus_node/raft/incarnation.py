@@ -60,7 +60,7 @@ class Standing:
 
     def later(self, other: Standing) -> Standing:
         """Merge two reports about the same incarnation."""
-        acknowledged = max((one.term, one.acknowledged) for one in (self, other))[1]
+        acknowledged = max((report.term, report.acknowledged) for report in (self, other))[1]
         term, committed = max(self.term, other.term), max(self.committed, other.committed)
         return replace(self, term=term, committed=committed, acknowledged=acknowledged)
 

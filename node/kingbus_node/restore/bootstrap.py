@@ -192,7 +192,7 @@ def _download(catalog: ArchiveCatalog, index: int) -> tuple[ObjectMetadata, byte
 def _start(newest: ObjectMetadata, entries: bytes) -> int:
     """Return an entry of the object in which the last binlog file starts. Continuing a file needs all of it."""
     file = LogState.from_json(newest.snapshot).file
-    begins = any(one.kind == Kind.DATA and one.flags & Flag.FILE_START for one in headers_in(entries))
+    begins = any(h.kind == Kind.DATA and h.flags & Flag.FILE_START for h in headers_in(entries))
     return newest.first if begins or file is None else file.start_index
 
 

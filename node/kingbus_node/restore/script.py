@@ -133,7 +133,7 @@ def statements(restore: Restore, host: str, port: int, user: str, password: str)
     unnamed = {last.domain for last, _ in gone}
     deleted = ""
     for last, before in gone:
-        named = (one for one in before.position().values() if one.domain not in unnamed)
+        named = (gtid for gtid in before.position().values() if gtid.domain not in unnamed)
         deleted += _DELETED.format(last=last, beyond=_beyond(before), at=_at(named))
     deleted += "".join(_UNNAMED.format(domain=domain, beyond=_beyond(then)) for domain, then in restore.domains())
     deleted += "".join(_not_given_up(state.metadata))
@@ -150,7 +150,7 @@ def _not_given_up(metadata: Mapping[str, Json]) -> Iterator[str]:
         assert isinstance(switch, list)
         lacking, then = (MariadbState.parse(str(text)) for text in switch)
         for last in lacking.position().values():
-            had = _had(one for one in then if one.domain == last.domain)
+            had = _had(gtid for gtid in then if gtid.domain == last.domain)
             yield _GIVEN_UP.format(last=last, at=_at([last]), had=had)
 
 

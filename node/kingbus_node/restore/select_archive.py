@@ -46,22 +46,22 @@ def open_archive(settings: ArchiveSettings, name: str | None = None, *, latest: 
     cold: dict[str, ColdObjectError] = {}
     for part_name in bucket.directories() if name is None or latest else [name]:
         try:
-            if (one := _inspect(ArchiveCatalog(bucket, keys, [Part(part_name, 1)]))) is not None:
-                found[part_name] = one
+            if (item := _inspect(ArchiveCatalog(bucket, keys, [Part(part_name, 1)]))) is not None:
+                found[part_name] = item
         except ColdObjectError as error:
             cold[part_name] = error
         except ObjectError as error:
             if name in (None, part_name):
                 raise RestoreError(error.advised + ". Use --archive to choose another archive" * bool(found)) from error
-    continued = {part.name for one in found.values() for part in one.parts[:-1]}
+    continued = {part.name for item in found.values() for part in item.parts[:-1]}
     for part_name, frozen in cold.items():
         if part_name == name or (name is None and part_name not in continued):
-            raise RestoreError(f"{frozen}" + "".join(f", or choose --archive {one}" for one in found)) from frozen
+            raise RestoreError(f"{frozen}" + "".join(f", or choose --archive {item}" for item in found)) from frozen
     names = [part_name for part_name, old in found.items() if not any(new.takes_over(old) for new in found.values())]
     if name is None and len(names) == 1:
         name = names[0]
     if name is None or name not in names:
-        ends = (f"{one} up to {when(max((at for _, at in found[one].newest.times), default=0))}" for one in names)
+        ends = (f"{item} up to {when(max((at for _, at in found[item].newest.times), default=0))}" for item in names)
         wanted = "one archive" if name is None else f"an archive {name}" + " that is not superseded" * latest
         choice = ": choose with --archive" if names else ": check the prefix in archive.url"
         raise RestoreError(f"expected {wanted} in {bucket.url}, found {', '.join(ends) or 'none'}{choice}")

@@ -23,7 +23,7 @@ from kingbus_node.archive.verify import break_in, given_up_in, history_of, walk,
 from kingbus_node.binlog.constants import GTID_EVENTS, ChecksumAlgorithm, EventType, Flavor
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import Gtid, gtid_in
-from kingbus_node.binlog.executed import one_gtid
+from kingbus_node.binlog.executed import parse_single_gtid
 from kingbus_node.binlog.scan import Events, event_of
 from kingbus_node.binlog.transactions import TransactionTracker
 from kingbus_node.store.entry import OFFSET_MASK, Entry, Flag, Kind, Meta, decode
@@ -138,26 +138,26 @@ class Finder:
         reset: _Transaction | None = None  # a reset after the target time; the new source's older commits follow it
         gap = ""
         begin = self._catalog.first_behind(self._first) or 1 if near is None else max(self._first, _begins(near))
-        for one in self._transactions(begin):
-            if isinstance(one, str):
-                gap = gap or one
-            elif one.time <= timestamp:
-                last, reset, gap = one, None, ""
-            elif not one.gtid:
-                reset = reset or one
+        for txn in self._transactions(begin):
+            if isinstance(txn, str):
+                gap = gap or txn
+            elif txn.time <= timestamp:
+                last, reset, gap = txn, None, ""
+            elif not txn.gtid:
+                reset = reset or txn
             elif gap or reset is not None:
                 break
-            elif one.uncertainty:
+            elif txn.uncertainty:
                 raise RestoreError(
-                    f"cannot tell whether {one.gtid} was committed by that time: {one.uncertainty}. If the time and "
+                    f"cannot tell whether {txn.gtid} was committed by that time: {txn.uncertainty}. If the time and "
                     "time zone are right, find the transaction with `kingbus binlogs events` and use --before-gtid"
                 )
             elif near is None and last is None:
                 if self._first > 1:
                     raise _EarlierError
-                raise RestoreError(f"the archive begins after that time, with {one.gtid} at {when(one.time // 1000)}")
+                raise RestoreError(f"the archive begins after that time, with {txn.gtid} at {when(txn.time // 1000)}")
             else:
-                return self._cut(one, one.row)
+                return self._cut(txn, txn.row)
         else:
             if self._last < self._archive_end:
                 raise _LaterError
@@ -177,8 +177,8 @@ class Finder:
         changes = _NEVER  # the first entry of the object in which the source changes
 
         def begins_before(obj: ObjectMetadata) -> bool:
-            starts = (one for one in self._transactions(obj.first) if not isinstance(one, str) and one.gtid)
-            return next((one.time <= timestamp and one.last < changes for one in starts), False)
+            starts = (txn for txn in self._transactions(obj.first) if not isinstance(txn, str) and txn.gtid)
+            return next((txn.time <= timestamp and txn.last < changes for txn in starts), False)
 
         found = self._last_where(
             lambda obj: 0 < max((at for _, at in obj.times), default=0) * 1000 <= surely, self._first, self._last
@@ -197,11 +197,11 @@ class Finder:
         if obj is None:
             return _NEVER
         source = _source_of(obj)
-        return (self._last_where(lambda one: _source_of(one) == source, obj.first, self._last) or obj).first
+        return (self._last_where(lambda other: _source_of(other) == source, obj.first, self._last) or obj).first
 
     def _of_gtid(self, text: str, *, before: bool) -> End:
         try:
-            wanted, holds = one_gtid(self._flavor, text)
+            wanted, holds = parse_single_gtid(self._flavor, text)
         except BinlogError as error:
             raise RestoreError(str(error)) from error
 
@@ -216,13 +216,13 @@ class Finder:
             raise RestoreError(f"{wanted} was executed before the archive begins")
         why, found = "if it is recent, retry after archive.interval. `kingbus archive verify` lists the GTIDs", []
         for obj in places.values():
-            for one in self._transactions(max(self._first, _begins(obj))):
-                if isinstance(one, str):
-                    why = f"{one}. `kingbus archive verify` lists the gaps"
-                elif one.last > obj.last:
+            for txn in self._transactions(max(self._first, _begins(obj))):
+                if isinstance(txn, str):
+                    why = f"{txn}. `kingbus archive verify` lists the gaps"
+                elif txn.last > obj.last:
                     break
-                elif one.gtid == wanted:
-                    found.append(one)
+                elif txn.gtid == wanted:
+                    found.append(txn)
         if not found and self._first > 1 and (self._history or min(map(_begins, places.values())) < self._first):
             raise _EarlierError
         if not found and self._last < self._archive_end:
@@ -230,12 +230,12 @@ class Finder:
         if not found:
             raise RestoreError(f"there is no transaction {wanted} in the archive: {why}")
         if len(found) > 1:
-            times = " and at ".join(when(0 if one.uncertainty else one.time // 1000) for one in found)
+            times = " and at ".join(when(0 if txn.uncertainty else txn.time // 1000) for txn in found)
             raise RestoreError(f"{wanted} was used more than once, at {times}: use --until instead")
-        (one,) = found
+        (txn,) = found
         if before:
-            return self._cut(one, one.row)
-        return self._cut(one, one.following) if one.following else End(one.last + 1, None)
+            return self._cut(txn, txn.row)
+        return self._cut(txn, txn.following) if txn.following else End(txn.last + 1, None)
 
     def _places(self, lacks: Callable[[ObjectMetadata], bool]) -> Iterator[ObjectMetadata | None]:
         """Yield, for each history between resets, its first object and the last whose initial state lacks the GTID."""

@@ -113,7 +113,7 @@ class RetentionController:
         self._space = DiskSpace(log.directory, policy.min_free_bytes)
         self._purger = Purger(log)
         self._seen: dict[tuple[int, int], float] = {}  # when each (first index, size) of a segment was first seen
-        self._one_at_a_time = threading.Lock()
+        self._lock = threading.Lock()
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name="retention", daemon=True)
 
@@ -132,7 +132,7 @@ class RetentionController:
             self._log.drop_segments_before(self._purged())
             return NOTHING
         leader_term = self._cluster.leader_term()
-        with self._one_at_a_time:
+        with self._lock:
             policy, now = self._policy, time.time()
             segments, free_bytes = self._purger.survey(now), self._space.free_bytes()
             self._watch(segments)
@@ -181,7 +181,7 @@ class RetentionController:
 
     def _fitting(self, segments: Sequence[SegmentUse], free_bytes: int) -> int:
         """Return how many bytes of log fit both on this disk and on a majority of the disks."""
-        own, others = sum(one.bytes for one in segments) + free_bytes, self._capacity()
+        own, others = sum(seg.bytes for seg in segments) + free_bytes, self._capacity()
         own -= int(TIGHT * self._policy.min_free_bytes)
         return own if others is None else min(own, others)
 
@@ -209,27 +209,27 @@ class RetentionController:
         """Purge the files before `name`, which are lost, even if readers need them. Raises like `purge`."""
         leader_term = self._all_known()
         plan = Purger(self._log).to_file(name)
-        with self._one_at_a_time:
+        with self._lock:
             if isinstance(plan, PurgePlan) and plan.oldest.id > self._log.state.oldest_file:
                 self._carry_out(leader_term, plan, "they are no longer in the archive")
 
     def _watch(self, segments: Sequence[SegmentUse]) -> None:
         now = time.monotonic()
         self._seen = {
-            (one.first_index, one.bytes): self._seen.get((one.first_index, one.bytes), now) for one in segments
+            (seg.first_index, seg.bytes): self._seen.get((seg.first_index, seg.bytes), now) for seg in segments
         }
 
     def _watched(self, segments: Sequence[SegmentUse]) -> list[SegmentUse]:
         """Limit each segment's age to the time for which this leader has seen it unchanged. No wall clock is used."""
         now = time.monotonic()
-        return [replace(one, age=min(one.age, now - self._seen[one.first_index, one.bytes])) for one in segments]
+        return [replace(seg, age=min(seg.age, now - self._seen[seg.first_index, seg.bytes])) for seg in segments]
 
     def purge(self, to: str | None, before: float | None, *, dry_run: bool = False) -> PurgeOutcome | None:
         """Purge the files before `to`, or those that ended before Unix time `before`, unless a connected replica needs
         them. Return None if nothing matches. Raises UnknownLogError, StoreError or ConsensusError.
         """
         leader_term = self._all_known()
-        with self._one_at_a_time:
+        with self._lock:
             positions = self._required()
             found = (
                 self._purger.to_file(to, positions) if to is not None else self._purger.before(before or 0.0, positions)
@@ -241,7 +241,7 @@ class RetentionController:
         same. Replicas hold nothing back, since the archive serves them. Raises ChangeRefusedError, or like `purge`.
         """
         self._all_known()
-        with self._one_at_a_time:
+        with self._lock:
             plan = self._purger.to_file(to) if to is not None else self._purger.before(before or 0.0)
             first, archived = self._log.retained_index, self._archived() or 0
             if not isinstance(plan, PurgePlan) or plan.oldest.start_index <= first:
@@ -253,7 +253,7 @@ class RetentionController:
                 )
             cut = min(plan.oldest.start_index, archived)  # the writer compares the last stored entry with the archive
             segments = pairwise(self._log.segment_files())
-            freed = sum(one.size + one.index_size for one, following in segments if following.first_index <= cut)
+            freed = sum(seg.size + seg.index_size for seg, following in segments if following.first_index <= cut)
             if freed and not self._in_archive(first):
                 raise ChangeRefusedError(
                     "the oldest binlogs on the disk are no longer in the archive, so nothing was deleted: purge them "
@@ -290,7 +290,7 @@ class RetentionController:
         if archived == NO_ARCHIVE or oldest.start_index <= (archived or 0) + 1:
             return
         segments = self._purger.survey()
-        if self._fitting(segments, self._space.free_bytes()) < sum(one.bytes for one in segments):
+        if self._fitting(segments, self._space.free_bytes()) < sum(seg.bytes for seg in segments):
             return
         known = CatalogueReader(self._log.directory)
         whole = known.starting_from(self._log.first_index, self._log.state.oldest_file, oldest.id - 1)

@@ -39,16 +39,16 @@ def resumable_readers(
     left: Iterable[ReplicaReport], connected: Iterable[ReplicaReport], first: int, now: float
 ) -> list[DisconnectedReader]:
     """Return the readers in `left` that could resume from a log that starts at `first`. `now` is in Unix seconds."""
-    here = {one.user for one in connected if not one.registered and not one.once}
+    here = {r.user for r in connected if not r.registered and not r.once}
     latest = {
-        (one.user, one.identity if one.registered else ""): one
-        for one in sorted(left, key=lambda one: one.last_seen)
-        if one.file and (one.registered or one.user not in here)
+        (r.user, r.identity if r.registered else ""): r
+        for r in sorted(left, key=lambda r: r.last_seen)
+        if r.file and (r.registered or r.user not in here)
     }
     return [
-        DisconnectedReader(one.identity, one.user, max(one.index, first), max(0.0, now - one.last_seen))
-        for one in latest.values()
-        if one.index + 1 >= first
+        DisconnectedReader(r.identity, r.user, max(r.index, first), max(0.0, now - r.last_seen))
+        for r in latest.values()
+        if r.index + 1 >= first
     ]
 
 
@@ -56,11 +56,11 @@ def required_indexes(
     readers: Iterable[DisconnectedReader], segments: Sequence[SegmentUse], policy: RetentionPolicy
 ) -> list[int]:
     """Return the oldest entry to keep for disconnected readers, as a list that is empty if there is none."""
-    sent = [one.index for one in readers if one.seconds < policy.keep_for_replicas_for]
+    sent = [r.index for r in readers if r.seconds < policy.keep_for_replicas_for]
     if not sent:
         return []
     position, left = min(sent), MARGIN
-    for segment in reversed([one for one in segments if one.first_index <= position][:-1]):
+    for segment in reversed([r for r in segments if r.first_index <= position][:-1]):
         if left > 0:
             position, left = segment.first_index, left - segment.bytes
     return [position]
@@ -72,19 +72,19 @@ def at_risk(
     """Return the readers whose binlogs will be purged within a day at the current write rate, soonest first."""
     kept = policy.keep_for_replicas_for if policy.keep_for_replicas else 0.0
     found = (
-        ReaderAtRisk(one.id, one.user, max(0.0, kept - one.seconds, _lasts(one.index, segments, policy)))
-        for one in readers
-        if one.seconds > min(_MOVING, kept / 2 or _MOVING)
+        ReaderAtRisk(r.id, r.user, max(0.0, kept - r.seconds, _lasts(r.index, segments, policy)))
+        for r in readers
+        if r.seconds > min(_MOVING, kept / 2 or _MOVING)
     )
-    return sorted((one for one in found if one.seconds < _SOON), key=lambda one: one.seconds)
+    return sorted((r for r in found if r.seconds < _SOON), key=lambda r: r.seconds)
 
 
 def _lasts(index: int, segments: Sequence[SegmentUse], policy: RetentionPolicy) -> float:
     """Return the seconds until the binlog file with this entry expires by age or size. The active file never does."""
-    if not any((one.file_start or 0) > index for one in segments):
+    if not any((seg.file_start or 0) > index for seg in segments):
         return math.inf
-    begins = max((at for at, one in enumerate(segments) if (one.file_start or math.inf) <= index), default=0)
-    own, since = segments[begins], sum(one.bytes for one in segments[begins + 1 :])
+    begins = max((at for at, seg in enumerate(segments) if (seg.file_start or math.inf) <= index), default=0)
+    own, since = segments[begins], sum(seg.bytes for seg in segments[begins + 1 :])
     by_age = math.inf if policy.max_age is None else policy.max_age - own.age
     if policy.max_bytes is None or not since:
         return by_age

@@ -26,13 +26,13 @@ class ClusterCapacity:
         rpc.register(cluster, _STREAM, lambda _: self._own())
 
     def __call__(self) -> int | None:
-        voters = [one for one in self._cluster.members() if one.role != "learner"]
+        voters = [item for item in self._cluster.members() if item.role != "learner"]
         responses: list[object] = [self._own()]
         for member in voters:
             if member.address != self._cluster.address and member.reachable:
                 with contextlib.suppress(rpc.UnansweredError):
                     responses.append(rpc.call(self._cluster, member, _STREAM, None, _SECONDS))
-        sizes = sorted((one for one in responses if isinstance(one, int)), reverse=True)
+        sizes = sorted((item for item in responses if isinstance(item, int)), reverse=True)
         return next(iter(sizes[len(voters) // 2 :]), None)
 
     def _own(self) -> int:

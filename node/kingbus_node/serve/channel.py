@@ -192,7 +192,7 @@ class Channel:
         if self._unsent:
             self.send(())
 
-    def _send_some(self, send: Callable[[_Data], int], data: _Data) -> int:
+    def _retry_send(self, send: Callable[[_Data], int], data: _Data) -> int:
         attempts = self._send_attempts
         while True:
             try:
@@ -205,7 +205,7 @@ class Channel:
     def _send_plain(self, buffers: Sequence[Buffer]) -> None:
         pending = [view for view in (memoryview(buffer) for buffer in buffers) if view.nbytes]
         while pending:
-            sent = self._send_some(self._socket.sendmsg, pending[:_IOV_MAX])
+            sent = self._retry_send(self._socket.sendmsg, pending[:_IOV_MAX])
             self.sent_bytes += sent
             done = 0
             while done < len(pending) and sent >= pending[done].nbytes:
@@ -234,7 +234,7 @@ class Channel:
         view = memoryview(buffer).cast("B")
         at = 0
         while at < len(view):
-            sent = self._send_some(self._socket.send, view[at : at + _CHUNK])
+            sent = self._retry_send(self._socket.send, view[at : at + _CHUNK])
             self.sent_bytes += sent
             at += sent
 

@@ -160,7 +160,7 @@ class ConnectionTable:
         return "" if connection is None else connection.user
 
     def worker_gone(self, worker: int) -> None:
-        for connection in [one for one in self._connections.values() if one.worker == worker]:
+        for connection in [conn for conn in self._connections.values() if conn.worker == worker]:
             self._close(connection.id)
 
     def apply_message(self, worker: int, message: Message) -> None:
@@ -206,52 +206,52 @@ class ConnectionTable:
         report = _report(connection, dump, self._left)
         self.remember(replace(report, sent_bytes=sent, last_seen=time.time(), error=error[: limits.ERROR_TEXT]))
 
-    def remember(self, one: ReplicaReport) -> None:
+    def remember(self, report: ReplicaReport) -> None:
         """Record a replica that disconnected or was rejected. Ignore anonymous and non-blocking readers.
 
         If the table is full, drop the oldest record of the address that has the most, so that a client that keeps
         changing its identity displaces only its own records.
         """
-        if not one.identity or one.once:
+        if not report.identity or report.once:
             return
-        before = self._left.pop(one.identity, None)
-        if not one.file and before is not None and not one.error:  # nothing was sent this time
-            one = replace(
-                one,
+        before = self._left.pop(report.identity, None)
+        if not report.file and before is not None and not report.error:  # nothing was sent this time
+            report = replace(
+                report,
                 file=before.file,
                 position=before.position,
                 index=before.index,
                 timestamp=before.timestamp,
                 gtid_sent=before.gtid_sent,
             )
-        self._left[one.identity] = replace(one, gtid_sent=one.gtid_sent[:_KEPT_GTIDS])
+        self._left[report.identity] = replace(report, gtid_sent=report.gtid_sent[:_KEPT_GTIDS])
         if len(self._left) > _REMEMBERED:
             del self._left[oldest_of_the_crowd({identity: left.host for identity, left in self._left.items()})]
 
     def recall(self, replicas: Iterable[ReplicaReport]) -> None:
         """Merge records from a file or another node, except for replicas that are connected or were seen later."""
         here = {report.identity for report in self.reports()}
-        for one in replicas:
-            known = self._left.get(one.identity)
-            if one.identity not in here and (known is None or known.last_seen < one.last_seen):
-                self.remember(one)
+        for report in replicas:
+            known = self._left.get(report.identity)
+            if report.identity not in here and (known is None or known.last_seen < report.last_seen):
+                self.remember(report)
 
     def remembered(self, *, forgotten: bool = False) -> list[ReplicaReport]:
         """Return the disconnected replicas, most recent last."""
         here, since = {report.identity for report in self.reports()}, time.time() - _FORGOTTEN
-        left = (one for one in self._left.values() if one.identity not in here and one.last_seen > since)
-        return [one for one in left if forgotten or not one.forgotten]
+        left = (report for report in self._left.values() if report.identity not in here and report.last_seen > since)
+        return [report for report in left if forgotten or not report.forgotten]
 
     def forget(self, identity: str) -> bool:
         """Mark a disconnected replica as forgotten. Return False if there is no such replica."""
-        known = next((one for one in self.remembered() if one.identity == identity), None)
+        known = next((report for report in self.remembered() if report.identity == identity), None)
         if known is not None:
             self._left[identity] = replace(known, forgotten=True, last_seen=time.time())
         return known is not None
 
     def sent_bytes(self) -> int:
         """Return the bytes sent by all dumps, including those that have ended."""
-        streaming = (one.progress for one in self._connections.values() if one.dump is not None)
+        streaming = (conn.progress for conn in self._connections.values() if conn.dump is not None)
         return self.sent_bytes_ended + sum(number_of(progress, "sent") for progress in streaming)
 
     def same_replica(self, uuid: str, server_id: int, besides: int) -> set[int]:

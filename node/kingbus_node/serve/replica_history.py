@@ -75,7 +75,7 @@ class RememberedFile:
         polls, known = 0, set[str]()
         while not self._stopping.wait(_POLL_INTERVAL):
             polls += 1
-            here = {one.identity for one in self._replicas.replicas()}
+            here = {report.identity for report in self._replicas.replicas()}
             if polls % _WRITE == 0 or not here <= known:
                 self._write()
             known = here
@@ -96,12 +96,12 @@ class RememberedFile:
     def _take_in(self, known: Iterable[ReplicaReport], behind: float) -> None:
         """Merge records, adding `behind` seconds to convert their times to this node's clock."""
         now = time.time()
-        self._replicas.remember(replace(one, last_seen=min(one.last_seen + behind, now)) for one in known)
+        self._replicas.remember(replace(report, last_seen=min(report.last_seen + behind, now)) for report in known)
 
     def _known(self) -> list[ReplicaReport]:
         now = time.time()
         return self._replicas.remembered(forgotten=True) + [
-            replace(one, last_seen=now) for one in self._replicas.replicas()
+            replace(report, last_seen=now) for report in self._replicas.replicas()
         ]
 
     def _write(self) -> None:

@@ -553,9 +553,11 @@ class Supervisor:
         match what:
             case "replicas":
                 registered = (
-                    ConnectedReplica(one.connection_id, one.server_id, one.report_host, one.report_port, one.uuid)
-                    for one in self.replicas()
-                    if one.registered
+                    ConnectedReplica(
+                        report.connection_id, report.server_id, report.report_host, report.report_port, report.uuid
+                    )
+                    for report in self.replicas()
+                    if report.registered
                 )
                 return {"rows": [replica_to_json(replica) for replica in registered]}
             case "processes":

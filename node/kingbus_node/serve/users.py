@@ -207,8 +207,8 @@ def _load_directory(directory: Path) -> tuple[dict[str, User], tuple[Path, ...]]
         for file in files
         if file not in apart and file.name not in listed
     }
-    for one in missing:  # warn only on success: an invalid directory is reloaded every second
-        logger.warning("%s; user %s cannot log in until the file exists", one, one.user)
+    for error in missing:  # warn only on success: an invalid directory is reloaded every second
+        logger.warning("%s; user %s cannot log in until the file exists", error, error.user)
     return accounts | listed, (directory, *files, *apart)
 
 

@@ -106,7 +106,9 @@ def find_reused_gtid(log: ReadableLog, info: SourceInfo, server_id: int, open_du
     newest = _first_lacking(log, info)
     for index in range(newest, max(log.first_index, newest - _ENTRIES) - 1, -1):
         entry = log.read(index)
-        events = [event_of(memoryview(entry.payload), one) for one in entry.packets.tolist() if one < CONTINUATION]
+        events = [
+            event_of(memoryview(entry.payload), packet) for packet in entry.packets.tolist() if packet < CONTINUATION
+        ]
         checked = bool(events) and _is_checked(log, index)
         for event in reversed(events):
             parsed = _parse(event, checked) if event[4] in _BEGINNINGS else None
@@ -180,13 +182,13 @@ def _dump_request(
     if isinstance(newest, Gtid):
         assert isinstance(theirs, GtidSet)
         assert isinstance(info.purged, GtidSet)
-        one = GtidSet()
+        single = GtidSet()
         if newest.number:
-            one.add(newest.uuid, newest.number, newest.tag)
-        if not newest.original_commit_timestamp or not (theirs - info.purged).overlaps(one):
+            single.add(newest.uuid, newest.number, newest.tag)
+        if not newest.original_commit_timestamp or not (theirs - info.purged).overlaps(single):
             return None
         return _DumpRequest(
-            str(one), requests.binlog_dump_gtid("", FIRST_POSITION, flags, server_id, (theirs - one).encode())
+            str(single), requests.binlog_dump_gtid("", FIRST_POSITION, flags, server_id, (theirs - single).encode())
         )
     assert isinstance(theirs, MariadbState)
     assert isinstance(ours, MariadbState)
@@ -246,9 +248,9 @@ def _alike(known: _Known, committed: int) -> bool:
 def _name(parsed: Gtid | MariadbGtidEvent) -> str:
     if isinstance(parsed, MariadbGtidEvent):
         return str(parsed.gtid)
-    one = GtidSet()
-    one.add(parsed.uuid, parsed.number, parsed.tag)
-    return str(one)
+    single = GtidSet()
+    single.add(parsed.uuid, parsed.number, parsed.tag)
+    return str(single)
 
 
 def came_again(gtids: GtidSet) -> Diverged:
@@ -300,7 +302,7 @@ def given_again(ours: ExecutedSet, info: SourceInfo, deleted: Collection[int] = 
         return Again(f"1 to {', '.join(map(str, numbered))}", f"SET GLOBAL gtid_binlog_state = '{ours}'")
     highest: dict[int, MariadbGtid] = {}
     for gtid in (*theirs, *info.applied):
-        highest[gtid.domain] = max(gtid, highest.get(gtid.domain, gtid), key=lambda one: one.sequence)
+        highest[gtid.domain] = max(gtid, highest.get(gtid.domain, gtid), key=lambda g: g.sequence)
     unknown = {gtid.domain for gtid in domains_behind(ours, info, deleted)}
     again = []
     for gtid in ours:
@@ -313,7 +315,7 @@ def given_again(ours: ExecutedSet, info: SourceInfo, deleted: Collection[int] = 
         ):
             again.append(f"{gtid._replace(sequence=begins)} to {gtid}")
             newest = ours.newest(gtid.domain) or gtid
-            highest[gtid.domain] = max(newest, gtid, key=lambda one: one.sequence)
+            highest[gtid.domain] = max(newest, gtid, key=lambda g: g.sequence)
     if not again:
         return None
     # List all domains: in strict mode the server rejects a partial position.

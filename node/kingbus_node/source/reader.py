@@ -464,12 +464,12 @@ class SourceReader:
             level = logging.WARNING if state is SourceState.CONNECTING else logging.ERROR
             logger.log(level, "source %s: %s", self._endpoint, failure.text)
         self._failures[self._endpoint] = failure
-        known = [(one, self._failures[one]) for one in self._settings.endpoints if one in self._failures]
-        refused = [one for _, one in known if one.state is SourceState.REFUSED]
+        known = [(item, self._failures[item]) for item in self._settings.endpoints if item in self._failures]
+        refused = [item for _, item in known if item.state is SourceState.REFUSED]
         self._standing = _Standing(
             SourceState.REFUSED if refused else state,
-            "; ".join(f"{one}: {what.text}" if len(known) > 1 else what.text for one, what in known),
-            next((one.missing for one in refused if one.missing), None),
+            "; ".join(f"{item}: {what.text}" if len(known) > 1 else what.text for item, what in known),
+            next((item.missing for item in refused if item.missing), None),
         )
 
     def _session(self, endpoint: Address) -> None:

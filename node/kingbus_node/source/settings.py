@@ -172,7 +172,7 @@ def ignored(config: Config, metadata: Metadata) -> list[str]:
 
 def _was_promoted(config: Config, endpoints: Json) -> bool:
     """Return whether failover is on and `endpoints` are all managed servers in this node's file."""
-    may_be = {str(one) for one in config.source.servers}
+    may_be = {str(server) for server in config.source.servers}
     return config.source.failover.mode != "off" and isinstance(endpoints, list) and may_be >= {*map(str, endpoints)}
 
 

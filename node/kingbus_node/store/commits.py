@@ -101,7 +101,7 @@ class Commits:
         if header.kind == Kind.CANCEL and opened is not None:
             self._due.append(partial(self._mark_cancelled, opened, header.index, position))
         if state.file is not None and state.file_id != (0 if file is None else file.id):
-            both = [FileInfo(*one) for one in (file, state.file) if one is not None]
+            both = [FileInfo(*f) for f in (file, state.file) if f is not None]
             self._due.append(partial(self._put_files, both))
 
     def _put_files(self, files: Sequence[FileInfo]) -> None:

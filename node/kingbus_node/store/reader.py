@@ -88,7 +88,7 @@ class LogReader:
         return self._watermark.first_index
 
     @property
-    def lacks_some(self) -> bool:
+    def has_remote_entries(self) -> bool:
         """Whether some retained entries are not on this disk. A client that needs them should retry."""
         return self.state().first_index < self.first_here
 
@@ -199,7 +199,7 @@ class LogReader:
         state = self.state()
         if state.flavor is None or _current(state) is None:
             return None
-        oldest = state.first_index if self.lacks_some else self._file(state, state.oldest_file).start_index
+        oldest = state.first_index if self.has_remote_entries else self._file(state, state.oldest_file).start_index
         # Every file that starts before this segment is accepted; those inside it are tested one by one.
         segment = self._last_segment_where(accepts, oldest, state.index) or self._segments.find(oldest)
         begin, behind = max(segment.first_index, oldest), self._segments.behind(segment)

@@ -39,7 +39,7 @@ class _Segment:
     """The committed part of a segment. Raises StoreError if no segment begins with `first_index`."""
 
     def __init__(self, log: Log, first_index: int, flags: int) -> None:
-        found = next((one for one in log.segment_files() if one.first_index == first_index), None)
+        found = next((file for file in log.segment_files() if file.first_index == first_index), None)
         if found is None:
             raise StoreError(f"no segment begins with entry {first_index}")
         self.sealed = found.last_index is not None and found.last_index <= log.commit_index

@@ -256,7 +256,7 @@ class Segments:
     def _find_elsewhere(self, elsewhere: Elsewhere, index: int) -> Segment:
         for fetches in (True, False):
             with self._lock:
-                self._fetched = [one for one in self._fetched if one.log.links()]
+                self._fetched = [cached for cached in self._fetched if cached.log.links()]
                 for segment in self._fetched:
                     if segment.behind is not None and segment.first_index <= index < segment.behind:
                         return segment

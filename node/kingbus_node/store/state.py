@@ -346,15 +346,15 @@ def _restore(header: Header, flavor: Flavor, value: Json) -> ExecutedSet:
         raise InvalidEntryError(f"entry {header.index} has an invalid {flavor} GTID set: {error}") from error
 
 
-def _union(one: ExecutedSet, base: ExecutedSet) -> ExecutedSet:
+def _union(gtids: ExecutedSet, base: ExecutedSet) -> ExecutedSet:
     """Return the union of two GTID sets of either flavor. For MariaDB, `base` never lowers a server's sequence number,
     and a GTID of `base` becomes the newest of its domain only if it has the highest sequence number.
     """
-    if isinstance(one, GtidSet) and isinstance(base, GtidSet):
-        return one | base
+    if isinstance(gtids, GtidSet) and isinstance(base, GtidSet):
+        return gtids | base
     older = base if isinstance(base, MariadbState) else MariadbState()
     merged = older.copy()
-    for gtid in one if isinstance(one, MariadbState) else ():
+    for gtid in gtids if isinstance(gtids, MariadbState) else ():
         last = merged.last_sequence(gtid.domain, gtid.server)
         if last is None or gtid.sequence >= last:
             merged.update(*gtid)

@@ -96,9 +96,9 @@ class Intake:
 
     def __init__(self, log_directory: Path, wanted: Sequence[SegmentOffer]) -> None:
         """Keep the usable files of an earlier attempt. Raises OSError, or CopyError if the offers have a gap."""
-        for one, following in pairwise(wanted):
-            if following.first_index != one.last_index + 1:
-                raise CopyError(f"the offered segments have a gap at entry {one.last_index + 1}")
+        for previous, following in pairwise(wanted):
+            if following.first_index != previous.last_index + 1:
+                raise CopyError(f"the offered segments have a gap at entry {previous.last_index + 1}")
         self._offered_at = time.time()  # the time that the offers' ages refer to
         self._directory = log_directory / INCOMING
         self._wanted = {offer.first_index: offer for offer in wanted}

@@ -48,7 +48,7 @@ def _trace(formatter: logging.Formatter, record: logging.LogRecord) -> str:
     return "\n".join(parts)
 
 
-def _in_one_line(text: str) -> str:
+def _escape(text: str) -> str:
     """Escape line breaks and other unprintable characters as JSON does, because a message may quote a client."""
     return text if text.isprintable() else "".join(c if c.isprintable() else json.dumps(c)[1:-1] for c in text)
 
@@ -59,7 +59,7 @@ class TextFormatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         fields = "".join(f" {name}={self._shown(value)}" for name, value in _extra_fields(record).items())
         name = record.name.removeprefix(_PACKAGE)
-        line = f"{_time(record)} {record.levelname:<7} {name}  {_in_one_line(record.getMessage())}{fields}"
+        line = f"{_time(record)} {record.levelname:<7} {name}  {_escape(record.getMessage())}{fields}"
         trace = _trace(self, record)
         return f"{line}\n{trace}" if trace else line
 

@@ -128,9 +128,7 @@ def _good(leaf: _Leaf, held: _Held, names: Sequence[str], now: datetime) -> bool
     life = certificate.not_valid_after_utc - certificate.not_valid_before_utc
     if not certificate.not_valid_before_utc <= now < certificate.not_valid_after_utc:
         return False
-    if not _known(authority, now) and any(
-        _issued(leaf, one) for one in held.previous if one.not_valid_before_utc <= now
-    ):
+    if not _known(authority, now) and any(_issued(leaf, ca) for ca in held.previous if ca.not_valid_before_utc <= now):
         return True  # postpone any renewal: the new CA is not trusted everywhere yet
     if now >= certificate.not_valid_after_utc - life / 3 or not _issued(leaf, authority):
         return False
@@ -214,7 +212,7 @@ def _load(secrets: Certificates, now: datetime) -> _Held | None:
     shown = leaf is not None and _issued(leaf, authority.certificate)
     if trusted and authority.certificate not in trusted and _known(authority.certificate, now) and not shown:
         return None  # the CA's Secret was restored from a backup
-    return _Held(authority, upcoming, (*previous, *(one for one in trusted if one not in ours)), leaf)
+    return _Held(authority, upcoming, (*previous, *(ca for ca in trusted if ca not in ours)), leaf)
 
 
 def _authority(values: Mapping[str, str], prefix: str) -> _Authority:

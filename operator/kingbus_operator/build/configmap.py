@@ -57,7 +57,7 @@ def _users(inputs: Inputs) -> list[Json]:
         {
             "user": user.name,
             "password_file": user.name,
-            "privileges": [str(one) for one in user.privileges],
+            "privileges": [str(item) for item in user.privileges],
             "require_tls": user.require_tls,
             **query_as.get(user.name, {}),
         }
@@ -197,7 +197,7 @@ def _source(inputs: Inputs) -> Json:
         **key,
         "server_id": inputs.cluster.server_ids[0],
         "semi_sync": source.semi_sync,
-        "compression": [str(one) for one in source.compression],
+        "compression": [str(item) for item in source.compression],
         "tls": tls,
         "start": start.gtid_set if start.from_ is StartFrom.GTID_SET else start.from_.value.lower(),
         **({"failover": failover} if failover else {}),

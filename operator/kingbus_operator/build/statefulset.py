@@ -130,9 +130,9 @@ def beside(ours: object, theirs: object, key: str = "") -> object:
     if not isinstance(ours, list) or not isinstance(theirs, list):
         return ours
     field = _MERGE_KEYS.get(key, "name")
-    added = {str(one.get(field)) if isinstance(one, dict) else str(one): one for one in theirs}
-    further = [added.pop(str(one.get(field)), None) for one in ours]
-    joined = [beside(one, more) for one, more in zip(ours, further, strict=True)] if key == "containers" else ours
+    added = {str(item.get(field)) if isinstance(item, dict) else str(item): item for item in theirs}
+    further = [added.pop(str(item.get(field)), None) for item in ours]
+    joined = [beside(item, more) for item, more in zip(ours, further, strict=True)] if key == "containers" else ours
     return [*joined, *added.values()]
 
 

@@ -201,7 +201,7 @@ def node_view(status: Mapping[str, object], settings: Mapping[str, object], host
         configured=tuple(map(str, configured)) if isinstance(configured, list) else None,
         settings=held if isinstance(held, Mapping) else None,
         missing=_text(dig(settings, "missing")),
-        warnings=tuple(_here(str(one)) for one in warnings) if isinstance(warnings, list) else (),
+        warnings=tuple(_here(str(item)) for item in warnings) if isinstance(warnings, list) else (),
     )
     return NodeView(
         role=str(status.get("role")),
@@ -209,7 +209,7 @@ def node_view(status: Mapping[str, object], settings: Mapping[str, object], host
         leader=_text(status.get("leader")),
         quorum=bool(status.get("quorum")),
         ready=bool(status.get("ready")),
-        reasons=tuple(str(one)[:1000] for one in reasons[:20]) if isinstance(reasons, list) else (),
+        reasons=tuple(str(item)[:1000] for item in reasons[:20]) if isinstance(reasons, list) else (),
         members=tuple(_member(member, host) for member in members[:100]) if isinstance(members, list) else (),
         source=source,
         executed=_text(dig(status, "gtid", "executed")) or "",

@@ -44,8 +44,8 @@ def _between(wanted: object, found: object, path: str, *, quantities: bool = Fal
             yield from _between(value, found.get(key), f"{path}.{key}" if path else str(key), quantities=below)
         return
     elif isinstance(wanted, list) and isinstance(found, list) and len(found) == len(wanted):
-        for number, (one, other) in enumerate(zip(wanted, found, strict=True)):
-            yield from _between(one, other, f"{path}[{number}]")
+        for number, (item, other) in enumerate(zip(wanted, found, strict=True)):
+            yield from _between(item, other, f"{path}[{number}]")
         return
     elif wanted is False or wanted == 0:
         same = not found  # the API server omits zero values

@@ -122,7 +122,7 @@ def plan(desired: Desired, observed: Observed) -> Plan:
     waits = why_not_now(desired, observed)
     if waits is not None and present is not None and _is_outdated(observed, inputs):
         made = objects(replace(inputs, image=present))
-        made = [as_before(one, observed, inputs.cluster_id) if one["kind"] == "StatefulSet" else one for one in made]
+        made = [as_before(m, observed, inputs.cluster_id) if m["kind"] == "StatefulSet" else m for m in made]
     else:
         made, waits = objects(inputs), None
     manifests = [stamped(manifest) for manifest in made]
@@ -132,7 +132,7 @@ def plan(desired: Desired, observed: Observed) -> Plan:
         return _names_taken(desired, observed, others, claims)
     if ("Service", desired.cluster.name) not in observed.objects:
         # The Role lets pods patch any Service of that name, so create it only once our own Service exists.
-        manifests = [one for one in manifests if one["kind"] not in ("Role", "RoleBinding")]
+        manifests = [m for m in manifests if m["kind"] not in ("Role", "RoleBinding")]
     if observed.statefulset is None and any(_goes(claim, observed) for claim in observed.claims):
         return Plan((), f"waiting for the volumes of a previous {KIND} of this name to be deleted")
     changed = [manifest for manifest in manifests if _differs(manifest, observed)]

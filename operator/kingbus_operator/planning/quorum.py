@@ -79,7 +79,7 @@ def quorum(observed: Observed) -> Quorum | None:
     pod, node = max(leading, key=lambda found: found[1].term)
     # A terminating pod still responds for about a minute, but must not count toward the majority.
     ending = {pod.name for pod in observed.pods if pod.terminating}
-    members = tuple(replace(one, connected=one.connected and one.name not in ending) for one in node.members)
+    members = tuple(replace(m, connected=m.connected and m.name not in ending) for m in node.members)
     fleeting = frozenset(
         claim.name.removeprefix("data-") for claim in observed.claims if claim.lost or claim.terminating
     )

@@ -222,14 +222,14 @@ def _routable(desired: Desired, observed: Observed) -> Iterator[_Condition]:
             "logs in, and the cluster then cannot reach it to lift the fence. Run `kubectl patch service "
             f"""{name} -n {namespace} -p '{{"spec":{{"publishNotReadyAddresses":true}}}}'`""",
         )
-        for namespace, name in sorted({(one.namespace, one.name) for one in observed.source_services if one.ready_only})
+        for namespace, name in sorted({(s.namespace, s.name) for s in observed.source_services if s.ready_only})
     ]
     if problems:
         yield _Condition(
             "SourceRoutable", False, problems[0].reason, "; ".join(problem.message for problem in problems)
         )
     else:
-        checked = ", ".join(sorted({f"{one.namespace}/{one.name}" for one in observed.source_services}))
+        checked = ", ".join(sorted({f"{s.namespace}/{s.name}" for s in observed.source_services}))
         text = f"the servers' Services work with failover: {checked}"
         unchecked = "no server is named through a Service that the operator can read"
         yield _Condition("SourceRoutable", True, "Routable", text if checked else unchecked)

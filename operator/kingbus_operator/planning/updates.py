@@ -58,12 +58,12 @@ def as_before(manifest: Json, observed: Observed, cluster: str) -> Json:
     assert isinstance(spec, dict)
     mounts = of_node(dig(present, "spec", "containers"), "volumeMounts")
     # false if the template was overwritten
-    whole = isinstance(mounts, list) and any(dig(one, "name") == "data" for one in mounts)
+    whole = isinstance(mounts, list) and any(dig(c, "name") == "data" for c in mounts)
     if _spec_digest(present) != _spec_digest(wanted) or not isinstance(present, dict) or not whole:
         return manifest
     containers, image = dig(present, "spec", "containers"), of_node(dig(wanted, "spec", "containers"), "image")
     assert isinstance(containers, list)
-    updated = [_with_cluster_id(one, cluster, image) if one.get("name") == CONTAINER else one for one in containers]
+    updated = [_with_cluster_id(c, cluster, image) if c.get("name") == CONTAINER else c for c in containers]
     return {**manifest, "spec": {**spec, "template": {**present, "spec": {**present["spec"], "containers": updated}}}}
 
 
@@ -72,7 +72,7 @@ def _with_cluster_id(container: Json, cluster: str, image: object) -> Json:
     if not cluster:
         return {**container, "image": image}
     given = container.get("env")
-    variables = [one for one in given if one["name"] != CLUSTER_VARIABLE] if isinstance(given, list) else []
+    variables = [c for c in given if c["name"] != CLUSTER_VARIABLE] if isinstance(given, list) else []
     return {**container, "image": image, "env": [*variables, {"name": CLUSTER_VARIABLE, "value": cluster}]}
 
 

@@ -82,9 +82,9 @@ class Applied:
                 if self._often(key, now) and now - self._times[key][1][-1] < _PAUSE:
                     continue
             left.append(action)
-        kinds = [{one.kind for one in actions if isinstance(one, Apply)} for actions in (made.actions, left)]
+        kinds = [{item.kind for item in actions if isinstance(item, Apply)} for actions in (made.actions, left)]
         if "StatefulSet" in kinds[0] - kinds[1]:
-            left = [one for one in left if not (isinstance(one, Apply) and one.kind == "ConfigMap")]
+            left = [item for item in left if not (isinstance(item, Apply) and item.kind == "ConfigMap")]
         problems = [problem for key, problem in self._undone.items() if self._often(key, now)]
         problems += [found for key in self._added if (found := self._addition(key, observed.objects.get(key)))]
         return replace(made, actions=tuple(left), problems=(*made.problems, *problems))
@@ -123,11 +123,11 @@ def _is_others(path: str, live: Json) -> bool:
         if not ours and not dig(entry, "subresource"):
             found = [dig(entry, "fieldsV1")]
             for name in re.findall(r"[^.\[\]]+", path):
-                below = [one for one in found if isinstance(one, Mapping)]
+                below = [item for item in found if isinstance(item, Mapping)]
                 if name.isdecimal():  # managedFields identifies list items by key
-                    found = [part for one in below for key, part in one.items() if key.startswith("k:")]
+                    found = [part for item in below for key, part in item.items() if key.startswith("k:")]
                 else:
-                    found = [one[f"f:{name}"] for one in below if f"f:{name}" in one]
+                    found = [item[f"f:{name}"] for item in below if f"f:{name}" in item]
             if found:
                 return True
     return False
@@ -144,8 +144,8 @@ def _contested(key: ObjectKey, manifest: Json, live: Json | None) -> Problem:
 
 def _last_manager(live: Json | None, but: str = "") -> str:
     fields = dig(live, "metadata", "managedFields")
-    written = [one for one in fields if dig(one, "subresource") != "status"] if isinstance(fields, list) else []
-    entries = [one for one in written if dig(one, "manager") != but]
+    written = [item for item in fields if dig(item, "subresource") != "status"] if isinstance(fields, list) else []
+    entries = [item for item in written if dig(item, "manager") != but]
     last = max(entries, key=lambda entry: str(entry.get("time")), default=None)
     name = str(dig(last, "manager") or "an unknown manager")
     return "another Kingbus operator (docs/kubernetes.md, Several operators)" if name == MANAGER else name

@@ -214,7 +214,7 @@ def _has_run(body: Json) -> bool:
 
 def _env_cluster(variables: object) -> str:
     given = variables if isinstance(variables, list) else []
-    return next((str(dig(one, "value")) for one in given if dig(one, "name") == CLUSTER_VARIABLE), "")
+    return next((str(dig(variable, "value")) for variable in given if dig(variable, "name") == CLUSTER_VARIABLE), "")
 
 
 def _text(value: object) -> str | None:
@@ -228,7 +228,7 @@ def _time(text: str) -> datetime:
 def _somebody_elses(claim: Json, ours: Mapping[str, str]) -> bool:
     """Return whether a claim has labels but not ours, or an owner that cannot be part of a cluster."""
     labels, owners = dig(claim, "metadata", "labels"), dig(claim, "metadata", "ownerReferences")
-    kinds = {one.get("kind") for one in owners} if isinstance(owners, list) else set()
+    kinds = {ref.get("kind") for ref in owners} if isinstance(owners, list) else set()
     others = kinds - {KIND, "StatefulSet", "Pod"}
     return bool(others) or (isinstance(labels, dict) and not labels.items() >= ours.items())
 
@@ -283,22 +283,22 @@ async def _claims(api: Api, cluster: Cluster, bodies: list[Json], own: object) -
 def _own_statefulset(cluster: Cluster, statefulset: Json | None) -> object:
     """Return the StatefulSet's uid, or None if an earlier BinlogCluster of this name owns it."""
     owners = dig(statefulset, "metadata", "ownerReferences")
-    former = isinstance(owners, list) and any(one.get("uid") != cluster.uid for one in owners if one.get("controller"))
+    former = isinstance(owners, list) and any(ref.get("uid") != cluster.uid for ref in owners if ref.get("controller"))
     return None if former else dig(statefulset, "metadata", "uid")
 
 
 def _left(body: Json, own: object) -> bool:
     """Return whether a pod or claim belongs to a StatefulSet other than the current one."""
     owners = dig(body, "metadata", "ownerReferences")
-    sets = [one for one in owners if one.get("kind") == "StatefulSet"] if isinstance(owners, list) else []
-    return any(one.get("uid") != own for one in sets)
+    sets = [ref for ref in owners if ref.get("kind") == "StatefulSet"] if isinstance(owners, list) else []
+    return any(ref.get("uid") != own for ref in sets)
 
 
 def _owned(body: Json, uid: str, *, former: bool = False) -> bool:
     """Return whether this BinlogCluster owns an object, or, with `former`, whether another one does."""
     owners = dig(body, "metadata", "ownerReferences")
-    clusters = [one for one in owners if one.get("kind") == KIND] if isinstance(owners, list) else []
-    return any((one.get("uid") != uid) is former for one in clusters)
+    clusters = [ref for ref in owners if ref.get("kind") == KIND] if isinstance(owners, list) else []
+    return any((ref.get("uid") != uid) is former for ref in clusters)
 
 
 async def _expandable(api: Api, storage_class: object) -> bool | None:

@@ -188,7 +188,7 @@ class Reconciler:
             made = _with_standstill(made, observed, name, memory, now)
             if not (made.actions or cluster.spec.paused):
                 tries = memory.applied.to_try(observed, now)
-                ours = (one for one in tries if is_ours(desired, observed.objects.get((one.kind, one.name))))
+                ours = (a for a in tries if is_ours(desired, observed.objects.get((a.kind, a.name))))
                 await self._act(actor, Plan(tuple(ours)), memory, now, emitted)
         finally:
             for event in emitted:
@@ -274,7 +274,7 @@ class Reconciler:
                 if error.refusal and not error.conflict:
                     problems.append(Problem("ApiServerRefused", _refusal(action, error)))
                     if alone:  # retry at the normal interval
-                        made = replace(made, actions=tuple(one for one in made.actions if one is not action))
+                        made = replace(made, actions=tuple(a for a in made.actions if a is not action))
                     else:
                         refused = refused or error
                     continue
@@ -353,7 +353,7 @@ def _with_dry_run(actions: Sequence[Action]) -> Sequence[Action]:
     """Dry-run the StatefulSet before changing the ConfigMap. If only the ConfigMap were accepted, recreated pods could
     not start, because it would name files that they do not mount.
     """
-    changes = {one.kind: one for one in actions if isinstance(one, Apply)}
+    changes = {a.kind: a for a in actions if isinstance(a, Apply)}
     config, pods = changes.get("ConfigMap"), changes.get("StatefulSet")
     if config is None or pods is None or NOWHERE in (_version(config), _version(pods)):
         return actions  # not needed unless both exist and change
@@ -379,8 +379,8 @@ def _failure(error: Exception) -> str | None:
     if isinstance(error, ValidationError):
         words = {"missing": "missing", "extra_forbidden": "unknown field"}
         wrong = "; ".join(
-            f"{'.'.join(map(str, one['loc']))}: {words.get(one['type'], 'invalid value')}"
-            for one in error.errors()[:10]
+            f"{'.'.join(map(str, item['loc']))}: {words.get(item['type'], 'invalid value')}"
+            for item in error.errors()[:10]
         )
         return (
             f"this {KIND} is not reconciled, because it is invalid for this release ({wrong}): apply the CRDs of this "

@@ -77,13 +77,13 @@ def main() -> int:
         return len(run.rounds) >= chosen.rounds * len(names)
 
     while not is_over():
-        for one in _rounds(plan, dice, chosen, log, is_over):
-            run.rounds.append(one)
+        for result in _rounds(plan, dice, chosen, log, is_over):
+            run.rounds.append(result)
             run.seconds = time.monotonic() - start
             if chosen.report:
                 run.write(chosen.report)
     print(table([run], list(FAULTS)))
-    return int(any(one.failure or one.verdict.wrong for one in run.rounds))
+    return int(any(result.failure or result.verdict.wrong for result in run.rounds))
 
 
 def _rounds(
@@ -97,16 +97,16 @@ def _rounds(
         stack.callback(stage.close)
         for number, names in enumerate(itertools.islice(plan, _ROUNDS_OF_A_CLUSTER), 1):
             log(" + ".join(names))
-            one = play(stage, names, number, dice)
-            counts = one.verdict
+            result = play(stage, names, number, dice)
+            counts = result.verdict
             log(
                 f"    {counts.acknowledged} acknowledged, {counts.unknown} unknown, {counts.refused} refused;"
                 f" {counts.lost} lost, {counts.repeated} repeated, {counts.differing} differing;"
-                f" waits {one.usual_wait:.3f} s, at most {one.longest_wait:.2f} s"
+                f" waits {result.usual_wait:.3f} s, at most {result.longest_wait:.2f} s"
             )
-            yield one
-            if one.failure or counts.wrong:
-                log("\n".join([one.failure, *counts.examples]))
+            yield result
+            if result.failure or counts.wrong:
+                log("\n".join([result.failure, *counts.examples]))
                 _keep(stage, chosen.report, log)
                 return
             if is_over():

@@ -23,7 +23,7 @@ def empty(node: NodeProcess) -> None:
     node.data.mkdir()
 
 
-def some_file(node: NodeProcess, pattern: str, dice: random.Random) -> Path:
+def random_file(node: NodeProcess, pattern: str, dice: random.Random) -> Path:
     """Choose a non-empty file in the node's log directory that matches `pattern`."""
     return dice.choice(sorted(path for path in (node.data / "log").glob(pattern) if path.stat().st_size))
 

@@ -145,7 +145,7 @@ def _source_and_leader_killed(scene: Scene) -> Iterator[None]:
     for kill in victims:
         kill()
     yield
-    acknowledged = {one.rows[0][:2] for one in list(stage.clients.record) if one.outcome is Outcome.COMMITTED}
+    acknowledged = {item.rows[0][:2] for item in list(stage.clients.record) if item.outcome is Outcome.COMMITTED}
 
     def missing() -> set[tuple[int, int]]:
         return {(client, number) for client, number in acknowledged} - {
@@ -260,7 +260,7 @@ def _corrupted(pattern: str, corrupt: Callable[[bytes, random.Random], bytes]) -
     def play(scene: Scene) -> Iterator[None]:
         node = scene.someone()
         node.kill()
-        path = disks.some_file(node, pattern, scene.dice)
+        path = disks.random_file(node, pattern, scene.dice)
         path.write_bytes(corrupt(path.read_bytes(), scene.dice))
         node.launch()
         yield
@@ -351,7 +351,7 @@ def _member_replaced(scene: Scene) -> Iterator[None]:
         for other in cluster.nodes:
             other.launch()  # another fault may have stopped it, and a removal that would lose the quorum is refused
         leader = cluster.wait_leader(TIMEOUT)
-        if (node.raft_address in {one["address"] for one in members(leader)}) is member:
+        if (node.raft_address in {item["address"] for item in members(leader)}) is member:
             return True
         with suppress(OSError):
             leader.command(method, path, body)

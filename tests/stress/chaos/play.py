@@ -92,14 +92,15 @@ def _wait_arrived(stage: Stage, result: Round) -> None:
 
     def arrived() -> bool:
         result.restarts += stage.restart_replica()
-        committed = [one for one in list(clients.record) if one.outcome is Outcome.COMMITTED]
-        last = {one.rows[0].client: one for one in committed}
+        committed = [transaction for transaction in list(clients.record) if transaction.outcome is Outcome.COMMITTED]
+        last = {transaction.rows[0].client: transaction for transaction in committed}
         return (
             len(committed) >= _LEAST
             and len(last) == len(clients.numbers)
             and all(
-                (one.sent > started or not clients.write) and arrivals.newest(client) >= one.rows[0].number
-                for client, one in last.items()
+                (transaction.sent > started or not clients.write)
+                and arrivals.newest(client) >= transaction.rows[0].number
+                for client, transaction in last.items()
             )
         )
 

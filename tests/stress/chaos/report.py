@@ -54,7 +54,7 @@ class Run:
         """Load a file that `write` wrote."""
         value = json.loads(path.read_text())
         del value["faults"]
-        rounds = [Round(**{**one, "verdict": Counts(**one["verdict"])}) for one in value.pop("rounds")]
+        rounds = [Round(**{**item, "verdict": Counts(**item["verdict"])}) for item in value.pop("rounds")]
         return cls(**value, rounds=rounds)
 
 
@@ -63,28 +63,28 @@ def by_fault(runs: Iterable[Run]) -> dict[str, dict[str, float]]:
     groups: dict[str, list[Round]] = {}
     paired: Counter[str] = Counter()
     for run in runs:
-        for one in run.rounds:
-            groups.setdefault(one.faults[0] if len(one.faults) == 1 else _PAIRS, []).append(one)
-            paired.update(one.faults if len(one.faults) > 1 else ())
+        for item in run.rounds:
+            groups.setdefault(item.faults[0] if len(item.faults) == 1 else _PAIRS, []).append(item)
+            paired.update(item.faults if len(item.faults) > 1 else ())
     names = dict.fromkeys((*groups, *paired))
     return {name: {"paired": paired[name], **_summary(groups.get(name, []))} for name in names}
 
 
 def _summary(rounds: Sequence[Round]) -> dict[str, float]:
-    whole = [one for one in rounds if not one.failure]
-    waits = [one.longest_wait for one in whole] or [0.0]
-    lasted = [one.lasted for one in rounds] or [0.0]
+    whole = [item for item in rounds if not item.failure]
+    waits = [item.longest_wait for item in whole] or [0.0]
+    lasted = [item.lasted for item in rounds] or [0.0]
     return {
         "rounds": len(rounds),
         "lasted_median": round(statistics.median(lasted), 1),
         "wait_median": round(statistics.median(waits), 2),
         "wait_worst": round(max(waits), 2),
-        "written": sum(one.verdict.written for one in rounds),
-        "acknowledged": sum(one.verdict.acknowledged for one in rounds),
-        "lost": sum(one.verdict.lost for one in rounds),
-        "repeated": sum(one.verdict.repeated for one in rounds),
-        "differing": sum(one.verdict.differing for one in rounds),
-        "restarts": sum(one.restarts for one in rounds),
+        "written": sum(item.verdict.written for item in rounds),
+        "acknowledged": sum(item.verdict.acknowledged for item in rounds),
+        "lost": sum(item.verdict.lost for item in rounds),
+        "repeated": sum(item.verdict.repeated for item in rounds),
+        "differing": sum(item.verdict.differing for item in rounds),
+        "restarts": sum(item.restarts for item in rounds),
         "failed": len(rounds) - len(whole),
     }
 
@@ -109,12 +109,14 @@ def table(runs: Sequence[Run], order: Sequence[str]) -> str:
     """Render the summary in Markdown, with the faults in the given order and the pairs last."""
     summaries = by_fault(runs)
     lines = [f"| fault | {' | '.join(_COLUMNS.values())} |", "|---|" + "---:|" * len(_COLUMNS)]
-    everything: Mapping[str, float | str] = {"paired": "", **_summary([one for run in runs for one in run.rounds])}
+    everything: Mapping[str, float | str] = {"paired": "", **_summary([item for run in runs for item in run.rounds])}
     rows: list[tuple[str, Mapping[str, float | str]]] = [(name, summaries[name]) for name in order if name in summaries]
     rows += [(name, {**summaries[name], "paired": ""}) for name in (_PAIRS,) if name in summaries]
     for name, figures in [*rows, ("**all**", everything)]:
         shown = _COLUMNS if figures["rounds"] else ("rounds", "paired")  # no rounds, no figures
-        lines.append(f"| {name} | " + " | ".join(str(figures[one]) if one in shown else "" for one in _COLUMNS) + " |")
+        lines.append(
+            f"| {name} | " + " | ".join(str(figures[item]) if item in shown else "" for item in _COLUMNS) + " |"
+        )
     return "\n".join(lines)
 
 
@@ -129,7 +131,7 @@ def write_into(document: Path, runs: Sequence[Run], order: Sequence[str]) -> Non
 
 def overview(runs: Sequence[Run], order: Sequence[str]) -> str:
     """Render the totals, the commands and each fault's longest wait, for the manual."""
-    total = _summary([one for run in runs for one in run.rounds])
+    total = _summary([item for run in runs for item in run.rounds])
     totals = (
         "{rounds} rounds with {written:,} transactions, {acknowledged:,} of them acknowledged: "
         "**{lost} lost, {repeated} repeated, {differing} altered**. Rounds that did not recover: {failed}."

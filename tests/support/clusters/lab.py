@@ -212,4 +212,4 @@ class Lab:
         self.settle(*members)
         last = min(node.log.commit_index for node in members)  # the leader may commit a member's name meanwhile
         logs = [contents(node.log, last) for node in members]
-        assert len({zlib.crc32(b"".join(one)) for one in logs}) == 1, "the logs differ"
+        assert len({zlib.crc32(b"".join(entries)) for entries in logs}) == 1, "the logs differ"

@@ -77,9 +77,9 @@ class Network:
         port = int(address.rpartition(":")[2])
         with self._changed:
             sockets = [s for s in self._sockets if s.fileno() >= 0 and s.getsockname()[1] == port]
-        for one in sockets:
+        for sock in sockets:
             with contextlib.suppress(OSError):
-                one.shutdown(socket.SHUT_RDWR)
+                sock.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
         """Close all connections and join the threads."""
@@ -87,13 +87,13 @@ class Network:
             self._closing = True
             self._changed.notify_all()
             sockets = [*self._listeners, *self._sockets]
-        for one in sockets:
+        for sock in sockets:
             with contextlib.suppress(OSError):
-                one.shutdown(socket.SHUT_RDWR)
+                sock.shutdown(socket.SHUT_RDWR)
         for thread in self._threads:
             thread.join(30)
-        for one in sockets:
-            one.close()
+        for sock in sockets:
+            sock.close()
 
     # Forwarding
 
@@ -123,8 +123,8 @@ class Network:
             self._wait(address, source)
             outer.connect(self._targets[address])
             outer.sendall(first)
-            for one in (inner, outer):
-                one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            for sock in (inner, outer):
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             back = threading.Thread(target=self._pump, args=(outer, inner, address, source), daemon=True)
             back.start()
             self._pump(inner, outer, source, address)

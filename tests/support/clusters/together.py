@@ -17,6 +17,6 @@ def belong_together(directory: Path, address: str, addresses: Sequence[str]) -> 
     def number(of: str) -> int:
         return zlib.crc32(of.encode()) + 1
 
-    founders = Configuration(tuple(Member(one, incarnation=number(one)) for one in sorted(addresses)))
+    founders = Configuration(tuple(Member(member, incarnation=number(member)) for member in sorted(addresses)))
     directory.mkdir(parents=True)
     save_identity(directory, Identity(number(address), True, founders, "a cluster of tests"))

@@ -82,7 +82,7 @@ class Stage:
 
     def other(self, server):
         """Return the first running server besides this one."""
-        return next(one for one in self.servers if one is not server and one.running)
+        return next(other for other in self.servers if other is not server and other.running)
 
     def cut_off(self, server: Server) -> None:
         """Partition a server from the nodes, but not from its clients."""
@@ -138,7 +138,7 @@ class Stage:
         def is_protected() -> bool:
             view = self.view()
             protection, candidates = view.get("protected"), view.get("candidates")
-            all_able = isinstance(candidates, list) and all(one["able"] for one in candidates)
+            all_able = isinstance(candidates, list) and all(candidate["able"] for candidate in candidates)
             return isinstance(protection, dict) and protection["state"] == "protected" and all_able
 
         wait_until(is_protected, timeout, "the source to be protected", interval=0.1, found=lambda: str(self.view()))

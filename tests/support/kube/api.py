@@ -73,7 +73,9 @@ async def install_crd(admin: Configuration) -> None:
         async def established() -> bool:
             found = await api.get("CustomResourceDefinition", None, "binlogclusters.kingbus.io")
             conditions = dig(found, "status", "conditions")
-            held = {dig(one, "type"): dig(one, "status") for one in conditions} if isinstance(conditions, list) else {}
+            held = (
+                {dig(item, "type"): dig(item, "status") for item in conditions} if isinstance(conditions, list) else {}
+            )
             assert held.get("NonStructuralSchema") is None, conditions
             if held.get("Established") != "True":
                 return False

@@ -84,7 +84,7 @@ class Scene:
     async def condition(self, kind: str) -> Json:
         conditions = (await self.status())["conditions"]
         assert isinstance(conditions, list)
-        found: Json = next(one for one in conditions if one["type"] == kind)
+        found: Json = next(item for item in conditions if item["type"] == kind)
         return found
 
     async def versions(self) -> dict[tuple[str, str], object]:

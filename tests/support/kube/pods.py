@@ -300,7 +300,7 @@ def _entries(body: Json | None, key: str) -> Json:
 def _is_ready(body: Json) -> bool:
     conditions = dig(body, "status", "conditions")
     held = conditions if isinstance(conditions, list) else []
-    return any(dig(one, "type") == "Ready" and dig(one, "status") == "True" for one in held)
+    return any(dig(item, "type") == "Ready" and dig(item, "status") == "True" for item in held)
 
 
 def _pod(live: Json, namespace: str, ordinal: int) -> Json:

@@ -9,7 +9,10 @@ from support.paths import ROOT
 
 def statements(document: str, heading: str) -> list[list[str]]:
     """Return the statements of each SQL block in a section."""
-    return [[one for one in map(str.strip, block.split(";")) if one] for block in blocks(document, heading, "sql")]
+    return [
+        [statement for statement in map(str.strip, block.split(";")) if statement]
+        for block in blocks(document, heading, "sql")
+    ]
 
 
 def blocks(document: str, heading: str, language: str = "sh") -> list[str]:

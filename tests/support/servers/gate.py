@@ -117,7 +117,10 @@ class Gate:
         if fate is Fate.OVERWRITES and status == HTTPStatus.PRECONDITION_FAILED:
             status, headers, data = HTTPStatus.OK, [("ETag", '"0"')], b""
         handler.send_response_only(status)
-        for name, value in [*(one for one in headers if one[0].lower() not in _HOP), ("Content-Length", len(data))]:
+        for name, value in [
+            *(header for header in headers if header[0].lower() not in _HOP),
+            ("Content-Length", len(data)),
+        ]:
             handler.send_header(name, str(value))
         handler.end_headers()
         handler.wfile.write(data[: len(data) // 2] if fate is Fate.CUT else data)

@@ -47,7 +47,7 @@ class Ingest:
         ports = [port] if port is not None else [source.port for source in sources]
         (directory / "password").write_text(REPLICATION_PASSWORD)
         self.settings: dict[str, object] = {
-            "endpoints": [Address("127.0.0.1", one) for one in ports],
+            "endpoints": [Address("127.0.0.1", number) for number in ports],
             "user": REPLICATION_USER,
             "password_file": directory / "password",
             "public_key_file": self.source.public_key,
@@ -143,6 +143,6 @@ class Running:
                 pytest.fail(f"{name}: {len(wanted)} bytes expected, {len(found)} found, which differ from byte {at} on")
 
 
-def first_difference(one: Sequence[int], other: Sequence[int]) -> int:
+def first_difference(left: Sequence[int], other: Sequence[int]) -> int:
     """Return the offset at which two different byte strings first differ."""
-    return next((i for i, (a, b) in enumerate(zip(one, other, strict=False)) if a != b), min(len(one), len(other)))
+    return next((i for i, (a, b) in enumerate(zip(left, other, strict=False)) if a != b), min(len(left), len(other)))

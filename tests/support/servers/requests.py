@@ -62,7 +62,7 @@ def _checksum(random: Random) -> Variables:
     return random.choice([{name: b"CRC32"}, {name: b"CRC32"}, {name: b"NONE"}, {}])
 
 
-def _some_of(random: Random, everything: GtidSet, purged: GtidSet) -> GtidSet:
+def _random_subset(random: Random, everything: GtidSet, purged: GtidSet) -> GtidSet:
     """Return a random set: usually all of `purged`, some ranges of `everything`, and sometimes unknown GTIDs."""
     out = GtidSet() if random.random() < 0.1 else purged.copy()
     for (uuid, tag), intervals in everything.sources():
@@ -82,7 +82,7 @@ def _some_of(random: Random, everything: GtidSet, purged: GtidSet) -> GtidSet:
 def mysql_by_gtid(random: Random, everything: GtidSet, purged: GtidSet, places: Places) -> Request:
     """Return a COM_BINLOG_DUMP_GTID, sometimes with a file and position. `everything` is the executed set."""
     name, position = _position(random, places) if random.random() < 0.2 else ("", 4)
-    held = _some_of(random, everything, purged)
+    held = _random_subset(random, everything, purged)
     command = gtid_command(held.encode(), random.choice([1, 3, 5, 7]), name, position)
     return Request(command, _checksum(random) or {"source_binlog_checksum": b"CRC32"})
 

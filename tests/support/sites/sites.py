@@ -66,9 +66,9 @@ class Sites:
 
     def line(self, source: str, target: str, line: Line, *, both: bool = True) -> None:
         """Set the properties of the link between two sites, by default in both directions."""
-        for one, other in ((source, target), (target, source))[: 1 + both]:
-            self._lines[one, other] = line
-            self._configure(one, other, line)
+        for site, other in ((source, target), (target, source))[: 1 + both]:
+            self._lines[site, other] = line
+            self._configure(site, other, line)
 
     def cut(self, source: str, target: str) -> None:
         """Silently drop all packets from `source` to `target`."""
@@ -90,7 +90,7 @@ class Sites:
             self._configure(*pair, self._lines.get(pair, Line()))
 
     def _pairs(self) -> list[tuple[str, str]]:
-        return [(one, other) for one in self._names for other in self._names if one != other]
+        return [(site, other) for site in self._names for other in self._names if site != other]
 
     def _configure(self, source: str, target: str, line: Line) -> None:
         command = {"from": source, "to": target, "line": asdict(line)}

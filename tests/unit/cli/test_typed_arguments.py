@@ -6,7 +6,7 @@ import click
 import pytest
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.binlog.executed import one_gtid
+from kingbus_node.binlog.executed import parse_single_gtid
 from kingbus_node.cli.status import status
 
 
@@ -22,4 +22,4 @@ def test_unusable_status_interval_is_refused(typed):
 
 
 def test_pasted_gtid_is_read():
-    assert one_gtid(Flavor.MARIADB, r"'0-1-5'\n")[0] == "0-1-5"
+    assert parse_single_gtid(Flavor.MARIADB, r"'0-1-5'\n")[0] == "0-1-5"

@@ -20,5 +20,5 @@ def status_of(world: World, observed: Observed | None = None, present: Json | No
 def condition(body: Json, kind: str) -> Json:
     conditions = body["conditions"]
     assert isinstance(conditions, list)
-    result: Json = next(one for one in conditions if one["type"] == kind)
+    result: Json = next(item for item in conditions if item["type"] == kind)
     return result

@@ -322,7 +322,7 @@ class World:
         assert self._pod(pod).uid == uid
         if not useless and not self._budget_allows(pod):
             return  # the eviction keeps getting 429
-        raft = next((one for one in self._own() if pod in one.members), None)
+        raft = next((item for item in self._own() if pod in item.members), None)
         claim = self.claims[_ordinal(pod)]
         ends = self._pod(pod).alive and (claim.terminating or claim.lost)
         assert not ends or raft is None, f"the volume of {pod} lasts as long as the pod"
@@ -387,7 +387,7 @@ class World:
         template = str(dig(live, "spec", "template", "metadata", "annotations", TEMPLATE_ANNOTATION))
         variables = dig(live, "spec", "template", "spec", "containers", 0, "env")
         assert isinstance(variables, list)
-        cluster = next((str(one["value"]) for one in variables if one["name"] == "KINGBUS_CLUSTER_ID"), "")
+        cluster = next((str(item["value"]) for item in variables if item["name"] == "KINGBUS_CLUSTER_ID"), "")
         label = dig(live, "spec", "template", "metadata", "labels", CLUSTER_LABEL)
         size = str(dig(live, "spec", "volumeClaimTemplates", 0, "spec", "resources", "requests", "storage"))
         for ordinal in range(self.replicas):

@@ -89,7 +89,7 @@ class Managed:
         ]
         source, replica = self.servers
         source.sql(*accounts(binaries))
-        settings = failover_settings(directory, self.servers, [one.port for one in self.servers], mode)
+        settings = failover_settings(directory, self.servers, [server.port for server in self.servers], mode)
         self.cluster = cleanup.enter_context(ClusterProcess(source, directory, settings={"source": settings}))
         follows = Forwarder(self._reader)
         cleanup.callback(follows.close)

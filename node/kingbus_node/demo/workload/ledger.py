@@ -92,27 +92,27 @@ class Ledger:
     @staticmethod
     def compared(known: Mapping[int, int], rows: Iterable[Sequence[int]]) -> list[str]:
         """Compare `known` with `rows` that were read later, each of which is (list, last entry, count)."""
-        found = {one: (last, count) for one, last, count in rows}
-        gaps = {one: last - count for one, (last, count) in found.items() if count < last}
-        wrong = [f"list {one} has a gap: {count} missing" for one, count in gaps.items()]
-        for one, confirmed in known.items():
-            last, _ = found.get(one, (0, 0))
+        found = {list_id: (last, count) for list_id, last, count in rows}
+        gaps = {list_id: last - count for list_id, (last, count) in found.items() if count < last}
+        wrong = [f"list {list_id} has a gap: {count} missing" for list_id, count in gaps.items()]
+        for list_id, confirmed in known.items():
+            last, _ = found.get(list_id, (0, 0))
             if last < confirmed:
-                wrong.append(f"list {one}: entry {confirmed} was confirmed, but the source's last entry is {last}")
+                wrong.append(f"list {list_id}: entry {confirmed} was confirmed, but the source's last entry is {last}")
         return wrong
 
-    def _record(self, one: int, entry: int, kind: str) -> None:
+    def _record(self, list_id: int, entry: int, kind: str) -> None:
         with self._lock:
-            self._known[one] = max(self._known[one], entry)
+            self._known[list_id] = max(self._known[list_id], entry)
             self.evidence[kind] += 1
 
-    def _run(self, one: int) -> None:
+    def _run(self, list_id: int) -> None:
         entry, doubtful = 1, False
         while not self._end.is_set():
             try:
-                with closing(self._connect(self._ports[one])) as connection, connection.cursor() as cursor:
+                with closing(self._connect(self._ports[list_id])) as connection, connection.cursor() as cursor:
                     while not self._end.is_set():
-                        self._append(cursor, one, entry, doubtful=doubtful)
+                        self._append(cursor, list_id, entry, doubtful=doubtful)
                         entry, doubtful = entry + 1, False
                         if entry % 5 == 0:
                             self._read(cursor)
@@ -121,20 +121,20 @@ class Ledger:
                 doubtful = True
                 self._end.wait(_AGAIN)
 
-    def _append(self, cursor: Cursor, one: int, entry: int, *, doubtful: bool) -> None:
+    def _append(self, cursor: Cursor, list_id: int, entry: int, *, doubtful: bool) -> None:
         try:
-            cursor.execute(f"INSERT INTO {TABLE} VALUES ({one}, {entry})")
+            cursor.execute(f"INSERT INTO {TABLE} VALUES ({list_id}, {entry})")
         except pymysql.err.IntegrityError as error:
             if error.args[0] != _DUPLICATE or not doubtful:
                 raise
-            self._record(one, entry, "duplicate")
+            self._record(list_id, entry, "duplicate")
         else:
-            self._record(one, entry, "OK")
+            self._record(list_id, entry, "OK")
 
     def _read(self, cursor: Cursor) -> None:
         cursor.execute(f"SELECT list, MAX(entry) FROM {TABLE} GROUP BY list")
-        for one, entry in cursor.fetchall():
-            self._record(int(one), int(entry), "read")
+        for list_id, entry in cursor.fetchall():
+            self._record(int(list_id), int(entry), "read")
 
     def _connect(self, port: int) -> Connection[Cursor]:
         with ExitStack() as on_failure:

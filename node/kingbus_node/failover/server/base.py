@@ -199,7 +199,7 @@ class ManagedServer(ABC):
         upstream, waits = self._upstream(), int(status.get(f"{SEMI_SYNC}wait_sessions", "0"))
         resting = None
         with contextlib.suppress(QueryError):  # MariaDB's event table may be locked, corrupt or disabled
-            resting = tuple(sorted(one.name for one in self._events("STATUS <> 'ENABLED'", self._briefly)))
+            resting = tuple(sorted(event.name for event in self._events("STATUS <> 'ENABLED'", self._briefly)))
         # Read the GTIDs last, so that they include every commit made before the semi-sync state was read.
         committing, executed, applied = self._executed()
         return ServerStatus(
@@ -291,13 +291,13 @@ class ManagedServer(ABC):
         return (f"has other readers of its binlog ({', '.join(others)}): point them at this cluster",)
 
     def _readers(self) -> list[str]:
-        return [one.user for one in self._sessions() if one.command.startswith(_DUMP)]
+        return [s.user for s in self._sessions() if s.command.startswith(_DUMP)]
 
     def _missing_privileges(self) -> Iterable[str]:
         given = _privileges(self._statements)
         if "ALL PRIVILEGES" in given:
             return
-        if missing := [one for one in self.privileges if one not in given]:
+        if missing := [name for name in self.privileges if name not in given]:
             yield f"lacks privileges for the admin account: GRANT {', '.join(missing)} ON *.* is missing"
         if self.flavor is Flavor.MYSQL and given.isdisjoint(_DEFINER_PRIVILEGES):
             yield (
@@ -357,7 +357,7 @@ class ManagedServer(ABC):
         """Fence the server: admit only administrators, and kill all clients. None sees a waiting commit succeed."""
         self._set(until, self._shut)
         for _ in range(_ROUNDS):  # a client that was logging in shows up in a later round
-            others = [one for one in self._clients() if _ACKNOWLEDGEMENT not in one.state]
+            others = [s for s in self._clients() if _ACKNOWLEDGEMENT not in s.state]
             if not others:
                 break
             self._kill(others, until)
@@ -377,11 +377,11 @@ class ManagedServer(ABC):
     def _clients(self) -> list[Session]:
         """Return the client sessions: all except this cluster's and the server's own."""
         return [
-            one
-            for one in self._sessions()
-            if one.number != self._who.number
-            and one.user not in self._who.accounts | _NOT_PEOPLE
-            and not one.command.startswith((_DUMP, "Daemon", "Killed"))
+            s
+            for s in self._sessions()
+            if s.number != self._who.number
+            and s.user not in self._who.accounts | _NOT_PEOPLE
+            and not s.command.startswith((_DUMP, "Daemon", "Killed"))
         ]
 
     def _kill(self, sessions: Sequence[Session], until: float | None) -> None:

@@ -85,7 +85,9 @@ class MariadbServer(ManagedServer):
         return False, self._access_mode(variables) is AccessMode.CLOSED and is_read_only(variables)
 
     def _kill(self, sessions: Sequence[Session], until: float | None) -> None:
-        kills = " ".join(f"KILL {one.number};" for one in sessions)  # one batch: a thousand round trips would be slow
+        kills = " ".join(
+            f"KILL {session.number};" for session in sessions
+        )  # one batch: a thousand round trips would be slow
         if kills:
             self.do(until, f"BEGIN NOT ATOMIC DECLARE CONTINUE HANDLER FOR {_GONE} BEGIN END; {kills} END")
 
@@ -124,7 +126,7 @@ class MariadbServer(ManagedServer):
         assert isinstance(executed, MariadbState)
         newest: dict[int, MariadbGtid] = {}
         for gtid in (*executed, *applied):
-            newest[gtid.domain] = max(gtid, newest.get(gtid.domain, gtid), key=lambda one: one.sequence)
+            newest[gtid.domain] = max(gtid, newest.get(gtid.domain, gtid), key=lambda g: g.sequence)
         place = f"SET GLOBAL gtid_slave_pos = '{','.join(map(str, newest.values()))}'"
         self.do(until, "STOP SLAVE", place, f"CHANGE MASTER TO {change}", "START SLAVE")
 

@@ -274,17 +274,17 @@ class MariadbFilter:
             plan.inserts.append((plan.stop, self._made(view, plan.stop, until_reached=True)))
             return
         upto = -1
-        for one in sorted(due):
-            self._pass(groups.gtids, upto + 1, one.group + 1)
-            upto = one.group
-            row = groups.end(one.group)
-            if not one.until and one.group >= 0 and not groups.skip[one.group]:
-                row = groups.begin(one.group) + 1  # rule 2: the group itself is sent
+        for item in sorted(due):
+            self._pass(groups.gtids, upto + 1, item.group + 1)
+            upto = item.group
+            row = groups.end(item.group)
+            if not item.until and item.group >= 0 and not groups.skip[item.group]:
+                row = groups.begin(item.group) + 1  # rule 2: the group itself is sent
             if row is None:
-                self._due.append(_Due(-1, one.until))
+                self._due.append(_Due(-1, item.until))
                 continue
-            plan.inserts.append((row, self._made(view, row, until_reached=one.until)))
-            if one.until:
+            plan.inserts.append((row, self._made(view, row, until_reached=item.until)))
+            if item.until:
                 plan.stop = row
         self._pass(groups.gtids, upto + 1, len(groups.gtids))
 

@@ -98,9 +98,9 @@ def take_for_granted(reader: LogReader, start: Position) -> set[MariadbGtid]:
     for domain, (gtid, position, file) in forgotten.items():
         if domain not in start.gtids:
             place = MariadbState.parse(position) if position else _state(_executed_before(reader, file))
-            passed = [one for one in place.position().values() if one.domain not in forgotten]
+            passed = [g for g in place.position().values() if g.domain not in forgotten]
             # A replica exactly at that point may have missed the domain's last transaction: resend, do not skip.
-            if _is_past(start, passed) and any(start.gtids.get(one.domain) != one for one in passed):
+            if _is_past(start, passed) and any(start.gtids.get(g.domain) != g for g in passed):
                 start.gtids[domain] = gtid
     return {gtid for gtid, _, _ in forgotten.values()}
 

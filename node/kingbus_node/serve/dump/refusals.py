@@ -237,9 +237,9 @@ def malformed_gtid_position() -> MySQLError:
     return error(ErrorCode.INCORRECT_GTID_STATE, "Could not parse GTID list")
 
 
-def duplicate_domain(one: MariadbGtid, other: MariadbGtid) -> MySQLError:
+def duplicate_domain(gtid: MariadbGtid, other: MariadbGtid) -> MySQLError:
     """Return the error for a GTID position with two GTIDs in one domain."""
-    text = f"GTID {one} and {other} conflict (duplicate domain id {one.domain})"
+    text = f"GTID {gtid} and {other} conflict (duplicate domain id {gtid.domain})"
     return error(ErrorCode.DUPLICATE_GTID_DOMAIN, text)
 
 

@@ -241,7 +241,7 @@ class _Stream:
                 # A purge ran between two checks. The next attempt sees what remains and reports what is missing.
                 purges += 1
                 if purges == _PURGES_IN_A_ROW:
-                    raise (shutting_down() if self._reader.lacks_some else unknown_file()) from None
+                    raise (shutting_down() if self._reader.has_remote_entries else unknown_file()) from None
 
     def _refresh_unlogged_gtids(self) -> None:
         """Before a GTID dump, wait until the log records the source's current unlogged GTIDs.
@@ -315,7 +315,7 @@ class _Stream:
 
     def _purged(self) -> MySQLError:
         """Return the error for missing binlogs. It is retryable if they are only unavailable on this node."""
-        return shutting_down() if self._reader.lacks_some else self._at.fatal("could not find next log")
+        return shutting_down() if self._reader.has_remote_entries else self._at.fatal("could not find next log")
 
     def _enter(self, file: FileInfo, position: int) -> None:
         """Make `file` the current file and send its ROTATE."""

@@ -110,7 +110,7 @@ def plan(statement: bytes, dialect: Dialect, evaluate: Evaluate, *, backslash_es
     settings: list[str] = []
     stored = False  # the semicolons in a stored program's body do not end statements of this session
     for part in parts:
-        stored = stored or (part[0].is_word("CREATE", "ALTER") and any(one.is_word(*_STORED_PROGRAMS) for one in part))
+        stored = stored or (part[0].is_word("CREATE", "ALTER") and any(t.is_word(*_STORED_PROGRAMS) for t in part))
         kind = _kind(part)
         if stored and not _changes_state(part):
             kind = Kind.SOURCE

@@ -29,7 +29,7 @@ def passed_through(metadata: Mapping[str, Json]) -> str:
     """Return the value of `ServerView.clusters`."""
     source = metadata.get(KEY_SOURCE)
     others = source.get("clusters") if isinstance(source, dict) else None
-    return ",".join(str(one) for one in (metadata.get(KEY_CLUSTER_UUID), others) if one)
+    return ",".join(str(part) for part in (metadata.get(KEY_CLUSTER_UUID), others) if part)
 
 
 class LogView:
