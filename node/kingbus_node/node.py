@@ -193,7 +193,7 @@ class Node:
         )
         self._log.on_drop = reader.let_go
         archived_files = None if self._archive is None else FileStarts(self._archive.file_start)
-        binlog_index = binlog_search.Contents(reader, archived_files)
+        binlog_index = binlog_search.BinlogIndex(reader, archived_files)
         self._undo.callback(reader.close)
         self._cluster = cluster = self._join()
         self._undo.callback(cluster.close)
@@ -234,10 +234,10 @@ class Node:
             self._archiving = Archiving(self._log, cluster, metadata, self._archive, purge, interval, source)
             self._undo.callback(self._archiving.stop)
             self._archiving.start()
-        switching = Switching(config, self._log, cluster, self._leader, self._supervisor.replicas)
-        failover = Failover(config, self._log, cluster, self._leader, switching)
+        switcher = Switching(config, self._log, cluster, self._leader, self._supervisor.replicas)
+        failover = Failover(config, self._log, cluster, self._leader, switcher)
         commands = AdminCommands(
-            config, self._log, cluster, self._leader, retention, switching, failover, self._init_warnings
+            config, self._log, cluster, self._leader, retention, switcher, failover, self._init_warnings
         )
         self._serve_backend = ServeBackend(config, self._log, cluster, self._leader, commands)
         scrub = Scrub(directory, config.storage.scrub, lambda corruptions: self.backend.report_corruption(corruptions))
@@ -430,13 +430,13 @@ class Node:
         if not kept.exists():
             return
         if cluster.in_touch and cluster.votes:
-            why = "this node votes again"
+            reason = "this node votes again"
         elif cluster.leader is not None and cluster.lacks_space:
-            why = f"the space is needed to copy the log from {cluster.leader}"
+            reason = f"the space is needed to copy the log from {cluster.leader}"
         else:
             return
         shutil.rmtree(kept, ignore_errors=True)
-        logger.info("deleted the old log in %s: %s", kept, why)
+        logger.info("deleted the old log in %s: %s", kept, reason)
 
     def stop(self) -> None:
         self._stopping = True

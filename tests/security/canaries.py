@@ -9,7 +9,7 @@ from pathlib import Path
 
 LONGEST = 200
 """The length of the longest encoding. Chunks of a large file overlap by this many bytes."""
-_PIECE = 1 << 20
+_CHUNK = 1 << 20
 
 
 def password_forms(password: str) -> dict[str, bytes]:
@@ -67,6 +67,6 @@ class Canaries:
         """Record the secrets that occur in a file of any size."""
         with file.open("rb") as content:
             before = b""
-            while piece := content.read(_PIECE):
-                self.scan(str(file), before + piece)
-                before = piece[-LONGEST:]
+            while chunk := content.read(_CHUNK):
+                self.scan(str(file), before + chunk)
+                before = chunk[-LONGEST:]

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-_KEEP_READING: Final = 60.0  # seconds after a request; limited, because each file costs a download
+_READ_PERIOD: Final = 60.0  # seconds after a request; limited, because each file costs a download
 
 
 class FileStarts:
@@ -27,7 +27,7 @@ class FileStarts:
         self._changed = threading.Condition()
         self._starts: dict[int, FileStart] = {}
         self._pending: list[int] = []
-        self._until = 0.0
+        self._deadline = 0.0
         self._reading = False
 
     def get(self, indexes: Sequence[int], timeout: float) -> dict[int, FileStart]:
@@ -35,7 +35,7 @@ class FileStarts:
         with self._changed:
             self._starts = {index: self._starts[index] for index in indexes if index in self._starts}
             self._pending = [index for index in reversed(indexes) if index not in self._starts]
-            self._until = time.monotonic() + _KEEP_READING
+            self._deadline = time.monotonic() + _READ_PERIOD
             if self._pending and not self._reading:
                 threading.Thread(target=self._run, name="archived-files", daemon=True).start()
                 self._reading = True
@@ -57,7 +57,7 @@ class FileStarts:
 
     def _next(self) -> int | None:
         with self._changed:
-            while self._pending and time.monotonic() < self._until:
+            while self._pending and time.monotonic() < self._deadline:
                 if (index := self._pending.pop()) not in self._starts:
                     return index
             self._reading = False

@@ -30,14 +30,14 @@ _UNKNOWN_NAME = (
 )
 
 
-def refusal(request: web.Request, token: TokenFile | None, advertised: str = "") -> web.Response | None:
+def check_access(request: web.Request, token: TokenFile | None, advertised: str = "") -> web.Response | None:
     """Return the error response for a forbidden request, or None. `advertised` is HOST:PORT of ``admin.advertise``."""
     if request.method not in ("GET", "HEAD") and _is_cross_site(request):
         return problem(HTTPStatus.FORBIDDEN, "cross-site requests may not change anything")
     if not request.path.startswith(PROTECTED):
         return None
     if token is None:
-        return None if _asks_us(request, advertised) else problem(HTTPStatus.FORBIDDEN, _UNKNOWN_NAME)
+        return None if _is_trusted_host(request, advertised) else problem(HTTPStatus.FORBIDDEN, _UNKNOWN_NAME)
     scheme, _, given = request.headers.get("Authorization", "").partition(" ")
     try:
         expected = token.read()
@@ -53,7 +53,7 @@ def refusal(request: web.Request, token: TokenFile | None, advertised: str = "")
     return response
 
 
-def _asks_us(request: web.Request, advertised: str) -> bool:
+def _is_trusted_host(request: web.Request, advertised: str) -> bool:
     given = request.headers.get("Host")
     if given is None:
         return True  # HTTP/1.0, which browsers do not use

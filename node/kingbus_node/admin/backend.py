@@ -15,10 +15,10 @@ from kingbus_node import __version__
 from kingbus_node.admin import binlog_search, download
 from kingbus_node.admin import status as admin_status
 from kingbus_node.admin.bodies import BootstrapRequest
-from kingbus_node.admin.health import WITH_FINDINGS, from_rpc, judge, to_rpc
+from kingbus_node.admin.health import WITH_FINDINGS, assess, from_rpc, to_rpc
 from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.views import (
-    Archived,
+    ArchiveStatus,
     Binlog,
     BinlogPosition,
     BootstrapResult,
@@ -70,7 +70,7 @@ class NodeBackend:
     config: Config
     log: Log
     reader: LogReader
-    binlog_index: binlog_search.Contents
+    binlog_index: binlog_search.BinlogIndex
     cluster: Cluster
     lease: ReadLease
     ingest: LeaderWork
@@ -88,13 +88,13 @@ class NodeBackend:
     is_stopping: Callable[[], bool]
 
     def __post_init__(self) -> None:
-        rpc.register(self.cluster, _HEALTH_RPC, lambda request: to_rpc(judge(self.status()), request))
+        rpc.register(self.cluster, _HEALTH_RPC, lambda request: to_rpc(assess(self.status()), request))
 
     def readiness(self) -> Readiness:
-        reasons = list(self._not_ready())
+        reasons = list(self._unready_reasons())
         return Readiness(not reasons, reasons)
 
-    def _not_ready(self) -> Iterator[str]:
+    def _unready_reasons(self) -> Iterator[str]:
         if self.is_stopping():
             yield "the node is stopping"
         if not self.supervisor.workers_ready():
@@ -104,8 +104,10 @@ class NodeBackend:
         if (reason := self.lease.reason()) is not None:
             yield reason
         if self.log.state.file is None:
-            now = self.ingest.status()
-            yield f"no binlogs received from the source {now.endpoint} yet" + (f": {now.error}" if now.error else "")
+            source = self.ingest.status()
+            yield f"no binlogs received from the source {source.endpoint} yet" + (
+                f": {source.error}" if source.error else ""
+            )
 
     def status(self) -> Status:
         config, log, cluster = self.config, self.log, self.cluster
@@ -165,7 +167,7 @@ class NodeBackend:
             "archive.url is not set, so retention is paused. Set it, or purge the binlogs that are only in the archive"
         )
 
-    def _archive_status(self) -> Archived | None:
+    def _archive_status(self) -> ArchiveStatus | None:
         if self.archive is None or self.archive_controller is None:
             return None
         controller, stored, now = self.archive_controller, self.archive.state, time.time()
@@ -173,7 +175,7 @@ class NodeBackend:
         if stored.recoverable is not None:
             until, lag = controller.recoverable, max(0.0, now - stored.recoverable - self.config.archive.interval)
         error, gap = controller.last_error, controller.gap
-        view = Archived(self.config.archive.url, until, error, stored.parcels, stored.bytes, lag, gap)
+        view = ArchiveStatus(self.config.archive.url, until, error, stored.parcels, stored.bytes, lag, gap)
         return replace(view, earliest=stored.earliest, earliest_file=stored.earliest_file or None, cold=stored.cold)
 
     def is_primary(self, server: str) -> bool:
@@ -182,7 +184,7 @@ class NodeBackend:
     def replicas(self) -> list[Replica]:
         return admin_status.replicas(self.supervisor.replicas(), self.reader, self.config.node.name)
 
-    def stale(self) -> str | None:
+    def stale_reason(self) -> str | None:
         return self.lease.reason()
 
     def leader_health(self) -> Health | None:
@@ -193,7 +195,7 @@ class NodeBackend:
             return None
         return from_rpc(response)
 
-    def remembered(self) -> list[Replica]:
+    def disconnected_replicas(self) -> list[Replica]:
         return admin_status.replicas(self.known_replicas.disconnected(), self.reader, self.config.node.name)
 
     def counters(self) -> Counters:
@@ -212,7 +214,7 @@ class NodeBackend:
         )
 
     def binlogs(self) -> Sequence[Binlog]:
-        return self.binlog_index.listed()
+        return self.binlog_index.list_files()
 
     def find(self, timestamp: int | None, gtid: str | None) -> BinlogPosition:
         serve = self.config.serve

@@ -43,9 +43,9 @@ from kingbus_node.util.errors import CommandRejected
 
 logger = logging.getLogger(__name__)
 
-_HEAD: Final = 16 << 10  # bytes read per header; a GTID set with a thousand gaps does not fit
+_HEADER_BYTES: Final = 16 << 10  # bytes read per header; a GTID set with a thousand gaps does not fit
 _LIST_TIMEOUT: Final = 3.0  # seconds that one listing may take
-_END_OF_TIME: Final = 2**32 - 1  # the largest event timestamp
+_MAX_TIMESTAMP: Final = 2**32 - 1  # the largest event timestamp
 _BLOCK: Final = 64 << 10
 
 
@@ -66,30 +66,30 @@ class _Summary(NamedTuple):
     gtids: str | None = None
 
 
-class Contents:
+class BinlogIndex:
     """A thread-safe listing of binlog files. Closed files are cached, so the next listing continues a slow one."""
 
     def __init__(self, reader: LogReader, archived: FileStarts | None = None) -> None:
         self._reader = reader
         self._archived = archived
-        self._known: dict[int, _Summary] = {}  # keyed by the index of a file's first entry
+        self._cache: dict[int, _Summary] = {}  # keyed by the index of a file's first entry
 
-    def listed(self) -> list[Binlog]:
+    def list_files(self) -> list[Binlog]:
         """Return the served files, oldest first."""
         reader = self._reader
-        state, since, until = reader.state(), admin_status.since_file(reader), time.monotonic() + _LIST_TIMEOUT
+        state, since, deadline = reader.state(), admin_status.since_file(reader), time.monotonic() + _LIST_TIMEOUT
         kept: dict[int, _Summary] = {}
         out: list[tuple[FileInfo, _Summary | None]] = []
         following: FileInfo | None = None
         after: _Head | None = None
         files = [file for file in reader.files() if file.id <= state.file_id]
         for file in reversed(files):  # the newest matter most
-            summary, head = self._known.get(file.start_index), None
-            if summary is None and time.monotonic() < until and file.start_index >= reader.first_here:
+            summary, head = self._cache.get(file.start_index), None
+            if summary is None and time.monotonic() < deadline and file.start_index >= reader.first_here:
                 try:
-                    head = _head(reader, file)
+                    head = _read_head(reader, file)
                     if following is not None and after is None:
-                        after = _head(reader, following)
+                        after = _read_head(reader, following)
                     summary = _summarize(reader, state, file, head, following, after)
                 except PurgedError:
                     break  # this file and all older ones have just been purged
@@ -99,9 +99,9 @@ class Contents:
                 kept[file.start_index] = summary
             out.append((file, summary))
             following, after = file, head
-        archived = self._from_archive(state, out, until)
+        archived = self._from_archive(state, out, deadline)
         kept |= {index: summary for index, summary in archived.items() if index != files[-1].start_index}
-        self._known = kept
+        self._cache = kept
         return [
             replace(
                 admin_status.binlog(file, since),
@@ -112,32 +112,32 @@ class Contents:
         ]
 
     def _from_archive(
-        self, state: LogState, files: Sequence[tuple[FileInfo, _Summary | None]], until: float
+        self, state: LogState, files: Sequence[tuple[FileInfo, _Summary | None]], deadline: float
     ) -> dict[int, _Summary]:
         """Look up those of `files` (newest first) that are unknown and have left the disk, until a monotonic time."""
         if self._archived is None:
             return {}
-        here = self._reader.first_here
+        local = self._reader.first_here
         wanted = [
             (file, files[at - 1][0].start_index if at else None)
             for at, (file, summary) in enumerate(files)
-            if summary is None and file.start_index < here
+            if summary is None and file.start_index < local
         ]
-        indexes = {index for file, end in wanted for index in (file.start_index, end) if index and index < here}
-        starts = self._archived.get(sorted(indexes, reverse=True), max(0.0, until - time.monotonic()))
+        indexes = {index for file, end in wanted for index in (file.start_index, end) if index and index < local}
+        starts = self._archived.get(sorted(indexes, reverse=True), max(0.0, deadline - time.monotonic()))
         found: dict[int, _Summary] = {}
         for file, end in wanted:
             start = starts.get(file.start_index)
-            if start is None or (end is not None and end < here and end not in starts):
+            if start is None or (end is not None and end < local and end not in starts):
                 continue
             after = state
             try:
                 if end is not None:
-                    after = starts[end].before if end < here else self._reader.state_after(end - 1)
+                    after = starts[end].before if end < local else self._reader.state_after(end - 1)
             except StoreError as error:
                 logger.warning("cannot read the times and GTIDs of %s: %s", file.name, error)
                 continue
-            gtids = None if _precedes_gap(state, file) else _between(start.before.executed, after.executed)
+            gtids = None if _precedes_gap(state, file) else _gtids_between(start.before.executed, after.executed)
             found[file.start_index] = _Summary(start.time, after.timestamp, gtids)
         return found
 
@@ -161,19 +161,19 @@ def _summarize(
     if _precedes_gap(state, file):
         pass
     elif head and after and head.server_id == after.server_id and not file.left_out:
-        gtids = _between(head.executed, after.executed)
+        gtids = _gtids_between(head.executed, after.executed)
     else:
         executed = state.executed if following is None else reader.executed_at_file_start(following.id)
-        gtids = _between(reader.executed_at_file_start(file.id), executed)
+        gtids = _gtids_between(reader.executed_at_file_start(file.id), executed)
     return _Summary(head.time if head else None, ended, gtids)
 
 
-def _head(reader: LogReader, file: FileInfo) -> _Head | None:
+def _read_head(reader: LogReader, file: FileInfo) -> _Head | None:
     """Read a file's header. Return None if it is corrupt; the next read of the file triggers the repair."""
     try:
-        first, *more = _events(reader.beginning(file.start_index, _HEAD))
+        first, *more = _events(reader.beginning(file.start_index, _HEADER_BYTES))
         if not more and file.start_index < reader.visible_index:  # the entry holds only this event
-            more = _events(reader.beginning(file.start_index + 1, _HEAD))
+            more = _events(reader.beginning(file.start_index + 1, _HEADER_BYTES))
         description = FormatDescription.parse(first)
         checksum = description.checksum is ChecksumAlgorithm.CRC32
         if checksum and not is_correct(first):
@@ -210,7 +210,7 @@ def _time_before(reader: LogReader, file: FileInfo) -> int:
     return int(record["timestamp"])
 
 
-def _between(before: ExecutedSet | None, after: ExecutedSet | None) -> str | None:
+def _gtids_between(before: ExecutedSet | None, after: ExecutedSet | None) -> str | None:
     """Return the GTIDs executed between two states, or None if either is unknown."""
     if isinstance(before, GtidSet) and isinstance(after, GtidSet):
         return str(after - before)
@@ -227,21 +227,21 @@ def _between(before: ExecutedSet | None, after: ExecutedSet | None) -> str | Non
 
 def find(reader: LogReader, when: int | None, gtid: str | None) -> BinlogPosition:
     try:
-        return _of_gtid(reader, gtid or "") if when is None else _at_time(reader, min(when, _END_OF_TIME))
+        return _find_gtid(reader, gtid or "") if when is None else _find_time(reader, min(when, _MAX_TIMESTAMP))
     except PurgedError as error:
-        raise _not_here(f"binlogs were purged during the search, try again: {error}") from error
+        raise _not_found(f"binlogs were purged during the search, try again: {error}") from error
     except StoreError as error:
         raise CommandRejected(HTTPStatus.SERVICE_UNAVAILABLE, f"cannot read the log: {error}") from error
 
 
-def _at_time(reader: LogReader, when: int) -> BinlogPosition:
+def _find_time(reader: LogReader, when: int) -> BinlogPosition:
     files = list(reader.files())
     if not files:
-        raise _not_here("there is no binlog file yet")
-    state, oldest = reader.state(), _head(reader, files[0])
+        raise _not_found("there is no binlog file yet")
+    state, oldest = reader.state(), _read_head(reader, files[0])
     if oldest is not None and when < oldest.time and str(state.purged or ""):
         detail = f"{files[0].name} is the oldest file, from {_utc(oldest.time)}"
-        raise _not_here(f"{_utc(when)} is before the oldest binlog: {detail}")
+        raise _not_found(f"{_utc(when)} is before the oldest binlog: {detail}")
     at = _last_started(reader, files, when)
     while at + 1 < len(files) and _time_before(reader, files[at + 1]) < when:
         at += 1
@@ -252,7 +252,7 @@ def _at_time(reader: LogReader, when: int) -> BinlogPosition:
             if found is not None:
                 return found
     newest = f"the last event, in {files[-1].name}, is from {_utc(state.timestamp)}"
-    raise _not_here(f"there is no transaction from {_utc(when)} or later: {newest}")
+    raise _not_found(f"there is no transaction from {_utc(when)} or later: {newest}")
 
 
 def _last_started(reader: LogReader, files: Sequence[FileInfo], when: int) -> int:
@@ -260,7 +260,7 @@ def _last_started(reader: LogReader, files: Sequence[FileInfo], when: int) -> in
     low, high = 0, sum(file.start_index < reader.first_here for file in files)
     while low < high:
         middle = (low + high) // 2
-        head = _head(reader, files[middle])
+        head = _read_head(reader, files[middle])
         if head is not None and head.time >= when:
             high = middle
         else:
@@ -268,22 +268,22 @@ def _last_started(reader: LogReader, files: Sequence[FileInfo], when: int) -> in
     return max(0, low - 1)
 
 
-def _of_gtid(reader: LogReader, text: str) -> BinlogPosition:
+def _find_gtid(reader: LogReader, text: str) -> BinlogPosition:
     state = reader.state()
     if state.flavor is None or state.executed is None or state.purged is None:
-        raise _not_here("there is no binlog file yet")
+        raise _not_found("there is no binlog file yet")
     try:
         wanted, holds = parse_single_gtid(state.flavor, text)
     except BinlogError as error:
         raise CommandRejected(HTTPStatus.BAD_REQUEST, f"gtid={error}") from error
     if not holds(state.executed):
-        raise _not_here(f"{wanted} has not been received from the source: see `kingbus gtid executed`")
+        raise _not_found(f"{wanted} has not been received from the source: see `kingbus gtid executed`")
     index = None if holds(state.purged) else reader.first_entry_where(holds)
     found = None if index is None else _transaction(reader, index, lambda txn: txn.gtid == wanted)
     if found is None:
         oldest = reader.oldest_file()
         left = "" if oldest is None else f": the oldest file is {oldest.name}"
-        raise _not_here(f"{wanted} was executed, but is in none of the remaining binlog files{left}")
+        raise _not_found(f"{wanted} was executed, but is in none of the remaining binlog files{left}")
     return found
 
 
@@ -309,8 +309,8 @@ def _transactions(reader: LogReader, file: FileInfo, index: int) -> Iterator[Bin
                 yield BinlogPosition(file.name, at, gtid_in(event, checksum), EventHeader.parse(event).timestamp)
 
 
-def _not_here(why: str) -> CommandRejected:
-    return CommandRejected(HTTPStatus.NOT_FOUND, why)
+def _not_found(reason: str) -> CommandRejected:
+    return CommandRejected(HTTPStatus.NOT_FOUND, reason)
 
 
 def _utc(when: float) -> str:

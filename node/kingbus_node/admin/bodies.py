@@ -57,7 +57,7 @@ class BootstrapRequest(_Body):
 
     @field_validator("voters")
     @classmethod
-    def _a_second_waits_for_a_third(cls, value: int) -> int:
+    def _reject_two_voters(cls, value: int) -> int:
         if value == 2:
             raise ValueError("expected 1, or at least 3: with two voters, the loss of either stops the cluster")
         return value
@@ -136,7 +136,7 @@ class Promotion(_Body):
     dry_run: bool = Field(default=False, description="Return the steps without changing anything.")
 
 
-class Readmission(_Body):
+class RejoinRequest(_Body):
     """A request to make a former source a replica of the cluster."""
 
     server: _ServerAddress = Field(description="The server's HOST:PORT.")

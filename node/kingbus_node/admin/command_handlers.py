@@ -15,10 +15,10 @@ from aiohttp import web
 
 from kingbus_node.admin import bodies
 from kingbus_node.admin.commands import AdminCommands
-from kingbus_node.admin.peers import cut_off
+from kingbus_node.admin.peers import stranded_replicas
 from kingbus_node.admin.problems import problem
 from kingbus_node.admin.query_handlers import QueryHandlers, json_response
-from kingbus_node.admin.views import BinlogPosition, BootstrapResult, Node, Purged, RepairResult
+from kingbus_node.admin.views import BinlogPosition, BootstrapResult, Node, PurgeResult, RepairResult
 from kingbus_node.cluster.forwarding import LeaderlessError
 from kingbus_node.failover.state import Primary, Promoted
 from kingbus_node.ingest.status import SourceDetails
@@ -53,8 +53,8 @@ class CommandHandlers:
             return problem(HTTPStatus.BAD_REQUEST, "expected one of time and gtid")
         if when is not None and not (when.isdecimal() and len(when) <= 18):
             return problem(HTTPStatus.BAD_REQUEST, f"time={when}: expected seconds since 1970, a whole number")
-        place = await self._carry_out(request, lambda: self._node.find(None if when is None else int(when), gtid))
-        return json_response(BinlogPosition, place)
+        position = await self._run(request, lambda: self._node.find(None if when is None else int(when), gtid))
+        return json_response(BinlogPosition, position)
 
     async def init(self, request: web.Request) -> web.Response:
         body = await bodies.read_body(request, bodies.BootstrapRequest)
@@ -74,17 +74,17 @@ class CommandHandlers:
                 created = self._commands.bootstrap(body.cluster_id, body.disk, body.voters)
             return BootstrapResult(created.cluster_id, str(created.disk), warnings=created.warnings)
 
-        return json_response(BootstrapResult, await self._carry_out(request, bootstrap))
+        return json_response(BootstrapResult, await self._run(request, bootstrap))
 
     async def repair(self, request: web.Request) -> web.Response:
         body = await bodies.read_body(request, bodies.RepairRequest)
-        return json_response(RepairResult, await self._carry_out(request, lambda: self._node.repair(body.segment)))
+        return json_response(RepairResult, await self._run(request, lambda: self._node.repair(body.segment)))
 
     # Routes that are forwarded to the leader
 
     async def add_member(self, request: web.Request) -> web.Response:
         new = await bodies.read_body(request, bodies.NewMember)
-        await self._carry_out(request, lambda: self._commands.add_member(new.name, new.address, new.role, new.priority))
+        await self._run(request, lambda: self._commands.add_member(new.name, new.address, new.role, new.priority))
         return await self._queries.members(request)
 
     async def remove_member(self, request: web.Request) -> web.Response:
@@ -92,7 +92,7 @@ class CommandHandlers:
 
     async def transfer(self, request: web.Request) -> web.Response:
         to = (await bodies.read_body(request, bodies.Transfer)).to
-        return web.json_response({"leader": await self._carry_out(request, lambda: self._commands.transfer(to))})
+        return web.json_response({"leader": await self._run(request, lambda: self._commands.transfer(to))})
 
     async def source(self, _request: web.Request) -> web.Response:
         """Return the source's details. Avoids the command threads, which may all be blocked for a long time."""
@@ -100,7 +100,7 @@ class CommandHandlers:
 
     async def set_source(self, request: web.Request) -> web.Response:
         changes = (await bodies.read_body(request, bodies.SourceChanges)).changes()
-        details = await self._carry_out(request, lambda: self._commands.set_source(changes))
+        details = await self._run(request, lambda: self._commands.set_source(changes))
         return json_response(SourceDetails, details)
 
     async def stop_source(self, request: web.Request) -> web.Response:
@@ -111,7 +111,7 @@ class CommandHandlers:
 
     async def switch_source(self, request: web.Request) -> web.Response:
         body = await bodies.read_body(request, bodies.Switch)
-        details = await self._carry_out(
+        details = await self._run(
             request,
             lambda: self._commands.switch_source(
                 body.changes(), force=body.force, accept_purged=body.accept_purged, reset_log=body.begin_anew
@@ -124,14 +124,14 @@ class CommandHandlers:
 
     async def promote(self, request: web.Request) -> web.Response:
         body = await bodies.read_body(request, bodies.Promotion)
-        promoted = await self._carry_out(
-            request, lambda: self._commands.promote(body.to, lossy=body.accept_loss, rehearse=body.dry_run)
+        promoted = await self._run(
+            request, lambda: self._commands.promote(body.to, accept_loss=body.accept_loss, dry_run=body.dry_run)
         )
         return json_response(Promoted, promoted)
 
     async def rejoin(self, request: web.Request) -> web.Response:
-        body = await bodies.read_body(request, bodies.Readmission)
-        return await self._run_no_content(request, lambda: self._commands.readmit(body.server))
+        body = await bodies.read_body(request, bodies.RejoinRequest)
+        return await self._run_no_content(request, lambda: self._commands.rejoin(body.server))
 
     async def purge(self, request: web.Request) -> web.Response:
         body = await bodies.read_body(request, bodies.PurgeRequest)
@@ -140,30 +140,34 @@ class CommandHandlers:
         if body.keep_archived:
             return await self._free_disk(request, body)
         files = await asyncio.to_thread(self._node.binlogs)
-        done = await self._carry_out(request, lambda: self._commands.purge(body.to, body.before, dry_run=body.dry_run))
+        outcome = await self._run(request, lambda: self._commands.purge(body.to, body.before, dry_run=body.dry_run))
         purged = (await asyncio.to_thread(self._node.status)).gtid.purged
-        if done is None or not done.purged:
-            return json_response(Purged, Purged(0, None, purged, held=0 if done is None else done.held))
-        gone = list(itertools.takewhile(lambda file: file.name != done.oldest, files))
-        names, size = [file.name for file in gone], sum(file.size for file in gone)
-        result = Purged(done.purged, done.oldest, purged, held=done.held, names=names, bytes=size)
-        response: dict[str, object] = adapter(Purged).dump_python(result, mode="json")
-        status = await self._queries.merged_status(request, alone=False, remembered=True)
-        response |= {"cut_off": cut_off(status, gone), "silent": status["silent"], "archive": _archive_url(status)}
+        if outcome is None or not outcome.purged:
+            return json_response(PurgeResult, PurgeResult(0, None, purged, held=0 if outcome is None else outcome.held))
+        removed = list(itertools.takewhile(lambda file: file.name != outcome.oldest, files))
+        names, size = [file.name for file in removed], sum(file.size for file in removed)
+        result = PurgeResult(outcome.purged, outcome.oldest, purged, held=outcome.held, names=names, bytes=size)
+        response: dict[str, object] = adapter(PurgeResult).dump_python(result, mode="json")
+        status = await self._queries.merged_status(request, local_only=False, disconnected=True)
+        response |= {
+            "cut_off": stranded_replicas(status, removed),
+            "silent": status["silent"],
+            "archive": _archive_url(status),
+        }
         return web.json_response(response)
 
     async def _free_disk(self, request: web.Request, body: bodies.PurgeRequest) -> web.Response:
         free = partial(self._commands.free_disk, body.to, body.before, dry_run=body.dry_run)
-        freed = await self._carry_out(request, free)
+        freed = await self._run(request, free)
         purged = (await asyncio.to_thread(self._node.status)).gtid.purged
-        url = _archive_url(await self._queries.merged_status(request, alone=False, remembered=False))
-        return json_response(Purged, Purged(0, None, purged, archive=url, freed_bytes=freed))
+        url = _archive_url(await self._queries.merged_status(request, local_only=False, disconnected=False))
+        return json_response(PurgeResult, PurgeResult(0, None, purged, archive=url, freed_bytes=freed))
 
     async def _run_no_content(self, request: web.Request, work: Callable[[], None]) -> web.Response:
-        await self._carry_out(request, work)
+        await self._run(request, work)
         return web.Response(status=HTTPStatus.NO_CONTENT)
 
-    async def _carry_out(self, request: web.Request, work: Callable[[], _T]) -> _T:
+    async def _run(self, request: web.Request, work: Callable[[], _T]) -> _T:
         """Run a slow command, retrying while there is no leader, as just after a start or during an election. It must
         start soon and while its client is connected, or not at all: a late start could undo a newer command.
         """

@@ -37,9 +37,9 @@ from kingbus_node.util.tokens import TokenError, TokenFile
 _COMMAND_TIMEOUT: Final = 180.0
 """Timeout for a forwarded command. Some commands wait for a member to catch up."""
 _QUERY_TIMEOUT: Final = 3.0
-_CLIENT_SECONDS: Final = 10.0  # how long a SQL client waits for a leader to be elected
-_FIRST_WORD: Final = 5.0
-_GLANCE: Final = 0.05
+_ELECTION_WAIT: Final = 10.0  # how long a SQL client waits for a leader to be elected
+_CONNECT_WAIT: Final = 5.0
+_POLL_INTERVAL: Final = 0.05
 
 
 class AdminCommands:
@@ -50,9 +50,9 @@ class AdminCommands:
         config: Config,
         log: ReadableLog,
         cluster: Cluster,
-        work: LeaderWork,
+        ingest: LeaderWork,
         retention: RetentionController,
-        switching: Switching,
+        switcher: Switching,
         failover: Failover,
         init_warnings: Callable[[], Sequence[str]] = tuple,
     ) -> None:
@@ -61,9 +61,9 @@ class AdminCommands:
         self._config = config
         self._log = log
         self._cluster = cluster
-        self._work = work
+        self._ingest = ingest
         self._retention = retention
-        self._switching = switching
+        self._switcher = switcher
         self._failover = failover
         token = config.admin.token_file
         self._token = None if token is None else TokenFile(token)
@@ -75,18 +75,18 @@ class AdminCommands:
             "start_source": self._start_source,
             "switch_source": self._switch_source,
             "promote": self._promote,
-            "readmit": self._readmit,
+            "readmit": self._rejoin,
             "add_member": self._add_member,
             "remove_member": self._remove_member,
             "transfer": self._transfer,
             "purge": self._purge,
             "free_disk": self._free_disk,
         }
-        self._forward_query = ByLeader(cluster, "look", _QUERY_TIMEOUT, queries, self._proof)
-        self._purge_by_leader = ByLeader(cluster, "sql-purge", _COMMAND_TIMEOUT, {"purge": self._purge})
-        self._by_leader = ByLeader(cluster, "order", _COMMAND_TIMEOUT, commands, self._proof)
+        self._forward_query = ByLeader(cluster, "look", _QUERY_TIMEOUT, queries, self._token_proof)
+        self._forward_purge = ByLeader(cluster, "sql-purge", _COMMAND_TIMEOUT, {"purge": self._purge})
+        self._forward = ByLeader(cluster, "order", _COMMAND_TIMEOUT, commands, self._token_proof)
 
-    def _proof(self) -> str:
+    def _token_proof(self) -> str:
         """Return proof that this node knows the admin token, but not the token: the link may be unencrypted."""
         if self._token is None:
             return ""
@@ -102,70 +102,70 @@ class AdminCommands:
 
     def set_source(self, changes: Mapping[str, Json]) -> SourceDetails:
         """Change source settings. If the cluster is connected to the source, it reconnects."""
-        return self._by_leader(self._set_source, changes)
+        return self._forward(self._set_source, changes)
 
     def stop_source(self) -> None:
         """Stop replication from the source. Nothing that the source writes after this returns enters the log."""
-        self._by_leader(self._stop_source)
+        self._forward(self._stop_source)
 
     def start_source(self) -> None:
-        self._by_leader(self._start_source)
+        self._forward(self._start_source)
 
     def switch_source(
         self, changes: Mapping[str, Json], *, force: bool, accept_purged: bool = False, reset_log: bool = False
     ) -> SourceDetails:
         """Switch to another source if it has every transaction in the log. Otherwise the old source stays in use."""
-        return self._by_leader(self._switch_source, changes, force, accept_purged, reset_log)
+        return self._forward(self._switch_source, changes, force, accept_purged, reset_log)
 
     def primary(self) -> Primary:
         return self._forward_query(self._primary)
 
-    def promote(self, to: str | None, *, lossy: bool, rehearse: bool) -> Promoted:
-        """Promote `to`, or else the first promotable candidate. `lossy` accepts the possible loss of transactions."""
-        return self._by_leader(self._promote, to, lossy, rehearse)
+    def promote(self, to: str | None, *, accept_loss: bool, dry_run: bool) -> Promoted:
+        """Promote `to`, or else the first promotable candidate. `accept_loss` accepts the possible loss of transactions."""
+        return self._forward(self._promote, to, accept_loss, dry_run)
 
-    def readmit(self, server: str) -> None:
-        self._by_leader(self._readmit, server)
+    def rejoin(self, server: str) -> None:
+        self._forward(self._rejoin, server)
 
     def add_member(self, name: str, address: str, role: MemberKind, priority: int) -> None:
         """Add a member and wait for the commit. The member catches up before it gets a vote."""
-        self._by_leader(self._add_member, name, address, role, priority)
+        self._forward(self._add_member, name, address, role, priority)
 
     def remove_member(self, name: str) -> None:
         """Remove a member by name or address, and wait for the commit."""
-        self._by_leader(self._remove_member, name)
+        self._forward(self._remove_member, name)
 
     def transfer(self, to: str | None) -> str:
         """Transfer the leadership and return the new leader's name."""
-        return self._by_leader(self._transfer, to)
+        return self._forward(self._transfer, to)
 
     def purge(self, to: str | None, before: float | None, *, dry_run: bool = False) -> PurgeOutcome | None:
         """Purge the binlogs before the file `to` or the Unix time `before`: see `RetentionController.purge`."""
-        return self._by_leader(self._purge, to, before, dry_run)
+        return self._forward(self._purge, to, before, dry_run)
 
     def free_disk(self, to: str | None, before: float | None, *, dry_run: bool = False) -> int:
         """Delete the local copies of the archived files that `purge` selects, and return the leader's bytes freed."""
         try:
-            return self._by_leader(self._free_disk, to, before, dry_run)
-        except CommandRejected as refusal:
-            if refusal.status != HTTPStatus.NOT_IMPLEMENTED:
+            return self._forward(self._free_disk, to, before, dry_run)
+        except CommandRejected as error:
+            if error.status != HTTPStatus.NOT_IMPLEMENTED:
                 raise
             raise CommandRejected(
                 HTTPStatus.NOT_IMPLEMENTED,
                 "the leader runs an older version without --keep-archived, so nothing was deleted: upgrade it, or "
                 "move the leadership with `kingbus leader transfer`",
-            ) from refusal
+            ) from error
 
     def purge_for_client(self, to: str | None, before: float | None) -> PurgeOutcome | None:
         """Purge for a SQL client that is allowed to. It needs no admin token."""
-        deadline = time.monotonic() + _CLIENT_SECONDS
+        deadline = time.monotonic() + _ELECTION_WAIT
         while True:
             try:
-                return self._purge_by_leader(self._purge, to, before, False)
+                return self._forward_purge(self._purge, to, before, False)
             except LeaderlessError:
                 if time.monotonic() > deadline:
                     raise
-            time.sleep(_GLANCE)
+            time.sleep(_POLL_INTERVAL)
 
     # -- the source
 
@@ -175,17 +175,17 @@ class AdminCommands:
 
     def _details(self) -> SourceDetails:
         """Return the source details without checking leadership, which may have moved since a command succeeded."""
-        now, state = self._work.status(), self._log.state
+        status, state = self._ingest.status(), self._log.state
         with explained():
             shown = settings.shown(self._config, state.metadata)
         return SourceDetails(
             settings=settings_view(shown),
-            status=source_view(now, state, leads=True),
-            missing=now.missing,
-            identity=now.identity,
-            tls=now.tls,
-            compression=now.compression,
-            warnings=list(now.warnings),
+            status=source_view(status, state, leads=True),
+            missing=status.missing,
+            identity=status.identity,
+            tls=status.tls,
+            compression=status.compression,
+            warnings=list(status.warnings),
         )
 
     def _set_source(self, changes: Mapping[str, Json]) -> SourceDetails:
@@ -206,7 +206,7 @@ class AdminCommands:
             action, lambda metadata: settings.stopped(self._config, metadata, value=True)
         )
         with explained():
-            if not self._work.await_obeyed(leader_term, COMMIT_TIMEOUT):
+            if not self._ingest.await_obeyed(leader_term, COMMIT_TIMEOUT):
                 raise DeadlineError(
                     "replication is stopping, but its last events are not committed yet: check that the cluster has "
                     "a quorum"
@@ -221,13 +221,13 @@ class AdminCommands:
 
     def _await_source(self, leader_term: LeaderTerm) -> None:
         """Wait a few seconds for the reader to connect or fail, so that its status reflects the new settings."""
-        deadline = time.monotonic() + _FIRST_WORD
-        obeyed = self._work.await_obeyed(leader_term, _FIRST_WORD)
-        while obeyed and time.monotonic() < deadline:
-            now = self._work.status()
-            if now.error is not None or now.state is not SourceState.CONNECTING:
+        deadline = time.monotonic() + _CONNECT_WAIT
+        applied = self._ingest.await_obeyed(leader_term, _CONNECT_WAIT)
+        while applied and time.monotonic() < deadline:
+            status = self._ingest.status()
+            if status.error is not None or status.state is not SourceState.CONNECTING:
                 return
-            time.sleep(_GLANCE)
+            time.sleep(_POLL_INTERVAL)
 
     def _change_settings(self, what: str, make: Callable[[Mapping[str, Json]], dict[str, Json]]) -> LeaderTerm:
         """Commit and apply the settings that `make` derives from the metadata, if changed. Return the leader term."""
@@ -236,11 +236,11 @@ class AdminCommands:
             wanted = make(metadata)
             return {} if metadata.get(KEY_SETTINGS) == wanted else {KEY_SETTINGS: wanted}
 
-        with explained(), self._switching.turn.take(what):
+        with explained(), self._switcher.turn.take(what):
             leader_term = self._cluster.leader_term()
-            index = self._work.metadata.change(leader_term, changes, _deadline())
+            index = self._ingest.metadata.change(leader_term, changes, _deadline())
             if index is not None:
-                self._work.reconsider(leader_term, index)  # applies even if the commit comes after the timeout
+                self._ingest.reconsider(leader_term, index)  # applies even if the commit comes after the timeout
                 if not leader_term.wait_committed(index, _deadline()):
                     raise DeadlineError(
                         "the change was not committed in time, but may still be: check that the cluster has a quorum"
@@ -254,20 +254,20 @@ class AdminCommands:
         if reset_log:
             changes = {"start": "earliest", **changes}
         with explained():
-            self._switching.switch(leader_term, changes, force=force, accept_purged=accept_purged, reset_log=reset_log)
+            self._switcher.switch(leader_term, changes, force=force, accept_purged=accept_purged, reset_log=reset_log)
         return self._details()
 
     def _primary(self) -> Primary:
         self._cluster.leader_term()
         return self._failover.view()
 
-    def _promote(self, to: str | None, lossy: bool, rehearse: bool) -> Promoted:
+    def _promote(self, to: str | None, accept_loss: bool, dry_run: bool) -> Promoted:
         with explained():
-            return self._failover.rehearse(to) if rehearse else self._failover.promote(to, lossy=lossy)
+            return self._failover.dry_run(to) if dry_run else self._failover.promote(to, accept_loss=accept_loss)
 
-    def _readmit(self, server: str) -> None:
+    def _rejoin(self, server: str) -> None:
         with explained():
-            self._failover.readmit(server)
+            self._failover.rejoin(server)
 
     # -- this node
 

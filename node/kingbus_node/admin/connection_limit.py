@@ -21,10 +21,10 @@ from aiohttp.web_protocol import RequestHandler
 
 from kingbus_node.admin.problems import Handler
 
-CONNECTIONS: Final = 200
+MAX_CONNECTIONS: Final = 200
 HANDSHAKE_SECONDS: Final = 5.0
-_BREATHER: Final = 1.0  # seconds to pause when there are no file descriptors left
-_AT_ONCE: Final = 100
+_ACCEPT_RETRY: Final = 1.0  # seconds to pause when there are no file descriptors left
+_BACKLOG: Final = 100
 
 
 @dataclass(slots=True, eq=False)
@@ -36,10 +36,10 @@ class _Client:
     handler: RequestHandler | None = None
 
     @property
-    def is_gone(self) -> bool:
+    def is_closed(self) -> bool:
         return self.handler is not None and self.handler.transport is None
 
-    def dismiss(self) -> None:
+    def close(self) -> None:
         if self.handler is not None:
             self.handler.force_close()
         else:
@@ -53,16 +53,20 @@ class ConnectionLimiter:
     def __init__(self) -> None:
         self._clients: dict[_Client, None] = {}  # the oldest first
         self._busy: set[object] = set()  # handlers with a request in progress
-        self._arriving: set[asyncio.Task[None]] = set()
+        self._handshakes: set[asyncio.Task[None]] = set()
         self._listeners: list[socket.socket] = []
 
     def open(self, server: web.Server, tls: ssl.SSLContext | None, host: str, port: int) -> int:
         """Accept connections for `server` on every address of `host`, and return the port. Raises OSError."""
-        for family, _, _, _, where in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE):
+        for family, _, _, _, address in socket.getaddrinfo(
+            host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
+        ):
             try:
-                both = where[0] == "::" and socket.has_dualstack_ipv6()  # dual-stack, like the node's other ports
+                dual_stack = (
+                    address[0] == "::" and socket.has_dualstack_ipv6()
+                )  # dual-stack, like the node's other ports
                 listener = socket.create_server(
-                    (str(where[0]), port), family=family, backlog=_AT_ONCE, dualstack_ipv6=both
+                    (str(address[0]), port), family=family, backlog=_BACKLOG, dualstack_ipv6=dual_stack
                 )
             except OSError:
                 if self._listeners:
@@ -80,13 +84,13 @@ class ConnectionLimiter:
             asyncio.get_running_loop().remove_reader(listener)
             listener.close()
         await asyncio.sleep(0)  # cancelling a task before it starts would leak its connection
-        arriving = list(self._arriving)
-        for task in arriving:
+        handshakes = list(self._handshakes)
+        for task in handshakes:
             task.cancel()
-        await asyncio.gather(*arriving, return_exceptions=True)
+        await asyncio.gather(*handshakes, return_exceptions=True)
 
     @web.middleware
-    async def answering(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+    async def track_request(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         self._busy.add(request.protocol)
         try:
             return await handler(request)
@@ -99,26 +103,26 @@ class ConnectionLimiter:
         if listener.fileno() < 0:
             return  # closed meanwhile
         loop.add_reader(listener, self._accept, listener, server, tls)
-        for _ in range(_AT_ONCE):
+        for _ in range(_BACKLOG):
             try:
-                connection, where = listener.accept()
+                connection, address = listener.accept()
             except (BlockingIOError, ConnectionAbortedError):
                 return
             except OSError:  # no descriptors are left
                 loop.remove_reader(listener)
-                loop.call_later(_BREATHER, self._accept, listener, server, tls)
+                loop.call_later(_ACCEPT_RETRY, self._accept, listener, server, tls)
                 return
-            if not self._evict_if_full(where[0]):
+            if not self._evict_if_full(address[0]):
                 connection.close()
                 continue
             connection.setblocking(False)
-            client = _Client(connection, where[0])
+            client = _Client(connection, address[0])
             self._clients[client] = None
-            task = loop.create_task(self._let_in(client, server, tls))
-            self._arriving.add(task)
-            task.add_done_callback(self._arriving.discard)
+            task = loop.create_task(self._establish(client, server, tls))
+            self._handshakes.add(task)
+            task.add_done_callback(self._handshakes.discard)
 
-    async def _let_in(self, client: _Client, server: web.Server, tls: ssl.SSLContext | None) -> None:
+    async def _establish(self, client: _Client, server: web.Server, tls: ssl.SSLContext | None) -> None:
         try:
             _, client.handler = await asyncio.get_running_loop().connect_accepted_socket(
                 server, client.connection, ssl=tls, ssl_handshake_timeout=None if tls is None else HANDSHAKE_SECONDS
@@ -128,18 +132,18 @@ class ConnectionLimiter:
 
     def _evict_if_full(self, host: str) -> bool:
         """Evict a connection if one from `host` would exceed the limit. Return False to reject the new one instead."""
-        if len(self._clients) < CONNECTIONS:
+        if len(self._clients) < MAX_CONNECTIONS:
             return True
-        for client in [client for client in self._clients if client.is_gone]:
+        for client in [client for client in self._clients if client.is_closed]:
             del self._clients[client]
-        if len(self._clients) < CONNECTIONS:
+        if len(self._clients) < MAX_CONNECTIONS:
             return True
-        ((most, _),) = Counter(client.host for client in self._clients).most_common(1)
-        theirs = [client for client in self._clients if client.host == most]
-        idle = [client for client in theirs if client.handler not in self._busy]
-        if not idle and most == host:
+        ((busiest, _),) = Counter(client.host for client in self._clients).most_common(1)
+        clients = [client for client in self._clients if client.host == busiest]
+        idle = [client for client in clients if client.handler not in self._busy]
+        if not idle and busiest == host:
             return False
-        oldest = (idle or theirs)[0]
+        oldest = (idle or clients)[0]
         del self._clients[oldest]
-        oldest.dismiss()
+        oldest.close()
         return True

@@ -20,8 +20,8 @@ from kingbus_node.util.errors import CommandRejected
 
 MAGIC: Final = b"\xfebin"  # the first bytes of every binlog file
 
-_PIECE: Final = 1 << 20
-_FEW: Final = 64  # up to this many packets, slicing is faster than a mask
+_CHUNK: Final = 1 << 20
+_MAX_SLICED: Final = 64  # up to this many packets, slicing is faster than a mask
 
 
 def binlog(reader: LogReader, name: str, position: int) -> Iterator[bytes]:
@@ -36,19 +36,19 @@ def binlog(reader: LogReader, name: str, position: int) -> Iterator[bytes]:
         raise CommandRejected(HTTPStatus.BAD_REQUEST, str(error)) from error
     except (PurgedError, UnknownFileError) as error:
         raise CommandRejected(HTTPStatus.NOT_FOUND, f"binlog file {name!r} has just been purged") from error
-    return _pieces(reader, file.id, file.start_index, index, offset, visible)
+    return _chunks(reader, file.id, file.start_index, index, offset, visible)
 
 
-def _pieces(reader: LogReader, file_id: int, start: int, index: int, offset: int, visible: int) -> Iterator[bytes]:
+def _chunks(reader: LogReader, file_id: int, start: int, index: int, offset: int, visible: int) -> Iterator[bytes]:
     yield MAGIC
     if (index, offset) != (start, 0):
         yield _first_event(reader, start)
     with contextlib.closing(reader.cursor(index, offset)) as cursor:
-        while (block := cursor.read(_PIECE)) is not None and block.file_id == file_id:
+        while (block := cursor.read(_CHUNK)) is not None and block.file_id == file_id:
             entries = int(np.searchsorted(block.records["index"], visible, side="right"))
-            piece = events(block, int(block.bounds[entries]))
-            if piece:
-                yield piece
+            chunk = events(block, int(block.bounds[entries]))
+            if chunk:
+                yield chunk
             if entries < len(block.records):
                 return
 
@@ -56,7 +56,7 @@ def _pieces(reader: LogReader, file_id: int, start: int, index: int, offset: int
 def _first_event(reader: LogReader, start: int) -> bytes:
     """Return the FORMAT_DESCRIPTION event of the file that starts at entry `start`."""
     with contextlib.closing(reader.cursor(start)) as cursor:
-        block = cursor.read(_PIECE)
+        block = cursor.read(_CHUNK)
     if block is None:
         return b""
     return events(block, int(block.packets[1]) if len(block.packets) > 1 else int(block.bounds[-1]))
@@ -68,7 +68,7 @@ def events(block: Block, end: int) -> bytes:
     count = int(np.searchsorted(packets, end))
     packets, continuation = packets[:count], continuation[:count]
     data = block.data[:end]
-    if count <= _FEW:
+    if count <= _MAX_SLICED:
         starts = [0, *(packets + np.where(continuation, PACKET_HEADER, EVENT_AT)).tolist()]
         return b"".join(data[a:b] for a, b in zip(starts, [*packets.tolist(), end], strict=True))
     keep = np.ones(end, np.bool_)

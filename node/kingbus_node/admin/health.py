@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from kingbus_node.admin.findings import Finding, findings_of, merge, summarize
-from kingbus_node.admin.views import Health, Member, Status
+from kingbus_node.admin.views import Health, HealthState, Member, Status
 from kingbus_node.failover.protection import COMMITS_WAIT, NOT_YET, WAS_PROTECTED
 from kingbus_node.raft.errors import NO_SPACE
 from kingbus_node.source.commit_monitor import STALLED
@@ -19,16 +19,16 @@ WITH_FINDINGS: Final = "findings"
 """The RPC request for `to_rpc`'s long form. Older nodes send None, and accept only the short form."""
 
 _HEALTHY: Final = Health("healthy", "all is well", "all is well")
-_BEHIND: Final = 60.0  # seconds, as in the alert KingbusSourceLagHigh
-_NOT_STORED: Final = 600.0  # seconds, as in the alert KingbusArchiveBehind
-_NAMED: Final = 3
-_CLOCK: Final = 60.0
+_MAX_SOURCE_LAG: Final = 60.0  # seconds, as in the alert KingbusSourceLagHigh
+_MAX_ARCHIVE_LAG: Final = 600.0  # seconds, as in the alert KingbusArchiveBehind
+_MAX_LISTED: Final = 3
+_MAX_CLOCK_SKEW: Final = 60.0
 _DAY: Final = 86400.0
-_SOON: Final = 14 * _DAY  # seconds, as in the alert KingbusCertificateEnds
+_EXPIRY_WARNING: Final = 14 * _DAY  # seconds, as in the alert KingbusCertificateEnds
 _HANG_ADVICE: Final = "Restore a majority, or see docs/failover.md#take-writes-while-the-cluster-is-down"
 
 
-def judge(status: Status) -> Health:
+def assess(status: Status) -> Health:
     """Return the health of the cluster as one node sees it."""
     waiting = [_from_text(COMMITS_WAIT)] if (status.source.commit_wait_seconds or 0.0) >= STALLED else []
     if not status.quorum:
@@ -46,12 +46,12 @@ def judge(status: Status) -> Health:
     return _health("degraded", [*waiting, *_findings(status)])
 
 
-def worst(reports: Iterable[object], further: Sequence[Finding] = ()) -> Health:
-    """Combine the nodes' verdicts, given as JSON, with `further` findings. The cluster is down if all nodes are."""
+def combine(reports: Iterable[object], extra: Sequence[Finding] = ()) -> Health:
+    """Combine the nodes' verdicts, given as JSON, with `extra` findings. The cluster is down if all nodes are."""
     known = [item for item in reports if isinstance(item, dict)]
     down = all(item.get("state") == "down" for item in known)
     findings = [finding for item in known for finding in findings_of(item)]
-    return _health("down" if down else "degraded", [*findings, *further])
+    return _health("down" if down else "degraded", [*findings, *extra])
 
 
 def to_rpc(health: Health, request: object) -> list[Json]:
@@ -69,12 +69,12 @@ def from_rpc(response: object) -> Health | None:
     """Decode either form of `to_rpc`. Return None for anything else."""
     match response:
         case ["healthy" | "degraded" | "down" as state, str(text), *findings]:
-            return worst([{"state": state, "text": text, "findings": findings[0] if findings else []}])
+            return combine([{"state": state, "text": text, "findings": findings[0] if findings else []}])
         case _:
             return None
 
 
-def _health(state: Health, findings: Sequence[Finding]) -> Health:
+def _health(state: HealthState, findings: Sequence[Finding]) -> Health:
     """Return a verdict of `state`, or a healthy one if there are no findings."""
     merged = merge(findings)
     return Health(state, "; ".join(map(str, merged)), summarize(merged), merged) if merged else _HEALTHY
@@ -91,32 +91,32 @@ def _reasons(status: Status) -> list[str]:
 
 def _findings(status: Status) -> Iterator[Finding]:
     """Yield the findings of a node that has a quorum and a leader, the most serious first."""
-    here = [status.node]
+    nodes = [status.node]
     if status.role == "leader":
-        yield from _source(status)
-        yield from _members(status.members)
-        yield from _binlogs(status)
+        yield from _source_findings(status)
+        yield from _member_findings(status.members)
+        yield from _binlog_findings(status)
     if status.suspended:
         advice = "Free disk space, or run `kingbus binlogs purge --to FILE` (with an archive, add --keep-archived)"
-        yield Finding("cannot store new binlogs", status.suspended.partition(": ")[0], advice, here)
+        yield Finding("cannot store new binlogs", status.suspended.partition(": ")[0], advice, nodes)
     if status.unreadable:
-        yield Finding("cannot read all of the archive", status.unreadable, nodes=here)
+        yield Finding("cannot read all of the archive", status.unreadable, nodes=nodes)
     if status.users_error:
         advice = "Fix the file; until then the previous users stay in force"
-        yield Finding("serve.users_file is invalid", status.users_error, advice, here)
+        yield Finding("serve.users_file is invalid", status.users_error, advice, nodes)
     if count := status.storage.damaged:
         summary = f"cannot repair {count} corrupt segment{'s' * (count > 1)}"
-        yield Finding(summary, advice="See the node's log for the reason", nodes=here)
-    if status.certificate_ends is not None and (left := status.certificate_ends - time.time()) < _SOON:
+        yield Finding(summary, advice="See the node's log for the reason", nodes=nodes)
+    if status.certificate_ends is not None and (left := status.certificate_ends - time.time()) < _EXPIRY_WARNING:
         ends = f"expires in {left / _DAY:.0f} days" if left > _DAY else "expires within a day, or has expired"
-        yield Finding(f"a TLS certificate {ends}", advice="Replace it, or connections will fail", nodes=here)
+        yield Finding(f"a TLS certificate {ends}", advice="Replace it, or connections will fail", nodes=nodes)
     if status.copying:
-        yield Finding(f"copying the log from {status.copying.peer}", nodes=here)
+        yield Finding(f"copying the log from {status.copying.peer}", nodes=nodes)
     elif not status.ready:
-        yield from (Finding("not serving replicas", reason, nodes=here) for reason in _reasons(status))
+        yield from (Finding("not serving replicas", reason, nodes=nodes) for reason in _reasons(status))
 
 
-def _source(status: Status) -> Iterator[Finding]:
+def _source_findings(status: Status) -> Iterator[Finding]:
     source = status.source
     name = f"the source {source.endpoint or ''}".rstrip()
     if status.awaited_voters:
@@ -134,15 +134,15 @@ def _source(status: Status) -> Iterator[Finding]:
     elif not source.waits:
         how = "does not wait for semi-sync acknowledgements" if source.semi_sync else "no longer uses semi-sync"
         yield Finding(f"the source {how}", "recent commits may exist only there")
-    elif source.lag_seconds is not None and source.lag_seconds > _BEHIND:
+    elif source.lag_seconds is not None and source.lag_seconds > _MAX_SOURCE_LAG:
         yield Finding(f"replication is {source.lag_seconds:.0f} s behind the source")
     protected = status.protected
     if protected is not None and protected.state == "unprotected" and NOT_YET not in protected.reasons:
         for reason in protected.reasons:
-            if reason not in (COMMITS_WAIT, WAS_PROTECTED):  # `judge` reports the first; the second is no problem
+            if reason not in (COMMITS_WAIT, WAS_PROTECTED):  # `assess` reports the first; the second is no problem
                 yield Finding("the source is not protected", reason)
-    if (apart := abs(source.clock_ahead or 0.0)) > _CLOCK:
-        yield Finding(f"the clocks of {status.node} and of the source are {apart:.0f} s apart")
+    if (skew := abs(source.clock_ahead or 0.0)) > _MAX_CLOCK_SKEW:
+        yield Finding(f"the clocks of {status.node} and of the source are {skew:.0f} s apart")
 
 
 def _source_advice(status: Status) -> str:
@@ -156,27 +156,27 @@ def _source_advice(status: Status) -> str:
     return "If another server is the source now, run `kingbus source switch HOST:PORT`"
 
 
-def _binlogs(status: Status) -> Iterator[Finding]:
+def _binlog_findings(status: Status) -> Iterator[Finding]:
     if (archive := status.archive) is not None:
         if archive.trouble:
             yield Finding("cannot archive binlogs", archive.trouble)
-        elif (lag := archive.lag_seconds or 0.0) > _NOT_STORED:
-            yield Finding(f"the archive is {_span(lag)} behind")
+        elif (lag := archive.lag_seconds or 0.0) > _MAX_ARCHIVE_LAG:
+            yield Finding(f"the archive is {_duration(lag)} behind")
         if archive.hole:
             yield Finding("the archive has a gap", archive.hole, "A restore cannot cross it: take a new backup")
-    for reader in status.losing[:_NAMED]:
+    for reader in status.losing[:_MAX_LISTED]:
         yield Finding(
             "a disconnected reader is about to lose binlogs",
-            f"those that {reader.id} (user {reader.user}) needs are purged in {_span(reader.seconds)}",
+            f"those that {reader.id} (user {reader.user}) needs are purged in {_duration(reader.seconds)}",
             "Reconnect it, or run `kingbus replicas forget ID`",
         )
 
 
-def _span(seconds: float) -> str:
+def _duration(seconds: float) -> str:
     return f"{seconds // 3600:.0f} h" if seconds >= 2 * 3600 else f"{seconds // 60:.0f} min"
 
 
-def _members(members: Iterable[Member]) -> Iterator[Finding]:
+def _member_findings(members: Iterable[Member]) -> Iterator[Finding]:
     """Yield the unreachable members, and how many more failures the quorum survives."""
     known = list(members)
     down = [member.name for member in known if not member.connected]

@@ -9,8 +9,8 @@ from typing import Final
 
 from kingbus_node.admin.views import Counters, HistorySample, Status
 
-STEP: Final = 10.0  # seconds between samples
-_LENGTH: Final = 3600.0
+SAMPLE_INTERVAL: Final = 10.0  # seconds between samples
+_PERIOD: Final = 3600.0
 
 
 class History:
@@ -18,16 +18,16 @@ class History:
 
     def __init__(self, clock: Callable[[], float] = time.time) -> None:
         self._clock = clock
-        self._samples: deque[HistorySample] = deque(maxlen=int(_LENGTH / STEP))
-        self._before: tuple[float, Counters, int, float] | None = None
+        self._samples: deque[HistorySample] = deque(maxlen=int(_PERIOD / SAMPLE_INTERVAL))
+        self._previous: tuple[float, Counters, int, float] | None = None
 
     def record(self, status: Status, counters: Counters, commits: tuple[int, float]) -> None:
         """Record a sample. `commits` is the number of commits since the node started, and their total seconds."""
         if status.role != "leader":
-            self._before = None
+            self._previous = None
             return
-        now, before = self._clock(), self._before
-        self._before = (now, counters, *commits)
+        now, before = self._clock(), self._previous
+        self._previous = (now, counters, *commits)
         if before is None or now <= before[0]:
             return
         seconds, committed = now - before[0], commits[0] - before[2]
@@ -46,11 +46,11 @@ class History:
         return list(self._samples)
 
 
-def merged(responses: Iterable[object]) -> list[dict[str, object]]:
+def merge_samples(responses: Iterable[object]) -> list[dict[str, object]]:
     """Combine the nodes' responses into the cluster's last hour. Drop future samples from a clock that was ahead."""
     found = [sample for body in responses if isinstance(body, list) for sample in body if isinstance(sample, dict)]
     now = time.time()
-    return sorted((sample for sample in found if now - _LENGTH < _time(sample) < now + STEP), key=_time)
+    return sorted((sample for sample in found if now - _PERIOD < _time(sample) < now + SAMPLE_INTERVAL), key=_time)
 
 
 def _time(sample: dict[str, object]) -> float:

@@ -19,8 +19,8 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4, generate_latest
 from prometheus_client.registry import Collector
 
-from kingbus_node.admin.health import judge
-from kingbus_node.admin.views import Counters, Health, Node, Replica, Status
+from kingbus_node.admin.health import assess
+from kingbus_node.admin.views import Counters, HealthState, Node, Replica, Status
 from kingbus_node.ingest.status import StateName
 from kingbus_node.serve.latency import BUCKETS, LatencyHistogram
 
@@ -101,9 +101,9 @@ def snapshot(status: Status, counters: Counters, version: str) -> Iterator[Metri
     build.add_metric([version, platform.python_version()], 1)
     yield build
 
-    health = judge(status).state
+    health = assess(status).state
     text = "1 for the cluster's health as this node sees it: healthy, degraded or down."
-    yield _gauges("verdict", text, "state", [(name, name == health) for name in get_args(Health)])
+    yield _gauges("verdict", text, "state", [(name, name == health) for name in get_args(HealthState)])
 
     yield gauge("raft_term", "Current Raft term.", status.term)
     yield gauge("raft_is_leader", "1 on the leader, else 0.", status.role == "leader")

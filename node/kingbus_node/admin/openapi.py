@@ -14,7 +14,7 @@ from kingbus_node import __version__
 from kingbus_node.admin.auth import PROTECTED
 from kingbus_node.util.adapters import adapter
 
-Who = Literal["any", "leader", "all"]
+HandledBy = Literal["any", "leader", "all"]
 
 JSON = "application/json"
 BINLOG = "application/octet-stream"
@@ -33,7 +33,7 @@ class Route:
     body: type | None = None  # the type of the request body
     query: Mapping[str, str] | None = None  # the description of each query parameter; all are optional
     media: str = JSON  # of the response
-    who: Who = "any"  # the node that handles it: the one that receives it, the leader, or all together
+    who: HandledBy = "any"  # the node that handles it: the one that receives it, the leader, or all together
 
     @property
     def response_schema(self) -> Mapping[str, object] | None:
@@ -69,7 +69,7 @@ _PROBLEM: Mapping[str, object] = flat_object(
     status=("integer", "The HTTP status code."),
     detail=("string", "The error message."),
 ) | {"description": "RFC 9457 problem details"}
-_WHO: Mapping[Who, str] = {
+_HANDLED_BY: Mapping[HandledBy, str] = {
     "any": "",
     "leader": "Handled by the leader. Any other node forwards the request and returns the leader's response.",
     "all": "Merged from all nodes. Nodes that do not respond in time are left out.",
@@ -79,17 +79,17 @@ _WHO: Mapping[Who, str] = {
 def document(routes: Sequence[Route], *, secured: bool) -> dict[str, object]:
     """Return the OpenAPI document. ``secured`` says whether ``/v1`` needs the bearer token on this node."""
     paths: dict[str, dict[str, object]] = {}
-    parts: dict[str, object] = {"Problem": _PROBLEM}
+    schemas: dict[str, object] = {"Problem": _PROBLEM}
     for route in routes:
         for schema in (route.response_schema, route.body_schema):
             definitions = (schema or {}).get("$defs", {})
-            parts |= definitions if isinstance(definitions, dict) else {}
+            schemas |= definitions if isinstance(definitions, dict) else {}
         paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, secured=secured and route.secured)
     return {
         "openapi": "3.1.0",
         "info": {"title": "Kingbus admin API", "version": __version__},
         "paths": paths,
-        "components": {"schemas": parts, "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}}},
+        "components": {"schemas": schemas, "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}}},
     }
 
 
@@ -115,8 +115,8 @@ def _operation(route: Route, *, secured: bool) -> dict[str, object]:
         "operationId": "_".join(words).replace(".", "_"),
         "responses": {str(route.success): _response(route), "default": {"description": "Error", "content": problem}},
     }
-    if _WHO[route.who]:
-        operation["description"] = _WHO[route.who]
+    if _HANDLED_BY[route.who]:
+        operation["description"] = _HANDLED_BY[route.who]
     parameters: list[dict[str, object]] = [
         {"name": name, "in": "path", "required": True, "schema": {"type": "string"}}
         for name in re.findall(r"\{(\w+)\}", route.path)
@@ -126,7 +126,7 @@ def _operation(route: Route, *, secured: bool) -> dict[str, object]:
     if parameters:
         operation["parameters"] = parameters
     if (body := route.body_schema) is not None:
-        operation["requestBody"] = {"required": True, "content": {JSON: {"schema": _without_parts(body)}}}
+        operation["requestBody"] = {"required": True, "content": {JSON: {"schema": _without_defs(body)}}}
     if secured:
         operation["security"] = [{"token": []}]
     return operation
@@ -134,11 +134,11 @@ def _operation(route: Route, *, secured: bool) -> dict[str, object]:
 
 def _response(route: Route) -> dict[str, object]:
     if (response := route.response_schema) is not None:
-        return {"description": "Success", "content": {route.media: {"schema": _without_parts(response)}}}
+        return {"description": "Success", "content": {route.media: {"schema": _without_defs(response)}}}
     if route.media == JSON:
         return {"description": "Success, without a body"}
     return {"description": "Success", "content": {route.media: {"schema": {"type": "string"}}}}
 
 
-def _without_parts(schema: Mapping[str, object]) -> dict[str, object]:
+def _without_defs(schema: Mapping[str, object]) -> dict[str, object]:
     return {name: value for name, value in schema.items() if name != "$defs"}

@@ -18,7 +18,7 @@ import aiohttp
 from aiohttp import web
 
 from kingbus_node.admin.findings import Finding
-from kingbus_node.admin.health import worst
+from kingbus_node.admin.health import combine
 from kingbus_node.admin.views import Binlog, Health, Member
 
 logger = logging.getLogger(__name__)
@@ -26,13 +26,13 @@ logger = logging.getLogger(__name__)
 HOP: Final = "Kingbus-Forwarded-By"  # the header with the name of the node that asks for a client
 
 _TIMEOUT: Final = 1.5  # per peer, so that a hung node does not block the others' responses
-_LEADERS: Final = ("source", "members", "protected", "archive", "losing")
+_LEADER_FIELDS: Final = ("source", "members", "protected", "archive", "losing")
 """The status fields that are taken from the leader."""
-_LATELY: Final = 86400.0
-_ROTATE: Final = 100  # bytes of the ROTATE event that ends a file; transactions are hardly ever this short
-_GONE: Final = ("purged", "first log file")
+_RECENT: Final = 86400.0
+_MAX_ROTATE: Final = 100  # bytes of the ROTATE event that ends a file; transactions are hardly ever this short
+_PURGED_PHRASES: Final = ("purged", "first log file")
 """Phrases in the errors sent to replicas whose next binlog file is gone."""
-_PLACE: Final = ("file", "position", "gtid_sent", "lag_bytes", "lag_seconds")
+_POSITION_FIELDS: Final = ("file", "position", "gtid_sent", "lag_bytes", "lag_seconds")
 
 
 class Peers:
@@ -68,13 +68,13 @@ class Peers:
                 body = await response.read()
                 is_json = response.content_type == "application/json"
                 parsed = await response.json() if body and is_json else None
-                return response.status, _by_our_clock(parsed, response.headers.get("Date"))
+                return response.status, _to_local_clock(parsed, response.headers.get("Date"))
         except (aiohttp.ClientError, TimeoutError, ValueError) as error:
             logger.debug("no response from %s at %s: %s", member.name, member.admin, error)
             return None
 
 
-def _by_our_clock(body: object, date: str | None) -> object:
+def _to_local_clock(body: object, date: str | None) -> object:
     """Convert the replicas' ``last_seen`` from a peer's clock to ours. `date` is the peer's Date header."""
     replicas = body.get("replicas") if isinstance(body, dict) else None
     if date is None or not isinstance(replicas, list):
@@ -86,82 +86,84 @@ def _by_our_clock(body: object, date: str | None) -> object:
     return body
 
 
-def put_together(
+def merge_status(
     local: dict[str, object],
     leader: str | None,
     responses: Mapping[str, tuple[int, object]],
     unreachable: Sequence[str],
-    leaders: Health | None = None,
+    leader_health: Health | None = None,
 ) -> dict[str, object]:
-    """Merge this node's status with the replicas, versions and health of all nodes, and the leader's fields. `leaders`
+    """Merge this node's status with the replicas, versions and health of all nodes, and the leader's fields. `leader_health`
     is the leader's health, fetched over the Raft connection if its admin API did not respond.
     """
     merged = dict(local)
     own = local["replicas"]
     replicas: list[object] = list(own) if isinstance(own, list) else []
-    unheard, versions = list(unreachable), {local["node"]: local["version"]}
+    failed, versions = list(unreachable), {local["node"]: local["version"]}
     reports: dict[object, object] = {local["node"]: local["verdict"]}
     for name, (status, body) in responses.items():
-        theirs = body.get("replicas") if isinstance(body, dict) and status == HTTPStatus.OK else None
-        if not isinstance(body, dict) or not isinstance(theirs, list):
-            unheard.append(name)
+        remote = body.get("replicas") if isinstance(body, dict) and status == HTTPStatus.OK else None
+        if not isinstance(body, dict) or not isinstance(remote, list):
+            failed.append(name)
             continue
-        replicas += theirs
+        replicas += remote
         reports[name] = body.get("verdict")
         versions[name] = body.get("version")
         if name == leader and body.get("role") == "leader":
-            merged |= {part: body[part] for part in _LEADERS if part in body}
+            merged |= {part: body[part] for part in _LEADER_FIELDS if part in body}
     if isinstance(members := merged["members"], list):
         merged["members"] = [member | {"version": versions.get(member["name"])} for member in members]
-    replicas, further = _once_each(replicas), list[Finding]()
-    if leaders is not None:
-        reports[leader] = asdict(leaders)
-    elif leader in unheard:
-        further.append(Finding(f"leader {leader} is not responding, so the source's state is unknown"))
-    if refused := [_who(r) for r in replicas if isinstance(r, dict) and _is_refused(r)]:
+    replicas, extra = _deduplicate(replicas), list[Finding]()
+    if leader_health is not None:
+        reports[leader] = asdict(leader_health)
+    elif leader in failed:
+        extra.append(Finding(f"leader {leader} is not responding, so the source's state is unknown"))
+    if refused := [_describe(r) for r in replicas if isinstance(r, dict) and _is_refused(r)]:
         summary = "a replica was refused" if len(refused) == 1 else f"{len(refused)} replicas were refused"
-        further.append(Finding(summary, ", ".join(refused), "For the error, run `kingbus replicas list --all`"))
+        extra.append(Finding(summary, ", ".join(refused), "For the error, run `kingbus replicas list --all`"))
     # The leader comes first because it sees the causes. A fixed order also gives the same summary on every node.
     ordered = [reports[name] for name in sorted(reports, key=lambda name: (name != leader, str(name)))]
-    return merged | {"replicas": replicas, "silent": sorted(unheard), "verdict": asdict(worst(ordered, further))}
+    return merged | {"replicas": replicas, "silent": sorted(failed), "verdict": asdict(combine(ordered, extra))}
 
 
-def _who(replica: Mapping[str, object]) -> str:
+def _describe(replica: Mapping[str, object]) -> str:
     return f"{replica['id']} ({str(replica.get('host')).rpartition(':')[0]})"
 
 
 def _is_refused(replica: Mapping[str, object]) -> bool:
     """Return whether a replica was refused within the last day. It stays stopped until it is fixed or forgotten."""
     seen = replica.get("last_seen")
-    return bool(replica.get("error")) and isinstance(seen, int) and time.time() - seen < _LATELY
+    return bool(replica.get("error")) and isinstance(seen, int) and time.time() - seen < _RECENT
 
 
-def _once_each(replicas: Sequence[object]) -> list[object]:
+def _deduplicate(replicas: Sequence[object]) -> list[object]:
     """Return all connected replicas, then each disconnected one's latest record, newest first. If that has no position,
     an earlier record supplies it, unless the replica was refused: then it asked for a different one.
     """
     known = [replica for replica in replicas if isinstance(replica, dict)]
     connected = [replica for replica in known if replica.get("connected", True)]
-    here, left = {replica["id"] for replica in connected}, dict[str, dict[str, object]]()
-    gone = (replica for replica in known if not replica.get("connected", True) and replica["id"] not in here)
-    for replica in sorted(gone, key=lambda r: r["last_seen"]):
-        earlier = left.pop(replica["id"], replica)
-        place = {name: earlier[name] for name in _PLACE} if not (replica["file"] or replica["error"]) else {}
-        left[replica["id"]] = {**replica, **place}
-    return [*connected, *reversed(left.values())]
+    online, latest = {replica["id"] for replica in connected}, dict[str, dict[str, object]]()
+    offline = (replica for replica in known if not replica.get("connected", True) and replica["id"] not in online)
+    for replica in sorted(offline, key=lambda r: r["last_seen"]):
+        earlier = latest.pop(replica["id"], replica)
+        position = (
+            {name: earlier[name] for name in _POSITION_FIELDS} if not (replica["file"] or replica["error"]) else {}
+        )
+        latest[replica["id"]] = {**replica, **position}
+    return [*connected, *reversed(latest.values())]
 
 
-def cut_off(status: Mapping[str, object], gone: Sequence[Binlog]) -> list[object]:
-    """Return the disconnected replicas that need one of the `gone` files. By GTID, the final ROTATE is not needed."""
-    if not gone:
+def stranded_replicas(status: Mapping[str, object], purged: Sequence[Binlog]) -> list[object]:
+    """Return the disconnected replicas that need one of the `purged` files. By GTID, the final ROTATE is not needed."""
+    if not purged:
         return []
-    last, names = gone[-1], {file.name for file in gone}
-    end = last.size + last.left_out - _ROTATE
+    last, names = purged[-1], {file.name for file in purged}
+    end = last.size + last.left_out - _MAX_ROTATE
 
     def needs(replica: Mapping[str, object]) -> bool:
         position = replica["position"]
         if not replica["file"]:  # refused earlier; if it needed purged binlogs then, this purge changes nothing for it
-            return bool(replica["error"]) and not any(word in str(replica["error"]).lower() for word in _GONE)
+            return bool(replica["error"]) and not any(word in str(replica["error"]).lower() for word in _PURGED_PHRASES)
         has_all = replica["file"] == last.name and isinstance(position, int) and position >= end
         return replica["file"] in names and not (has_all and replica.get("by_gtid", True))
 

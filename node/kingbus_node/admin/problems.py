@@ -17,7 +17,7 @@ logger = logging.getLogger(__name__)
 PROBLEM = "application/problem+json"
 
 
-def keep_requests_out_of_the_log() -> None:
+def mute_bad_request_logs() -> None:
     """Suppress aiohttp's records of malformed requests: they could leak a token, or let any client fill the disk."""
     logging.getLogger("aiohttp.server").addFilter(_is_server_error)
 
@@ -45,7 +45,7 @@ def problem(status: int, detail: str, *, title: str | None = None, **members: ob
 
 
 @web.middleware
-async def problems(request: web.Request, handler: Handler) -> web.StreamResponse:
+async def error_middleware(request: web.Request, handler: Handler) -> web.StreamResponse:
     """Convert every error to problem details. Log unexpected ones in full, and report them without details."""
     try:
         return await handler(request)

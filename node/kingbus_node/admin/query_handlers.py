@@ -14,13 +14,13 @@ from typing import TypeVar
 from aiohttp import web
 
 from kingbus_node.admin import page
-from kingbus_node.admin.health import judge
-from kingbus_node.admin.history import History, merged
+from kingbus_node.admin.health import assess
+from kingbus_node.admin.history import History, merge_samples
 from kingbus_node.admin.metrics import CONTENT_TYPE, Metrics
 from kingbus_node.admin.openapi import BINLOG
-from kingbus_node.admin.peers import HOP, Peers, put_together
+from kingbus_node.admin.peers import HOP, Peers, merge_status
 from kingbus_node.admin.problems import problem
-from kingbus_node.admin.views import Archived, Binlog, HistorySample, Node, Status
+from kingbus_node.admin.views import ArchiveStatus, Binlog, HistorySample, Node, Status
 from kingbus_node.store.errors import LaterError
 from kingbus_node.util.adapters import adapter
 
@@ -90,12 +90,14 @@ class QueryHandlers:
         members = (await asyncio.to_thread(self._node.status)).members
         responses, _ = await self._peers().ask_all(request, members, "/v1/history?local=true")
         return web.json_response(
-            merged([own, *(body for status, body in responses.values() if status == HTTPStatus.OK)])
+            merge_samples([own, *(body for status, body in responses.values() if status == HTTPStatus.OK)])
         )
 
     async def archive(self, request: web.Request) -> web.Response:
         view = (await self._requested_status(request))["archive"]
-        return web.json_response(adapter(Archived).dump_python(Archived(), mode="json") if view is None else view)
+        return web.json_response(
+            adapter(ArchiveStatus).dump_python(ArchiveStatus(), mode="json") if view is None else view
+        )
 
     async def members(self, request: web.Request) -> web.Response:
         return web.json_response((await self._requested_status(request))["members"])
@@ -104,23 +106,23 @@ class QueryHandlers:
         return web.json_response((await self._requested_status(request))["replicas"])
 
     async def _requested_status(self, request: web.Request) -> dict[str, object]:
-        remembered = request.query.get("all") == "true"
-        return await self.merged_status(request, alone=_is_local(request), remembered=remembered)
+        disconnected = request.query.get("all") == "true"
+        return await self.merged_status(request, local_only=_is_local(request), disconnected=disconnected)
 
-    async def merged_status(self, request: web.Request, *, alone: bool, remembered: bool) -> dict[str, object]:
-        """Return the status as JSON. ``alone`` skips the other nodes; ``remembered`` adds disconnected replicas."""
+    async def merged_status(self, request: web.Request, *, local_only: bool, disconnected: bool) -> dict[str, object]:
+        """Return the status as JSON. ``local_only`` skips the other nodes; ``disconnected`` adds disconnected replicas."""
         status = await asyncio.to_thread(self._node.status)
-        status = replace(status, verdict=judge(status))
-        if remembered or not alone:  # the cluster's health depends on refused replicas
-            left = await asyncio.to_thread(self._node.remembered)
-            status = replace(status, replicas=[*status.replicas, *left])
+        status = replace(status, verdict=assess(status))
+        if disconnected or not local_only:  # the cluster's health depends on refused replicas
+            offline = await asyncio.to_thread(self._node.disconnected_replicas)
+            status = replace(status, replicas=[*status.replicas, *offline])
         local: dict[str, object] = adapter(Status).dump_python(status, mode="json")
-        if alone:
+        if local_only:
             return local
         responses, silent = await self._peers().ask_all(request, status.members, "/v1/status?local=true&all=true")
-        leaders = await asyncio.to_thread(self._node.leader_health) if status.leader in silent else None
-        result = put_together(local, status.leader, responses, silent, leaders)
-        if not remembered and isinstance(result["replicas"], list):
+        health = await asyncio.to_thread(self._node.leader_health) if status.leader in silent else None
+        result = merge_status(local, status.leader, responses, silent, health)
+        if not disconnected and isinstance(result["replicas"], list):
             result["replicas"] = [r for r in result["replicas"] if r.get("connected", True)]
         return result
 
@@ -131,10 +133,10 @@ class QueryHandlers:
         silent: list[str] = []
         if HOP not in request.headers:
             members = (await asyncio.to_thread(self._node.status)).members
-            responses, unheard = await self._peers().ask_all(request, members, request.raw_path, request.method)
+            responses, failed = await self._peers().ask_all(request, members, request.raw_path, request.method)
             found = found or any(status == HTTPStatus.NO_CONTENT for status, _ in responses.values())
             expected = (HTTPStatus.NO_CONTENT, HTTPStatus.NOT_FOUND)
-            silent = sorted([*unheard, *(name for name, (status, _) in responses.items() if status not in expected)])
+            silent = sorted([*failed, *(name for name, (status, _) in responses.items() if status not in expected)])
         if found:
             return web.Response(status=HTTPStatus.NO_CONTENT)
         if silent:
@@ -152,14 +154,14 @@ class QueryHandlers:
         if not start.isdecimal() or len(start) > 18:
             return problem(HTTPStatus.BAD_REQUEST, f"from={start}: expected the position of an event, a number")
         try:
-            pieces = await asyncio.to_thread(self._node.binlog, name, int(start))
+            chunks = await asyncio.to_thread(self._node.binlog, name, int(start))
         except LaterError as error:
             return problem(HTTPStatus.SERVICE_UNAVAILABLE, str(error))
         response = web.StreamResponse(headers={"Content-Type": BINLOG})
         await response.prepare(request)
         try:
-            while (piece := await asyncio.to_thread(lambda: next(pieces, None))) is not None:
-                await response.write(piece)
+            while (chunk := await asyncio.to_thread(lambda: next(chunks, None))) is not None:
+                await response.write(chunk)
         except LaterError as error:
             logger.warning("the download of %s was aborted: %s", name, error)
             if request.transport is not None:

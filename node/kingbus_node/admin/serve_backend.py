@@ -43,9 +43,9 @@ class ServeBackend:
             raise UnknownLogError(f"no binlog has a name of {len(to_file)} characters")
         try:
             return self._commands.purge_for_client(to_file, before)
-        except CommandRejected as refusal:
-            kind = UnknownLogError if refusal.status == HTTPStatus.NOT_FOUND else ConsensusError
-            raise kind(str(refusal)) from refusal
+        except CommandRejected as error:
+            kind = UnknownLogError if error.status == HTTPStatus.NOT_FOUND else ConsensusError
+            raise kind(str(error)) from error
 
     def ask_source(self, what: str, seconds: float) -> int | None:
         """Run `LeaderWork.ask_source` on the leader, the only node that is connected to the source."""
@@ -67,14 +67,14 @@ class ServeBackend:
 
     def source_status(self) -> dict[str, str | int | None]:
         """Return the values for SHOW REPLICA STATUS. A follower asks the leader for the state of the source."""
-        here = self._local_status()
+        local = self._local_status()
         if self._cluster.is_leader:
-            return here
+            return local
         try:
             response = rpc.call_leader(self._cluster, _STATUS_RPC, None, _STATUS_TIMEOUT)
         except rpc.UnansweredError as error:
-            return admin_status.source_unknown(here, str(error))
-        return admin_status.merge_leader_fields(here, response)
+            return admin_status.source_unknown(local, str(error))
+        return admin_status.merge_leader_fields(local, response)
 
     def _local_status(self) -> dict[str, str | int | None]:
         return admin_status.replica_status(self._config, self._log, self._ingest.status())

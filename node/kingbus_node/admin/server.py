@@ -4,7 +4,7 @@
 - Everything under ``/v1`` needs the bearer token, if one is configured: see ``auth``.
 - Any node accepts any request. It forwards commands to the leader (`cluster.forwarding`), and merges lists from all
   nodes (``peers``).
-- ``routes`` lists the operations. Errors are RFC 9457 problem details: see ``problems``.
+- ``routes`` lists the operations. Errors are RFC 9457 problem details: see ``error_middleware``.
 """
 
 from __future__ import annotations
@@ -18,15 +18,15 @@ from typing import Final
 from aiohttp import web
 
 from kingbus_node.admin import routes
-from kingbus_node.admin.auth import PROTECTED, refusal
+from kingbus_node.admin.auth import PROTECTED, check_access
 from kingbus_node.admin.command_handlers import CommandHandlers
 from kingbus_node.admin.commands import AdminCommands
 from kingbus_node.admin.connection_limit import ConnectionLimiter
-from kingbus_node.admin.history import STEP, History
+from kingbus_node.admin.history import SAMPLE_INTERVAL, History
 from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.openapi import BINLOG, Route
 from kingbus_node.admin.peers import Peers
-from kingbus_node.admin.problems import Handler, keep_requests_out_of_the_log, problems
+from kingbus_node.admin.problems import Handler, error_middleware, mute_bad_request_logs
 from kingbus_node.admin.query_handlers import QueryHandlers
 from kingbus_node.admin.verify import VerifyHandler
 from kingbus_node.admin.views import Node
@@ -41,8 +41,8 @@ from kingbus_node.util.tokens import TokenError, TokenFile
 logger = logging.getLogger(__name__)
 
 _TLS_POLL_INTERVAL = 5.0
-_HEADERS = 40  # per request, of up to 8 KiB each; browsers send about 20
-STALE: Final = "Kingbus-Stale"  # the response header that says why this node's data may be out of date
+_MAX_HEADERS = 40  # per request, of up to 8 KiB each; browsers send about 20
+STALE_HEADER: Final = "Kingbus-Stale"  # the response header that says why this node's data may be out of date
 
 
 class AdminError(Exception):
@@ -113,8 +113,8 @@ class AdminServer:
             self._started.set()
 
     async def _serve(self) -> None:
-        keep_requests_out_of_the_log()
-        runner = web.AppRunner(self._application(), access_log=None, shutdown_timeout=2.0, max_headers=_HEADERS)
+        mute_bad_request_logs()
+        runner = web.AppRunner(self._application(), access_log=None, shutdown_timeout=2.0, max_headers=_MAX_HEADERS)
         files = self._settings.tls
         tls = None if files.cert is None else ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
         peer_tls = None if files.ca is None else pem.client_context(files.ca)  # None: the system's CAs
@@ -159,25 +159,25 @@ class AdminServer:
             except (OSError, StoreError, ConsensusError, RuntimeError) as error:  # RuntimeError: out of threads
                 # Status requests report this error themselves. The plots just have a gap.
                 logger.debug("cannot record a history sample: %s", error)
-            await asyncio.sleep(STEP)
+            await asyncio.sleep(SAMPLE_INTERVAL)
 
     async def _mark_stale(self, _request: web.Request, response: web.StreamResponse) -> None:
         """Mark the responses of a node without quorum contact or without a cluster, so that clients try another."""
-        reason = self._node.stale()
+        reason = self._node.stale_reason()
         if reason is not None:
-            response.headers[STALE] = " ".join(reason.split()).encode("ascii", "replace").decode()
+            response.headers[STALE_HEADER] = " ".join(reason.split()).encode("ascii", "replace").decode()
 
     @web.middleware
-    async def _authorised(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+    async def _authorize(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         if self._token is not None and request.path.startswith(PROTECTED):
-            refused = await asyncio.to_thread(refusal, request, self._token)  # reads the token's file
+            refused = await asyncio.to_thread(check_access, request, self._token)  # reads the token's file
         else:
-            refused = refusal(request, None, self._advertised)  # inline, so that /livez never waits for a thread
+            refused = check_access(request, None, self._advertised)  # inline, so that /livez never waits for a thread
         return await handler(request) if refused is None else refused
 
     def _application(self) -> web.Application:
         application = web.Application(
-            middlewares=[self._limiter.answering, problems, self._authorised], client_max_size=64 * 1024
+            middlewares=[self._limiter.track_request, error_middleware, self._authorize], client_max_size=64 * 1024
         )
         application.on_response_prepare.append(self._mark_stale)
         for route in self.routes():

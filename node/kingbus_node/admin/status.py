@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from kingbus_node.admin.replica_lag import ReplicaPositions
-from kingbus_node.admin.views import Binlog, Copying, Member, Replica, Role
+from kingbus_node.admin.views import Binlog, CopyProgress, Member, Replica, Role
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
@@ -41,7 +41,7 @@ def _member(member: MemberStatus, admin: str | None) -> Member:
     role: Role = "leader" if member.leader else "follower" if member.role == "voter" else member.role
     return Member(
         name=member.name,
-        address=_shown_address(member.address),
+        address=_public_address(member.address),
         role=role,
         match_index=member.match,
         connected=member.reachable,
@@ -53,13 +53,13 @@ def _member(member: MemberStatus, admin: str | None) -> Member:
     )
 
 
-def _shown_address(address: str) -> str:
+def _public_address(address: str) -> str:
     return "" if address == NO_ADDRESS else address
 
 
-def copying(cluster: Cluster) -> Copying | None:
-    now = cluster.copying
-    return None if now is None else Copying(now.peer, now.done_bytes, now.total_bytes)
+def copying(cluster: Cluster) -> CopyProgress | None:
+    copy = cluster.copying
+    return None if copy is None else CopyProgress(copy.peer, copy.done_bytes, copy.total_bytes)
 
 
 def own_role(cluster: Cluster, members: Sequence[Member]) -> Role:
@@ -67,7 +67,7 @@ def own_role(cluster: Cluster, members: Sequence[Member]) -> Role:
         return "leader"
     if any(member.belongs is False for member in cluster.members() if member.address == cluster.address):
         return "learner"  # whatever role this address has, this incarnation has no vote
-    own = _shown_address(cluster.address)
+    own = _public_address(cluster.address)
     role: Role = next((member.role for member in members if member.address == own), "learner")
     if role == "learner" or role == "witness":
         return role
@@ -98,20 +98,20 @@ def replicas(reports: Sequence[ReplicaReport], reader: LogReader, node: str) -> 
         files = [binlog(current, 0)]
     ends = ends_of(files)
     executed = reader.state().executed if reports else None
-    only_there = {has: _only_there(has, executed) for has in {report.gtid_sent for report in reports}}
-    return [_replica(report, ends, node, positions, only_there[report.gtid_sent]) for report in reports]
+    errant = {sent: _errant_gtids(sent, executed) for sent in {report.gtid_sent for report in reports}}
+    return [_replica(report, ends, node, positions, errant[report.gtid_sent]) for report in reports]
 
 
-def _only_there(has: str, executed: ExecutedSet | None) -> str | None:
+def _errant_gtids(sent: str, executed: ExecutedSet | None) -> str | None:
     """Return the errant GTIDs for `Replica.only_there`. A long GTID set is truncated in the report, and gives None."""
-    if not isinstance(executed, GtidSet) or not has:
+    if not isinstance(executed, GtidSet) or not sent:
         return None
     try:
-        more = GtidSet.parse(has) - executed
+        extra = GtidSet.parse(sent) - executed
     except BinlogError:
         return None
-    ours = sorted({uuid for (uuid, _), _ in executed.sources()})
-    return ",".join(filter(None, (str(more.only(uuid)) for uuid in ours))) or None
+    uuids = sorted({uuid for (uuid, _), _ in executed.sources()})
+    return ",".join(filter(None, (str(extra.only(uuid)) for uuid in uuids))) or None
 
 
 def _replica(report: ReplicaReport, ends: _Ends, node: str, positions: ReplicaPositions, errant: str | None) -> Replica:
@@ -159,38 +159,38 @@ def bytes_after(name: str, position: int, ends: _Ends) -> int | None:
     return None if found is None else max(0, found[0] - position) + found[1]
 
 
-def source_state(now: SourceStatus, state: LogState, cluster: Cluster) -> Source:
-    view = source_view(now, state, leads=cluster.is_leader)
+def source_state(status: SourceStatus, state: LogState, cluster: Cluster) -> Source:
+    view = source_view(status, state, leads=cluster.is_leader)
     if cluster.leader is None and view.state != "stopped":
         return replace(view, error="there is no leader, and only the leader replicates from the source")
     return view
 
 
-def replica_status(config: Config, log: Log, now: SourceStatus) -> dict[str, str | int | None]:
+def replica_status(config: Config, log: Log, status: SourceStatus) -> dict[str, str | int | None]:
     """Return the row of SHOW REPLICA STATUS for the cluster as a replica, with the keys of `serve.sql.status`."""
     state = log.state
-    connected = now.state is SourceState.CONNECTED
-    running = {SourceState.CONNECTED: "Yes", SourceState.CONNECTING: "Connecting"}.get(now.state, "No")
+    connected = status.state is SourceState.CONNECTED
+    running = {SourceState.CONNECTED: "Yes", SourceState.CONNECTING: "Connecting"}.get(status.state, "No")
     source = state.metadata.get(KEY_SOURCE)
     known = source if isinstance(source, dict) else {}
     server_id, server_uuid = known.get("server_id"), known.get("server_uuid")
     waiting = {SourceState.CONNECTED: "Waiting for source to send event", SourceState.STOPPED: ""}
     return {
-        "io_state": waiting.get(now.state, "Connecting to source"),
-        "host": now.endpoint.host,
+        "io_state": waiting.get(status.state, "Connecting to source"),
+        "host": status.endpoint.host,
         "user": config.source.user,
-        "port": now.endpoint.port,
+        "port": status.endpoint.port,
         "connect_retry": max(1, round(config.source.retry.max)),
         "file": "" if state.file is None else state.file.source_name,
         "position": state.end_pos,
         "io_running": running,
-        "sql_running": "No" if now.state is SourceState.STOPPED else "Yes",
-        "error_code": _error_code(now),
-        "error": now.error or "",
+        "sql_running": "No" if status.state is SourceState.STOPPED else "Yes",
+        "error_code": _error_code(status),
+        "error": status.error or "",
         "until": "None",
-        "tls": "Yes" if now.tls else "No",
+        "tls": "Yes" if status.tls else "No",
         "tls_verify": "Yes" if config.source.tls.mode.startswith("verify") else "No",
-        "lag_seconds": None if not connected or now.lag_seconds is None else int(now.lag_seconds),
+        "lag_seconds": None if not connected or status.lag_seconds is None else int(status.lag_seconds),
         "server_id": server_id if isinstance(server_id, int) else 0,
         "uuid": server_uuid if isinstance(server_uuid, str) else "",
         "executed": format_gtids(state.executed),
@@ -199,36 +199,36 @@ def replica_status(config: Config, log: Log, now: SourceStatus) -> dict[str, str
     }
 
 
-_OF_THE_LOG: Final = ("file", "position", "executed")
+_LOCAL_KEYS: Final = ("file", "position", "executed")
 """The keys of `replica_status` that each node takes from its own log. Only the leader knows the others."""
 
 
-def leader_fields(here: Mapping[str, str | int | None]) -> dict[str, str | int | None]:
+def leader_fields(local: Mapping[str, str | int | None]) -> dict[str, str | int | None]:
     """Return the part of `replica_status` that the leader sends to followers. The rest is local, and may be long."""
-    return {key: value for key, value in here.items() if key not in _OF_THE_LOG}
+    return {key: value for key, value in local.items() if key not in _LOCAL_KEYS}
 
 
-def merge_leader_fields(here: Mapping[str, str | int | None], response: object) -> dict[str, str | int | None]:
+def merge_leader_fields(local: Mapping[str, str | int | None], response: object) -> dict[str, str | int | None]:
     """Merge a follower's `replica_status` with the part that it received from the leader."""
     known = response if isinstance(response, dict) else {}
-    keys = (here.keys() & known.keys()).difference(_OF_THE_LOG)
-    return {**here, **{key: known[key] for key in keys if isinstance(known[key], str | int | None)}}
+    keys = (local.keys() & known.keys()).difference(_LOCAL_KEYS)
+    return {**local, **{key: known[key] for key in keys if isinstance(known[key], str | int | None)}}
 
 
-def source_unknown(here: Mapping[str, str | int | None], why: str) -> dict[str, str | int | None]:
+def source_unknown(local: Mapping[str, str | int | None], reason: str) -> dict[str, str | int | None]:
     """Return `replica_status` for a node that cannot reach the leader, with the I/O thread shown as stopped."""
-    return {**here, "io_state": "", "io_running": "No", "error_code": CR_CONN_HOST_ERROR, "error": why}
+    return {**local, "io_state": "", "io_running": "No", "error_code": CR_CONN_HOST_ERROR, "error": reason}
 
 
-def _error_code(now: SourceStatus) -> int:
+def _error_code(status: SourceStatus) -> int:
     """Return the Last_IO_Errno that a MySQL replica would show: CR_CONN_HOST_ERROR or ER_REPLICA_FATAL_ERROR."""
-    if now.error is None:
+    if status.error is None:
         return 0
-    return ER_REPLICA_FATAL_ERROR if now.state is SourceState.REFUSED else CR_CONN_HOST_ERROR
+    return ER_REPLICA_FATAL_ERROR if status.state is SourceState.REFUSED else CR_CONN_HOST_ERROR
 
 
 def binlogs(reader: LogReader, index: int = 0) -> list[Binlog]:
-    """Return the views of `LogReader.files`, oldest first, without times and GTIDs (see `Contents.listed`)."""
+    """Return the views of `LogReader.files`, oldest first, without times and GTIDs (see `BinlogIndex.list_files`)."""
     since = since_file(reader)
     return [binlog(file, since) for file in reader.files(index)]
 

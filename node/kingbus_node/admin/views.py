@@ -20,7 +20,7 @@ from kingbus_node.serve.latency import LatencyHistogram
 from kingbus_node.store.entry import Json
 
 Role = Literal["leader", "follower", "candidate", "learner", "witness"]
-Health = Literal["healthy", "degraded", "down"]
+HealthState = Literal["healthy", "degraded", "down"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,7 +94,7 @@ class Storage:
 
 
 @dataclass(frozen=True, slots=True)
-class Archived:
+class ArchiveStatus:
     """The state of the archive."""
 
     url: str | None = None
@@ -113,14 +113,14 @@ class Archived:
 class Health:
     """The health of the cluster."""
 
-    state: Health
+    state: HealthState
     text: str
     summary: str = ""
     findings: Sequence[Finding] = ()
 
 
 @dataclass(frozen=True, slots=True)
-class Copying:
+class CopyProgress:
     """The progress of copying the log from another node, because this node has none or is too far behind."""
 
     peer: str
@@ -161,7 +161,7 @@ class Status:
     reasons: Sequence[str] = ()
     silent: Sequence[str] = ()
     suspended: str | None = None
-    copying: Copying | None = None
+    copying: CopyProgress | None = None
     waiting_for: str | None = None
     cluster_id: str = ""
     disk: str = ""
@@ -172,7 +172,7 @@ class Status:
     certificate_ends: int | None = None
     verdict: Health | None = None
     protected: Protection | None = None
-    archive: Archived | None = None
+    archive: ArchiveStatus | None = None
     losing: Sequence[ReaderAtRisk] = ()
     unreadable: str = ""
     users_error: str = ""
@@ -221,7 +221,7 @@ class BinlogPosition:
 
 
 @dataclass(frozen=True, slots=True)
-class Purged:
+class PurgeResult:
     """The result of a purge, or of its dry run."""
 
     files: int
@@ -307,7 +307,7 @@ class Node(Protocol):
     def log_directory(self) -> Path:
         """The directory of the log, for other processes to read."""
 
-    def stale(self) -> str | None:
+    def stale_reason(self) -> str | None:
         """Return why this node's data may be out of date, or None if it is caught up with a quorum. Does not block."""
 
     def is_primary(self, server: str) -> bool:
@@ -316,7 +316,7 @@ class Node(Protocol):
     def leader_health(self) -> Health | None:
         """Fetch the leader's health over the Raft connection. Return None if it does not respond within seconds."""
 
-    def remembered(self) -> Sequence[Replica]:
+    def disconnected_replicas(self) -> Sequence[Replica]:
         """Return the replicas that were connected to this node and are now disconnected."""
 
     def kill_replica(self, replica_id: str) -> bool:

@@ -87,12 +87,12 @@ class ArchiveCache:
         return obj
 
     def _record_failure(self, error: Exception) -> str:
-        why = str(error) or f"{self.catalog.bucket.url} did not answer in time"
-        if why != self._error:
-            logger.warning("cannot read binlogs from the archive: %s", why)
+        reason = str(error) or f"{self.catalog.bucket.url} did not answer in time"
+        if reason != self._error:
+            logger.warning("cannot read binlogs from the archive: %s", reason)
         pause = _RECHECK if isinstance(error, BucketError | TimeoutError) else _RECHECK_CORRUPT
-        self._error, self._recheck_at = why, time.monotonic() + pause
-        return why
+        self._error, self._recheck_at = reason, time.monotonic() + pause
+        return reason
 
     def _record_success(self, obj: ObjectMetadata) -> None:
         if self._error and obj.first <= self._failed[0] <= obj.last:

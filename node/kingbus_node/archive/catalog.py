@@ -67,7 +67,7 @@ class ArchiveCatalog:
         self.parts = list(parts)  # oldest first
         self._names = [Names(bucket, part.name) for part in parts]
         self._lock = threading.Lock()
-        self._known: OrderedDict[str, ObjectMetadata] = OrderedDict()
+        self._cache: OrderedDict[str, ObjectMetadata] = OrderedDict()
         self._origin: Sizes | None = None  # the correction to the newest object's running totals
 
     def lookup(self, index: int) -> ObjectMetadata | None:
@@ -169,15 +169,15 @@ class ArchiveCatalog:
         for names in self._names:
             names.forget()
         with self._lock:
-            self._known.clear()
+            self._cache.clear()
             self._origin = None
 
     def read(self, name: str) -> ObjectMetadata:
         """Return the metadata of the named object. Raises NoObjectError."""
         with self._lock:
-            known = self._known.get(name)
+            known = self._cache.get(name)
             if known is not None:
-                self._known.move_to_end(name)
+                self._cache.move_to_end(name)
                 return known
         data = self.bucket.read(name, _HEAD)
         layout = layout_of(data[:HEAD_SIZE], name)
@@ -187,9 +187,9 @@ class ArchiveCatalog:
         if name_of(name.partition("/")[0], obj.first) != name or obj.last < obj.first:
             raise ObjectError(f"{name} has invalid metadata: it claims the entries {obj.first} to {obj.last}")
         with self._lock:
-            self._known[name] = obj
-            while len(self._known) > _KEPT:
-                self._known.popitem(last=False)
+            self._cache[name] = obj
+            while len(self._cache) > _KEPT:
+                self._cache.popitem(last=False)
         return obj
 
     def _cached(self, number: int, index: int) -> ObjectMetadata | None:
@@ -198,7 +198,7 @@ class ArchiveCatalog:
         if firsts := self._names[number].known_from(index):
             return self.read(name_of(part, firsts[0]))
         with self._lock:
-            holders = ((name, cached) for name, cached in self._known.items() if cached.first <= index <= cached.last)
+            holders = ((name, cached) for name, cached in self._cache.items() if cached.first <= index <= cached.last)
             return next((cached for name, cached in holders if name == name_of(part, cached.first)), None)
 
     def _part_of(self, index: int) -> int:

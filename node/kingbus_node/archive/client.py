@@ -44,7 +44,7 @@ class ArchiveState:
     parcels: int = 0  # the number of archive objects
     bytes: int = 0  # their total size
     missing: int | None = None  # an entry that a reader requested and no object holds
-    earliest: int | None = None  # for this field and the next two, see `admin.views.Archived`
+    earliest: int | None = None  # for this field and the next two, see `admin.views.ArchiveStatus`
     earliest_file: str = ""
     cold: bool = False
 

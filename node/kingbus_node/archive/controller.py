@@ -265,9 +265,9 @@ class Archiving:
         if found is None:
             return
         known = CatalogueReader(self._log.directory)
-        here = self._log.first_index  # keep what is on the disks, whatever the bucket has lost
-        file = known.starting_from(min(found, here), oldest, min(state.file_id, known.last_id))
-        if file is None or (file.id == known.first_id and found < min(file.start_index, here)):
+        local = self._log.first_index  # keep what is on the disks, whatever the bucket has lost
+        file = known.starting_from(min(found, local), oldest, min(state.file_id, known.last_id))
+        if file is None or (file.id == known.first_id and found < min(file.start_index, local)):
             return  # older files may be complete, but not listed yet
         if found == behind[begins]:
             logger.info("purging the binlogs before %s, which have expired in the archive", file.name)

@@ -37,7 +37,7 @@ _P = ParamSpec("_P")
 _R = TypeVar("_R")
 
 
-_STALE: Final = "Kingbus-Stale"  # see `admin.server.STALE`
+_STALE: Final = "Kingbus-Stale"  # see `admin.server.STALE_HEADER`
 
 
 class NoResponseError(click.ClickException):
@@ -119,10 +119,10 @@ class AdminClient:
 
             def read(count: int) -> bytes:
                 try:
-                    piece: bytes = response.read(count)
+                    chunk: bytes = response.read(count)
                 except (OSError, http.client.HTTPException) as error:
                     raise click.ClickException(f"the response of {self.url}{path} was cut short: {error}") from error
-                return piece
+                return chunk
 
             yield read
 

@@ -284,23 +284,23 @@ def report_promotion(response: object) -> Report:
 def report(response: object) -> Report:
     """Format the response of ``GET /v1/source``."""
     made = Report()
-    settings, now = field(response, "settings"), field(response, "status")
-    version = field(now, "version")
+    settings, status = field(response, "settings"), field(response, "status")
+    version = field(status, "version")
     semi_sync = "allowed" if field(settings, "semi_sync") else "disabled"
     allowed = ", ".join(text(item) for item in items(field(settings, "compression")))
     made.pairs(
         {
             "Endpoints": ", ".join(text(endpoint) for endpoint in items(field(settings, "endpoints"))),
-            "State": text(field(now, "state")),
-            "Error": text(field(now, "error")),
+            "State": text(field(status, "state")),
+            "Error": text(field(status, "error")),
             "Missing GTIDs": text(field(response, "missing")),
-            "Reading from": text(field(now, "endpoint")) + (f" ({version})" if version else ""),
+            "Reading from": text(field(status, "endpoint")) + (f" ({version})" if version else ""),
             "Identity": text(field(response, "identity")),
-            "Received": f"{field(now, 'file')}:{text(field(now, 'position'))}" if field(now, "file") else "-",
-            "Lag": seconds(field(now, "lag_seconds")),
+            "Received": f"{field(status, 'file')}:{text(field(status, 'position'))}" if field(status, "file") else "-",
+            "Lag": seconds(field(status, "lag_seconds")),
             "User": text(field(settings, "user")),
             "Server id": text(field(settings, "server_id")),
-            "Semi-sync": f"{semi_sync} (now {'on' if field(now, 'semi_sync') else 'off'})",
+            "Semi-sync": f"{semi_sync} (now {'on' if field(status, 'semi_sync') else 'off'})",
             "TLS": f"{text(field(settings, 'tls', 'mode'))} (now {text(field(response, 'tls'))})",
             "Compression": f"{allowed} (now {field(response, 'compression') or 'uncompressed'})",
             "Flavor": text(field(settings, "flavor")),

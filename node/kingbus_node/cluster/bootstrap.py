@@ -124,8 +124,8 @@ class Bootstrapper:
         self._loop.wake()
         terms = self._terms
         if not terms.wait(lambda: terms.current is not None or terms.failure is not None, deadline):
-            why = self._raft.suspended or self._journal.low_reason or "check whether its disk is full"
-            raise DeadlineError(f"the cluster was bootstrapped, but this node is not its leader yet: {why}")
+            reason = self._raft.suspended or self._journal.low_reason or "check whether its disk is full"
+            raise DeadlineError(f"the cluster was bootstrapped, but this node is not its leader yet: {reason}")
         identity = self._raft.data_dir.identity
         return BootstrapResult(identity.cluster, identity.incarnation)
 

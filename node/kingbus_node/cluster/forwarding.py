@@ -86,8 +86,8 @@ class ByLeader:
         cluster = self._cluster
         leader = cluster.leader
         if leader is None:
-            why = cluster.waiting_for or cluster.suspended
-            text = "this command needs a leader, and there is none" + (f": {why}" if why else "")
+            reason = cluster.waiting_for or cluster.suspended
+            text = "this command needs a leader, and there is none" + (f": {reason}" if reason else "")
             if not cluster.cluster_id:  # not bootstrapped, so a retry would not help
                 raise CommandRejected(HTTPStatus.SERVICE_UNAVAILABLE, text, leader=None)
             raise LeaderlessError(text, None)
@@ -177,12 +177,12 @@ def leading() -> Iterator[None]:
         raise LeaderlessError(str(error), error.leader) from error
 
 
-def undecided(why: str) -> CommandRejected:
+def undecided(reason: str) -> CommandRejected:
     """Return the error for a command that was started but whose outcome is unknown."""
     return CommandRejected(
-        HTTPStatus.BAD_GATEWAY, f"{why}. The command may have taken effect, or may still: check before you repeat it"
+        HTTPStatus.BAD_GATEWAY, f"{reason}. The command may have taken effect, or may still: check before you repeat it"
     )
 
 
-def _lost(why: str) -> CommandRejected:
-    return undecided(f"the leader was lost while it ran the command: {why}")
+def _lost(reason: str) -> CommandRejected:
+    return undecided(f"the leader was lost while it ran the command: {reason}")

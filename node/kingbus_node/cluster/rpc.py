@@ -19,7 +19,7 @@ from kingbus_node.raft.errors import ConsensusError, RaftError
 logger = logging.getLogger(__name__)
 
 _GREETING_SECONDS: Final = 5.0
-_GLANCE: Final = 0.2
+_POLL_INTERVAL: Final = 0.2
 _MAX_REQUEST: Final = 128 << 10
 _MAX_RESPONSE: Final = 4 << 20
 """Bytes. Lists of GTID sets, and errors that quote them, can be far larger than a few kilobytes."""
@@ -79,7 +79,7 @@ def _receive(connection: socket.socket, deadline: float, is_moot: Callable[[], b
     """Read one line, which is incomplete if the peer closes early or it is too long. Raises TimeoutError, OSError."""
     line = bytearray()
     while not line.endswith(b"\n") and len(line) < _MAX_RESPONSE:
-        connection.settimeout(max(0.001, min(_GLANCE, deadline - time.monotonic())))
+        connection.settimeout(max(0.001, min(_POLL_INTERVAL, deadline - time.monotonic())))
         try:
             piece = connection.recv(64 << 10)
         except TimeoutError:

@@ -12,7 +12,7 @@ from kingbus_node.source.errors import Refused
 Row = Mapping[str, str | None]
 Query = Callable[[str], Sequence[Row]]
 
-_NAMED: Final = 3
+_MAX_LISTED: Final = 3
 _ER_RPL_CANT_STOP_REPLICA_WHILE_LOCKED_BACKUP: Final = 3857
 _WRITE: Final = re.compile(
     r"(?:\s|/\*.*?\*/)*+(INSERT|UPDATE|DELETE|REPLACE|LOAD|ALTER|CREATE|DROP|TRUNCATE|RENAME|OPTIMIZE|REPAIR)\b",
@@ -68,5 +68,5 @@ def _session(row: Row) -> str:
 
 
 def _joined(sessions: Sequence[str]) -> str:
-    more = f" and {len(sessions) - _NAMED} more" if len(sessions) > _NAMED else ""
-    return " and ".join(sessions[:_NAMED]) + more
+    more = f" and {len(sessions) - _MAX_LISTED} more" if len(sessions) > _MAX_LISTED else ""
+    return " and ".join(sessions[:_MAX_LISTED]) + more

@@ -79,14 +79,14 @@ class Failover:
     """The failover thread and its commands. Call `start` and `stop` once; everything else is thread-safe."""
 
     def __init__(
-        self, config: Config, log: ReadableLog, cluster: Cluster, work: LeaderWork, switching: Switching
+        self, config: Config, log: ReadableLog, cluster: Cluster, ingest: LeaderWork, switcher: Switching
     ) -> None:
         self._cluster = cluster
-        self._work = work
-        self._switching = switching
-        self._servers = Servers(config, log, cluster, work)
-        self._promoting = Promoting(self._servers, work, switching)
-        self._reconciler = TopologyReconciler(self._servers, cluster, work, self._promoting, self._request_promotion)
+        self._ingest = ingest
+        self._switcher = switcher
+        self._servers = Servers(config, log, cluster, ingest)
+        self._promoting = Promoting(self._servers, ingest, switcher)
+        self._reconciler = TopologyReconciler(self._servers, cluster, ingest, self._promoting, self._request_promotion)
         self._changed = threading.Condition()
         self._leader_term: LeaderTerm | None = None
         self._closing = False
@@ -152,34 +152,34 @@ class Failover:
 
     def _ingest_problems(self) -> Iterator[str]:
         """Yield why a source that answers gets no acknowledgements."""
-        now, source = self._work.status(), self._servers.source()
-        if (now.commit_wait_seconds or 0.0) >= STALLED:
+        status, source = self._ingest.status(), self._servers.source()
+        if (status.commit_wait_seconds or 0.0) >= STALLED:
             yield COMMITS_WAIT
         stopped = is_stopped(self._servers.state.metadata)
-        if (stopped or now.error is not None) and self._servers.status(source) is not None:
+        if (stopped or status.error is not None) and self._servers.status(source) is not None:
             advice = "run `kingbus source start`" if stopped else "`kingbus source show` says why"
             yield f"the cluster does not read from {source}, so it cannot acknowledge commits: {advice}"
 
-    def promote(self, to: str | None, *, lossy: bool) -> Promoted:
+    def promote(self, to: str | None, *, accept_loss: bool) -> Promoted:
         """Promote a server and wait for the result. A repeated command joins or reports the earlier promotion."""
         leader_term = self._cluster.leader_term()
         self._servers.await_polls()
-        wanted = self._running(to, lossy=lossy)
+        wanted = self._running(to, accept_loss=accept_loss)
         if wanted is None:
             if (finished := self._finished(to)) is not None:
                 return finished
             target, former = self._chosen(to), self._servers.source()
             warning = self._servers.loss(former)
-            if warning is not None and not lossy:
+            if warning is not None and not accept_loss:
                 text = f"{warning}. To promote {target} anyway, use --accept-loss"
                 raise CommandRejected(HTTPStatus.CONFLICT, text)
-            wanted = Promotion(0, str(target), str(former), lossy)
+            wanted = Promotion(0, str(target), str(former), accept_loss)
             wanted = replace(wanted, number=self._request_promotion(leader_term, wanted))
         progress = self._progress(wanted.number)
         with self._changed:
             self._changed.wait_for(lambda: progress.over or leader_term.over, _WAIT)
-        if progress.refusal is not None:
-            raise progress.refusal
+        if progress.error is not None:
+            raise progress.error
         if not progress.over:
             try:
                 leader_term.check()
@@ -191,10 +191,10 @@ class Failover:
             )
         return _result(wanted.to, str(progress.former or wanted.former), progress)
 
-    def _running(self, to: str | None, *, lossy: bool) -> Promotion | None:
+    def _running(self, to: str | None, *, accept_loss: bool) -> Promotion | None:
         """Return the promotion in progress if it does what this command asks for, and its server still answers."""
         wanted = Promotion.of(self._servers.state.metadata)
-        if wanted is None or not self._servers.manages or (lossy and not wanted.lossy):
+        if wanted is None or not self._servers.manages or (accept_loss and not wanted.accept_loss):
             return None
         target = Address.parse(wanted.to)
         if to is not None and self._servers.known(to) != target:
@@ -222,26 +222,26 @@ class Failover:
             return False
         try:
             with self._servers.connect(source) as server:
-                return server.poll().access_mode is AccessMode.OPEN and self._work.status().error is None
+                return server.poll().access_mode is AccessMode.OPEN and self._ingest.status().error is None
         except SourceError:
             return False
 
-    def rehearse(self, to: str | None) -> Promoted:
+    def dry_run(self, to: str | None) -> Promoted:
         if (finished := self._finished(to)) is not None:
             return finished
         target, former = self._chosen(to, tries=True), self._servers.source()
-        steps = planned_steps(self._servers, target, former, self._work.status().lag_seconds)
+        steps = planned_steps(self._servers, target, former, self._ingest.status().lag_seconds)
         warnings = [self._servers.loss(former)]
         if self._servers.status(former) is not None:
             with contextlib.suppress(SourceError), self._servers.connect(former) as server:
                 warnings.append((sessions := server.long_writes()) and blocked(former, sessions))
         return Promoted(str(target), str(former), steps, warnings=list(filter(None, warnings)))
 
-    def readmit(self, name: str) -> None:
+    def rejoin(self, name: str) -> None:
         """Make a former source a replica of this cluster. Raises CommandRejected, for instance for errant transactions."""
         leader_term = self._cluster.leader_term()
         endpoint = self._servers.known(name)
-        with explained(), self._switching.turn.take(f"{endpoint} is being made a replica"):
+        with explained(), self._switcher.turn.take(f"{endpoint} is being made a replica"):
             if endpoint == self._servers.source():
                 raise CommandRejected(HTTPStatus.CONFLICT, f"{endpoint} is the source, so it cannot become a replica")
             if Promotion.of(self._servers.state.metadata) is not None:
@@ -292,7 +292,7 @@ class Failover:
 
         deadline = time.monotonic() + WRITTEN
         with explained():
-            index = self._work.metadata.change(leader_term, make, deadline)
+            index = self._ingest.metadata.change(leader_term, make, deadline)
             if index is not None and not leader_term.wait_committed(index, deadline):
                 raise DeadlineError(
                     "the promotion request was not committed in time, but may still be: check that the cluster has "
@@ -383,7 +383,7 @@ class Failover:
             for number, earlier in self._progresses.items():
                 if number < wanted.number and not earlier.over:
                     text = "a later promotion request has superseded this one: see `kingbus source primary`"
-                    earlier.refusal, earlier.over = CommandRejected(HTTPStatus.CONFLICT, text), True
+                    earlier.error, earlier.over = CommandRejected(HTTPStatus.CONFLICT, text), True
             self._changed.notify_all()
         progress = self._progress(wanted.number)
         self._promoting.carry_out(leader_term, wanted, progress)

@@ -38,7 +38,7 @@ from kingbus_node.util.errors import CommandRejected
 
 logger = logging.getLogger(__name__)
 
-_GLANCE: Final = 0.005
+_POLL_INTERVAL: Final = 0.005
 _POLL: Final = 0.1
 _READY: Final = 10.0
 """Seconds that the candidate gets to catch up in a switchover, both before and after the source becomes read-only."""
@@ -53,7 +53,7 @@ class Progress:
     planned: bool = False
     closed: float | None = None
     opened: float | None = None
-    refusal: CommandRejected | None = None
+    error: CommandRejected | None = None
     over: bool = False
     now: str = ""
 
@@ -68,10 +68,10 @@ class Progress:
 class Promoting:
     """The runner of promotions. Every method is idempotent, so any leader can repeat it."""
 
-    def __init__(self, servers: Servers, work: LeaderWork, switching: Switching) -> None:
+    def __init__(self, servers: Servers, ingest: LeaderWork, switcher: Switching) -> None:
         self._servers = servers
-        self._work = work
-        self._switching = switching
+        self._ingest = ingest
+        self._switcher = switcher
 
     def carry_out(self, leader_term: LeaderTerm, wanted: Promotion, progress: Progress) -> None:
         """Run the remaining steps of a promotion. On return it has either succeeded or been refused."""
@@ -81,12 +81,12 @@ class Promoting:
                 if self._servers.source() != target:
                     self._move(leader_term, wanted, target, progress)
                 self.open(leader_term, target, progress, wanted)
-        except CommandRejected as refusal:
+        except CommandRejected as error:
             if self._servers.source() == target:
                 raise  # it is already the source, so making it writable will be retried
-            logger.error("promotion failed, %s remains the source: %s", self._servers.source(), refusal)
+            logger.error("promotion failed, %s remains the source: %s", self._servers.source(), error)
             self._servers.record(leader_term, {}, over=wanted)
-            progress.refusal = refusal
+            progress.error = error
         else:
             self._tidy(leader_term, progress)
 
@@ -94,15 +94,15 @@ class Promoting:
         """Run the steps up to recording `target` as the source in the cluster metadata."""
         source = progress.former = self._servers.source()
         with (
-            self._switching.turn.take(f"{target} is being promoted to replace {source}"),
+            self._switcher.turn.take(f"{target} is being promoted to replace {source}"),
             self._servers.changing(target) as server,
         ):
             status = server.poll()
             if status.upstream is not None and not status.upstream.runs:  # a previous leader may have stopped it
-                server.demand_nothing(self._servers.until())
-                server.resume_replication(self._servers.until())
+                server.demand_nothing(self._servers.deadline())
+                server.resume_replication(self._servers.deadline())
             progress.planned = self._end(leader_term, wanted, source, server, progress)
-            with self._switching.left(leader_term):
+            with self._switcher.left(leader_term):
                 with progress.step(f"wait for {target} to apply the whole log"):
                     gone = source if progress.closed is None else None
                     self._await_applied(leader_term, wanted, server, _READY if progress.planned else None, gone)
@@ -123,7 +123,7 @@ class Promoting:
                     return self._close(leader_term, wanted, source, former, progress)
             except Disconnected as error:
                 logger.info("promotion: %s is unreachable: %s", source, error)
-        if not self._servers.is_protected() and not wanted.lossy:
+        if not self._servers.is_protected() and not wanted.accept_loss:
             raise CommandRejected(HTTPStatus.CONFLICT, self._servers.lost(source))
         return False
 
@@ -161,22 +161,22 @@ class Promoting:
         self, leader_term: LeaderTerm, wanted: Promotion, source: Address, former: ManagedServer, progress: Progress
     ) -> bool:
         """Make the source read-only and wait for its last transactions. Return whether they all reached the log."""
-        if (now := former.poll()).access_mode is AccessMode.OPEN:  # otherwise it is already fenced or read-only
+        if (status := former.poll()).access_mode is AccessMode.OPEN:  # otherwise it is already fenced or read-only
             if self._servers.reads(source):  # otherwise its commits hang until the promotion
                 _await_long_writes(source, former)
             self._servers.record(
-                leader_term, {KEY_WRITABLE: {"server": str(source), "closing": True}, **events_of(now)}
+                leader_term, {KEY_WRITABLE: {"server": str(source), "closing": True}, **events_of(status)}
             )
         progress.closed = time.monotonic()
         try:
             with progress.step(f"make {source} read-only", str(source)):
-                former.refuse_writes(self._servers.until())
+                former.refuse_writes(self._servers.deadline())
             final = former.poll()
         except QueryError as error:
             if error.code != LOCKED or self._servers.reads(source):
                 why = former.read_only_blockers() if error.code == LOCKED else f"an error: {error}"
                 raise CommandRejected(HTTPStatus.CONFLICT, blocked(source, why)) from error
-            former.shut(self._servers.until())
+            former.shut(self._servers.deadline())
             final = former.poll()
         opened = self._servers.state.metadata.get(KEY_WRITABLE)
         if isinstance(opened, dict) and opened.get("closing"):
@@ -184,13 +184,13 @@ class Promoting:
         with progress.step("wait for its last transactions to reach the cluster"):
             ends = time.monotonic() + _READY
             while (missing := self._servers.own(final)) and self._servers.reads(source) and time.monotonic() < ends:
-                time.sleep(_GLANCE)
+                time.sleep(_POLL_INTERVAL)
         if not missing:
             return True
-        if not self._servers.is_protected() and not wanted.lossy:
+        if not self._servers.is_protected() and not wanted.accept_loss:
             text = f"the last commits on {source} did not reach the cluster, and clients may have seen them: {missing}"
             raise CommandRejected(HTTPStatus.CONFLICT, f"{text}. To promote without them, use --accept-loss")
-        former.shut(self._servers.until())
+        former.shut(self._servers.deadline())
         return False
 
     def _take(self, leader_term: LeaderTerm, target: Address, server: ManagedServer, progress: Progress) -> None:
@@ -209,14 +209,14 @@ class Promoting:
         named: list[Json] = [*dict.fromkeys([*listed(self._servers.state, KEY_NEXT_SOURCES), str(target)])]
         self._servers.record(leader_term, {KEY_PROTECTED: protected, KEY_UPSTREAM: stored, KEY_NEXT_SOURCES: named})
         with progress.step(f"stop replication and enable semi-sync on {target}", str(target)):
-            server.pause_replication(self._servers.until())
-            server.demand_acknowledgements(self._servers.until())
+            server.pause_replication(self._servers.deadline())
+            server.demand_acknowledgements(self._servers.deadline())
         try:
             with progress.step(f"switch the cluster to {target}"):
-                self._switching.take(leader_term, {"endpoints": [str(target)]})
+                self._switcher.take(leader_term, {"endpoints": [str(target)]})
         except (CommandRejected, SourceError):
-            server.demand_nothing(self._servers.until())
-            server.resume_replication(self._servers.until())
+            server.demand_nothing(self._servers.deadline())
+            server.resume_replication(self._servers.deadline())
             raise
 
     def open(
@@ -226,14 +226,16 @@ class Promoting:
         with self._servers.changing(target) as server:
             status = server.poll()
             if status.upstream is not None:
-                server.end_replication(self._servers.until())
-            server.demand_acknowledgements(self._servers.until())
+                server.end_replication(self._servers.deadline())
+            server.demand_acknowledgements(self._servers.deadline())
             with progress.step("wait for the cluster to connect with semi-sync"):
                 self._await_acknowledged(leader_term, target, server)
             safe = {} if status.readers else {KEY_PROTECTED: self._servers.protected_with(target)}
             self._servers.record(leader_term, {**safe, **self._servers.known_by(status), KEY_NEXT_SOURCES: None})
             with progress.step(f"make {target} writable", str(target)):
-                server.open(self._servers.until(), events=self._servers.state.metadata.get(KEY_EVENT_SCHEDULER) is True)
+                server.open(
+                    self._servers.deadline(), events=self._servers.state.metadata.get(KEY_EVENT_SCHEDULER) is True
+                )
             progress.opened = time.monotonic()
             self._servers.record(leader_term, {KEY_WRITABLE: {"server": str(target)}})
             try:
@@ -255,17 +257,17 @@ class Promoting:
         ends, reconnected = time.monotonic() + _ACKNOWLEDGED, False
         while not self._servers.reads(target) or self._servers.own(server.poll()):
             leader_term.check()
-            now = self._work.status()
-            if now.state is SourceState.CONNECTED and not now.semi_sync and not reconnected:
-                self._work.resume()  # the reader connected before semi-sync was enabled
+            status = self._ingest.status()
+            if status.state is SourceState.CONNECTED and not status.semi_sync and not reconnected:
+                self._ingest.resume()  # the reader connected before semi-sync was enabled
                 reconnected = True
             if time.monotonic() > ends:
                 raise CommandRejected(
                     HTTPStatus.CONFLICT,
                     f"not making {target} writable, because the cluster does not acknowledge its commits: "
-                    f"{now.error or now.state.value}",
+                    f"{status.error or status.state.value}",
                 )
-            time.sleep(_GLANCE)
+            time.sleep(_POLL_INTERVAL)
 
     def _tidy(self, leader_term: LeaderTerm, progress: Progress) -> None:
         """Make the old source a replica after a switchover. It takes no writes even if this fails."""
@@ -274,7 +276,7 @@ class Promoting:
             return
         try:
             with (
-                self._switching.turn.take(f"{former} is being made a replica"),
+                self._switcher.turn.take(f"{former} is being made a replica"),
                 progress.step(f"make {former} a replica of the cluster", str(former)),
                 self._servers.changing(former) as server,
             ):

@@ -48,13 +48,13 @@ class TopologyReconciler:
         self,
         servers: Servers,
         cluster: Cluster,
-        work: LeaderWork,
+        ingest: LeaderWork,
         promoting: Promoting,
         request_promotion: Callable[[LeaderTerm, Promotion], object],
     ) -> None:
         self._servers = servers
         self._cluster = cluster
-        self._work = work
+        self._ingest = ingest
         self._promoting = promoting
         self._request_promotion = request_promotion
         self._unacknowledged = "", 0  # the source, and its count of unacknowledged commits at the last poll
@@ -77,21 +77,21 @@ class TopologyReconciler:
             if status.access_mode is not AccessMode.CLOSED:
                 self._servers.record(leader_term, {KEY_WRITABLE: False})
                 with self._servers.changing(source) as connection:
-                    connection.shut(self._servers.until())
-                    connection.stop_writes(self._servers.until())
+                    connection.shut(self._servers.deadline())
+                    connection.stop_writes(self._servers.deadline())
             text = f"{source} has lost transactions that it sent to the cluster (restored from a backup?): {lost}"
             raise CommandRejected(HTTPStatus.CONFLICT, f"{text}. It is fenced: run `kingbus source promote`")
         if status.access_mode is AccessMode.OPEN:
             known: dict[str, Json] = {KEY_WRITABLE: {"server": str(source)}, **self._servers.known_by(status)}
             self._servers.record(leader_term, known | events_of(status))
-            if not status.demands and self._work.status().state is SourceState.CONNECTED:
+            if not status.demands and self._ingest.status().state is SourceState.CONNECTED:
                 logger.info("enabling semi-sync on %s: its commits will wait for this cluster", source)
                 others: list[Json] = [name for name in self._servers.protected() if name != str(source)]
                 unprotected: dict[str, Json] = {KEY_PROTECTED: others or None}
                 self._servers.record(leader_term, unprotected)  # until the log has the earlier, unacknowledged commits
                 with self._servers.changing(source) as connection:
-                    connection.demand_acknowledgements(self._servers.until())
-                self._work.resume()  # reconnect as a semi-sync replica
+                    connection.demand_acknowledgements(self._servers.deadline())
+                self._ingest.resume()  # reconnect as a semi-sync replica
         elif status.upstream is not None and str(source) not in listed(self._servers.state, KEY_NEXT_SOURCES):
             raise CommandRejected(
                 HTTPStatus.CONFLICT, f"not making the source {source} writable, because it is configured as a replica"
@@ -136,20 +136,20 @@ class TopologyReconciler:
                 return
             if self._is_left_over(endpoint, status):
                 logger.info("restoring %s as a replica after an unfinished promotion", endpoint)
-                server.demand_nothing(self._servers.until())
+                server.demand_nothing(self._servers.deadline())
                 if str(endpoint) in self._servers.protected():
-                    server.resume_replication(self._servers.until())
+                    server.resume_replication(self._servers.deadline())
             if self._servers.needs_fencing(endpoint, status):
                 if status.access_mode is not AccessMode.CLOSED or endpoint in self._full:
                     logger.warning("fencing %s: it is neither the source nor a replica of the cluster", endpoint)
                     self._full.add(endpoint)
-                    server.shut(self._servers.until())
+                    server.shut(self._servers.deadline())
                     self._full.discard(endpoint)
-                server.stop_writes(self._servers.until())
+                server.stop_writes(self._servers.deadline())
                 return
             self._full.discard(endpoint)
-            server.refuse_writes(self._servers.until())
-            server.let_read(self._servers.until())
+            server.refuse_writes(self._servers.deadline())
+            server.let_read(self._servers.deadline())
 
     def _fits(self, endpoint: Address, status: ServerStatus) -> bool:
         if endpoint in self._full:
@@ -221,7 +221,7 @@ class TopologyReconciler:
         """Start an automatic failover if neither the nodes nor the best candidate can reach the source."""
         source, failover = self._servers.source(), self._servers.config.source.failover
         poll = self._servers.polls.get(source)
-        if poll is None or poll.age < failover.after or self._work.status().state is SourceState.CONNECTED:
+        if poll is None or poll.age < failover.after or self._ingest.status().state is SourceState.CONNECTED:
             return
         gone = f"{source} has been unreachable for {poll.age:.0f} s"
         if self._servers.state.flavor is not Flavor.MYSQL:

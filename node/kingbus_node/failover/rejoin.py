@@ -26,14 +26,14 @@ def rejoin(servers: Servers, leader_term: LeaderTerm, endpoint: Address, server:
     if status.identity == known_identity(servers.state):
         raise _refusal(f"{endpoint} is the source under another name, or has a copy of its data directory")
     if servers.needs_fencing(endpoint, status):
-        server.shut(servers.until())
+        server.shut(servers.deadline())
         status = server.poll()
     _check_history(servers, endpoint, status)
     if status.backup:
         raise _refusal(f"{endpoint} {status.backup}")
     upstream = None if servers.replicates_here(status) else _upstream(servers, endpoint)
     try:
-        server.refuse_writes(servers.until())
+        server.refuse_writes(servers.deadline())
     except QueryError as error:
         if error.code != LOCKED:
             raise
@@ -43,10 +43,10 @@ def rejoin(servers: Servers, leader_term: LeaderTerm, endpoint: Address, server:
             text = f"{endpoint} cannot be made read-only because of {server.read_only_blockers()}. End that first"
         raise _refusal(text) from error
     if status.semi_sync:
-        server.demand_nothing(servers.until())
+        server.demand_nothing(servers.deadline())
     if upstream is not None:
-        server.replicate(*upstream, servers.until())
-    server.let_read(servers.until())
+        server.replicate(*upstream, servers.deadline())
+    server.let_read(servers.deadline())
 
 
 def _check_history(servers: Servers, endpoint: Address, status: ServerStatus) -> None:

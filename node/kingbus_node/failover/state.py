@@ -35,7 +35,7 @@ class Promotion:
     number: int  # counts the promotions in this log
     to: str
     former: str
-    lossy: bool = False  # proceed even if commits that clients saw succeed may be lost
+    accept_loss: bool = False  # proceed even if commits that clients saw succeed may be lost
     automatic: bool = False
 
     @classmethod
@@ -49,7 +49,7 @@ class Promotion:
     @property
     def stored(self) -> dict[str, Json]:
         value: dict[str, Json] = {"number": self.number, "to": self.to, "former": self.former}
-        return value | {"lossy": self.lossy, "automatic": self.automatic}
+        return value | {"lossy": self.accept_loss, "automatic": self.automatic}
 
 
 @dataclass(frozen=True, slots=True)

@@ -40,7 +40,7 @@ from kingbus_node.store.state import KEY_CLUSTER_UUID, KEY_PROMOTION, KEY_PROTEC
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
 
-_GLANCE: Final = 0.005
+_POLL_INTERVAL: Final = 0.005
 _POLL_WAIT: Final = 3.0
 _MARK: Final = 2.0
 _BEHIND: Final = 10.0
@@ -50,11 +50,11 @@ WRITTEN: Final = 10.0
 class Servers:
     """The managed servers. `watched` and `mark` are for a single thread; everything else is thread-safe."""
 
-    def __init__(self, config: Config, log: ReadableLog, cluster: Cluster, work: LeaderWork) -> None:
+    def __init__(self, config: Config, log: ReadableLog, cluster: Cluster, ingest: LeaderWork) -> None:
         self.config = config
         self._log = log
         self._cluster = cluster
-        self._work = work
+        self._ingest = ingest
         self._watching: Watching | None = None
         self._marks: tuple[tuple[float, ExecutedSet], ...] = ()  # replaced, never mutated: other threads read it
         self._noting = threading.Lock()
@@ -145,8 +145,8 @@ class Servers:
         return "" if state.executed is None else status.own(state.executed, never_logged(state))
 
     def reads(self, source: Address) -> bool:
-        now = self._work.status()
-        return now.state is SourceState.CONNECTED and now.endpoint == source and now.semi_sync
+        status = self._ingest.status()
+        return status.state is SourceState.CONNECTED and status.endpoint == source and status.semi_sync
 
     def may_change(self, endpoint: Address, status: ServerStatus) -> bool:
         """Return whether Kingbus may change a server. One that is listed by mistake may belong to another topology."""
@@ -249,7 +249,7 @@ class Servers:
             polls = self.polls.items()  # briefly empty while polling starts with new settings
             if polls and all(poll.failed or (poll.error is None and not self._is_old(at, poll)) for at, poll in polls):
                 return
-            time.sleep(_GLANCE)
+            time.sleep(_POLL_INTERVAL)
 
     def protected(self) -> list[str]:
         return listed(self.state, KEY_PROTECTED)
@@ -289,7 +289,7 @@ class Servers:
         """Return the log's GTIDs shortly before a `time.monotonic` value; None if there is no such sample."""
         return next((executed for at, executed in reversed(self._marks) if at < timestamp), None)
 
-    def until(self) -> float:
+    def deadline(self) -> float:
         """Return the deadline for changes of access mode: the earliest time at which a new leader could make any."""
         return self._cluster.contact + self.config.raft.election_timeout
 
@@ -303,6 +303,6 @@ class Servers:
             )
             return {name: value for name, value in (values | ended).items() if metadata.get(name) != value}
 
-        index = self._work.metadata.change(leader_term, different, deadline)
+        index = self._ingest.metadata.change(leader_term, different, deadline)
         if index is not None and not leader_term.wait_committed(index, deadline):
             raise DeadlineError("timed out recording the state of the source: check that the cluster has a quorum")

@@ -72,13 +72,13 @@ class _Totals:
     acks: int = 0
 
     def after(self, reader: SourceReader) -> _Totals:
-        now = reader.status()
+        status = reader.status()
         return _Totals(
-            self.events + now.events,
-            self.bytes + now.bytes,
-            self.transactions + now.transactions,
+            self.events + status.events,
+            self.bytes + status.bytes,
+            self.transactions + status.transactions,
             self.connections + reader.connections,
-            self.acks + now.acks,
+            self.acks + status.acks,
         )
 
 
@@ -186,10 +186,10 @@ class LeaderWork:
         with self._changed:
             if self._leader_term is not leader_term:  # a new leader term starts with the committed settings
                 return True
-            obeyed = self._changed.wait_for(lambda: (self._obeys and not self._due) or leader_term.over, timeout)
+            applied = self._changed.wait_for(lambda: (self._obeys and not self._due) or leader_term.over, timeout)
             rests = self._resting
         try:
-            return obeyed and (not rests or leader_term.wait_committed(leader_term.last_index, deadline))
+            return applied and (not rests or leader_term.wait_committed(leader_term.last_index, deadline))
         except NotLeaderError:
             return True
 
@@ -212,11 +212,11 @@ class LeaderWork:
             self._restart = True
             self._changed.notify_all()
         try:
-            why = self._await_switch(switch, leader_term)
-            is_left = why is not None and self.pause(leader_term, timeout)
+            reason = self._await_switch(switch, leader_term)
+            is_left = reason is not None and self.pause(leader_term, timeout)
         except NotLeaderError as error:  # the switch may still be committed
             raise UndecidedError(error.leader) from error
-        if why is None:
+        if reason is None:
             with self._changed:
                 self._attempt = None  # the next reader uses the settings in the log
             return None
@@ -228,7 +228,7 @@ class LeaderWork:
         if switch.is_made(self._log.state.metadata):  # it was committed at the last moment
             self.resume()
             return None
-        return why
+        return reason
 
     def _await_switch(self, switch: Switch, leader_term: LeaderTerm) -> str | None:
         """Wait until a new source's first events are committed. Return None, or the reason for giving up."""
@@ -285,17 +285,17 @@ class LeaderWork:
         endpoint = first_endpoint(self._config, self._log.state.metadata)
         if reader is None:
             return SourceStatus(SourceState.STOPPED, endpoint, commit_wait_seconds=self._monitor.waiting_seconds)
-        now = reader.status()
+        status = reader.status()
         if not reads:
-            now = replace(now, endpoint=endpoint)
+            status = replace(status, endpoint=endpoint)
         return replace(
-            now,
-            events=past.events + now.events,
-            bytes=past.bytes + now.bytes,
-            transactions=past.transactions + now.transactions,
+            status,
+            events=past.events + status.events,
+            bytes=past.bytes + status.bytes,
+            transactions=past.transactions + status.transactions,
             reconnects=max(0, past.connections + reader.connections - 1),
-            acks=past.acks + now.acks,
-            warnings=self._current_warnings(now.warnings),
+            acks=past.acks + status.acks,
+            warnings=self._current_warnings(status.warnings),
             commit_wait_seconds=self._monitor.waiting_seconds,
         )
 
@@ -312,12 +312,12 @@ class LeaderWork:
         """
         if self._leader_term is None and self._has_quorum():
             return None
-        metadata, now = self._log.state.metadata, self.status()
-        if now.semi_sync:
+        metadata, status = self._log.state.metadata, self.status()
+        if status.semi_sync:
             self._saw_semi_sync = True
         if not self._saw_semi_sync and metadata.get(KEY_SEMI_SYNC) is not True:
             return None
-        return effective(self._config, metadata).model_copy(update={"endpoints": (now.endpoint,)})
+        return effective(self._config, metadata).model_copy(update={"endpoints": (status.endpoint,)})
 
     # The thread
 
@@ -367,8 +367,10 @@ class LeaderWork:
             self._obeys = self._resting and not self._restart
             self._changed.notify_all()
         if self._resting:
-            why = "resume it with `kingbus source start`" if is_stopped(metadata) else "a source switch is in progress"
-            logger.info("replication from the source is stopped: %s", why)
+            reason = (
+                "resume it with `kingbus source start`" if is_stopped(metadata) else "a source switch is in progress"
+            )
+            logger.info("replication from the source is stopped: %s", reason)
             self._wait(leader_term)
             return self._restart
         settings = effective(self._config, metadata)

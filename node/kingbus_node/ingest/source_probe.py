@@ -86,16 +86,16 @@ class SourceProbe:
         """Wait up to `seconds` until the log has all that the source's binlog has now. Return that index, or None."""
         deadline = time.monotonic() + seconds
         reader = self._reader
-        now, connection = reader.status(), reader.connections
-        end = self._query(now, _end, seconds)
+        status, connection = reader.status(), reader.connections
+        end = self._query(status, _end, seconds)
         if end is None:
             return None
         received: Place | None = None
         while time.monotonic() < deadline and reader.connections == connection:
             if received is None and _reaches(reader.passed, end):
-                received = reader.place
+                received = reader.position
             state = self._log.state
-            if state.file is not None and received is not None and known_identity(state) == now.identity:
+            if state.file is not None and received is not None and known_identity(state) == status.identity:
                 held = state.file.source_name, state.end_pos
                 if _reaches(held, received):
                     return state.visible_index
@@ -131,15 +131,15 @@ class SourceProbe:
         return time.monotonic() + offset
 
     def _query_unlogged(self, deadline: float) -> Json:
-        state, now = self._log.state, self._reader.status()
-        if known_identity(state) != now.identity:
+        state, status = self._log.state, self._reader.status()
+        if known_identity(state) != status.identity:
             return None  # the log has nothing from this source yet
         if isinstance(state.executed, MariadbState):
-            return self._query(now, partial(_forgotten, state), deadline - time.monotonic())
-        return self._never_logged(now, deadline)
+            return self._query(status, partial(_forgotten, state), deadline - time.monotonic())
+        return self._never_logged(status, deadline)
 
-    def _never_logged(self, now: SourceStatus, deadline: float) -> str | None:
-        purged = self._query(now, _purged, deadline - time.monotonic())
+    def _never_logged(self, status: SourceStatus, deadline: float) -> str | None:
+        purged = self._query(status, _purged, deadline - time.monotonic())
         if purged is None:
             return None
         if self._lacking(purged) and self.source_catch_up_index(deadline - time.monotonic()) is None:
@@ -150,21 +150,21 @@ class SourceProbe:
         executed = self._log.state.executed
         return gtids - executed if isinstance(executed, GtidSet) else gtids
 
-    def _query(self, now: SourceStatus, query: Callable[[SourceConnection], T], seconds: float) -> T | None:
+    def _query(self, status: SourceStatus, query: Callable[[SourceConnection], T], seconds: float) -> T | None:
         """Run `query` on the source. Returns None if the reader is not connected, or on an error or timeout."""
-        if now.state is not SourceState.CONNECTED or not self._lock.acquire(timeout=max(0.0, seconds)):
+        if status.state is not SourceState.CONNECTED or not self._lock.acquire(timeout=max(0.0, seconds)):
             return None
         deadline, rested = time.monotonic() + seconds, self._connection is not None
         impatience = threading.Timer(seconds, self._line.cut)
         try:
             impatience.start()
             try:
-                return query(self._connected(now))
+                return query(self._connected(status))
             except SourceError:
                 if not rested or time.monotonic() >= deadline:
                     raise
                 self._hang_up()  # the source may have closed an idle connection
-                return query(self._connected(now))
+                return query(self._connected(status))
         except Exception as error:  # noqa: BLE001 - dumps can start without the result
             logger.debug("cannot query the source on the second connection: %s", error)
             self._hang_up()
@@ -174,16 +174,18 @@ class SourceProbe:
             self._lock.release()
             self._leave()
 
-    def _connected(self, now: SourceStatus) -> SourceConnection:
+    def _connected(self, status: SourceStatus) -> SourceConnection:
         """Return the connection, opening it if needed. Raises SourceError, also if a different server responds."""
-        whom = now.endpoint, now.identity
+        whom = status.endpoint, status.identity
         if self._connection is None or self._whom != whom:
             self._hang_up()
-            self._connection = SourceConnection.open(now.endpoint, self._settings, self._closing, self._line.opened)
-            kind, _, _ = (now.identity or "").partition(":")
+            self._connection = SourceConnection.open(status.endpoint, self._settings, self._closing, self._line.opened)
+            kind, _, _ = (status.identity or "").partition(":")
             found = self._connection.query(f"SELECT LOWER(@@GLOBAL.{IDENTITY_VARIABLES[kind]})")[0][0]
-            if now.identity != f"{kind}:{found}":
-                raise Refused(f"{now.endpoint} leads to several servers: expected {now.identity}, found {kind}:{found}")
+            if status.identity != f"{kind}:{found}":
+                raise Refused(
+                    f"{status.endpoint} leads to several servers: expected {status.identity}, found {kind}:{found}"
+                )
             self._whom = whom
         return self._connection
 
@@ -227,9 +229,9 @@ def _forgotten(state: LogState, connection: SourceConnection) -> Json:
         oldest = gtid_position(connection, str(files[0][0]), FIRST_POSITION) if files else None
         since = () if oldest is None else (gtid for gtid in oldest.position().values() if gtid.domain not in lost)
         file = source.get("since_file") if isinstance(source, dict) else None
-        place = ",".join(map(str, since))
+        position = ",".join(map(str, since))
         given_up = MariadbState.parse(accepted_missing(state.metadata))
-        forgotten |= {str(gtid.domain): [str(gtid), place, file, given_up.has(gtid)] for gtid in new}
+        forgotten |= {str(gtid.domain): [str(gtid), position, file, given_up.has(gtid)] for gtid in new}
     return forgotten
 
 
@@ -237,7 +239,7 @@ def _last(entry: Json) -> Json:
     return entry[0] if isinstance(entry, list) else None
 
 
-def _reaches(place: Place, end: Place) -> bool:
-    """Return whether `place` is at or after `end`. Both are positions on the same server."""
-    (_, number), (_, other) = split(place[0]), split(end[0])
-    return (number or 0, place[1]) >= (other or 0, end[1])
+def _reaches(position: Place, end: Place) -> bool:
+    """Return whether `position` is at or after `end`. Both are positions on the same server."""
+    (_, number), (_, other) = split(position[0]), split(end[0])
+    return (number or 0, position[1]) >= (other or 0, end[1])

@@ -93,14 +93,14 @@ class Switching:
         config: Config,
         log: ReadableLog,
         cluster: Cluster,
-        work: LeaderWork,
+        ingest: LeaderWork,
         replicas: Callable[[], Iterable[ReplicaReport]] = tuple,
     ) -> None:
         self.turn = Turn()
         self._config = config
         self._log = log
         self._cluster = cluster
-        self._work = work
+        self._ingest = ingest
         self._replicas = replicas
 
     def switch(
@@ -114,7 +114,7 @@ class Switching:
         with self.turn.take("the source is being switched"):
             if self._cluster.awaited_voters:
                 raise ConsensusError(f"replication has not started yet: {self._cluster.waiting_for}")
-            self._work.ask_source("untold", MAX_QUEUE_TIME)  # the last chance to query the old source
+            self._ingest.ask_source("untold", MAX_QUEUE_TIME)  # the last chance to query the old source
             with self.left(leader_term):
                 self.take(leader_term, changes, force=force, accept_purged=accept_purged, reset_log=reset_log)
 
@@ -141,12 +141,12 @@ class Switching:
     @contextlib.contextmanager
     def left(self, leader_term: LeaderTerm) -> Iterator[None]:
         """Pause the reader once all that it has read is committed. It resumes after an error, or through `take`."""
-        if not self._work.pause(leader_term, COMMIT_TIMEOUT):
+        if not self._ingest.pause(leader_term, COMMIT_TIMEOUT):
             raise DeadlineError("events from the current source are not committed yet: check that there is a quorum")
         try:
             yield
         except BaseException:
-            self._work.resume()
+            self._ingest.resume()
             raise
 
     def take(
@@ -167,10 +167,10 @@ class Switching:
         elif result.lacking and isinstance(state.executed, MariadbState):
             wanted[settings.GIVEN_UP] = [*settings.given_up(state.metadata), [result.lacking, state.executed.to_json()]]
         switch = settings.Switch(wanted, result.endpoint, accept_purged, reset_log, force)
-        why = self._work.take(switch, leader_term, COMMIT_TIMEOUT)
-        if why is not None:
+        reason = self._ingest.take(switch, leader_term, COMMIT_TIMEOUT)
+        if reason is not None:
             raise CommandRejected(
-                HTTPStatus.CONFLICT, f"cannot replicate from the new source: {why}. Nothing was changed"
+                HTTPStatus.CONFLICT, f"cannot replicate from the new source: {reason}. Nothing was changed"
             )
 
     def _checked(self, changes: Mapping[str, Json], *, force: bool, accept_purged: bool, reset_log: bool) -> Survey:

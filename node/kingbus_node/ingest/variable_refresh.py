@@ -108,16 +108,18 @@ class VariableRefresher:
             self._due.clear()
         return not self._stopping
 
-    def _read(self, now: SourceStatus) -> SourceVariables:
+    def _read(self, status: SourceStatus) -> SourceVariables:
         """Read the variables on a short-lived connection, which cannot block the slot reserved for administrators."""
         try:
-            opened = SourceConnection.open(now.endpoint, self._settings, self._stop_signal, self._line.opened, _TIMEOUT)
+            opened = SourceConnection.open(
+                status.endpoint, self._settings, self._stop_signal, self._line.opened, _TIMEOUT
+            )
             with closing(opened) as connection:
                 connection.set_timeout(_TIMEOUT)
                 listing = list_globals(connection)
                 identities = [f"{kind}:{listing.get(name, '').lower()}" for kind, name in IDENTITY_VARIABLES.items()]
-                if now.identity not in identities:
-                    raise SourceError(f"the server at {now.endpoint} is not the source {now.identity}")
+                if status.identity not in identities:
+                    raise SourceError(f"the server at {status.endpoint} is not the source {status.identity}")
                 if self._detector.has_changed(listing) or self._latest is None:
                     self._latest = None  # so that a failed read is repeated
                     self._latest = read_variables(connection, listing)

@@ -127,8 +127,8 @@ class Configuration:
     def following(self, before: Configuration) -> Configuration:
         """Return this configuration as the successor of `before`, retiring the incarnations that lose their vote."""
         voting = {m.incarnation for m in self.members if m.role is MemberRole.VOTER}
-        gone = [m.incarnation for m in before.members if m.role is MemberRole.VOTER and m.incarnation not in voting]
-        retired = tuple(dict.fromkeys((*before.retired, *gone)))
+        removed = [m.incarnation for m in before.members if m.role is MemberRole.VOTER and m.incarnation not in voting]
+        retired = tuple(dict.fromkeys((*before.retired, *removed)))
         if len(retired) > MAX_RETIRED:
             retired = (0, *retired[1 - MAX_RETIRED :])
         return replace(self, retired=retired)

@@ -89,7 +89,7 @@ class Restore:
 
     def readers(self) -> list[ReplicaReport]:
         served = self._supervisor
-        return [] if served is None else [*served.replicas(), *served.remembered()]
+        return [] if served is None else [*served.replicas(), *served.disconnected()]
 
     def deleted_domains(self) -> Iterator[tuple[MariadbGtid, MariadbState]]:
         """Yield, for each domain that MariaDB had deleted by the end, its last GTID and the GTID state before the first

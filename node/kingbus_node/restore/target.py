@@ -111,7 +111,7 @@ class Finder:
         try:
             if until.timestamp is not None:
                 return self._find_time(until.timestamp)
-            return self._of_gtid(until.gtid, before=until.before)
+            return self._find_gtid(until.gtid, before=until.before)
         except ColdObjectError as error:
             if not first <= error.first <= last:
                 raise
@@ -199,7 +199,7 @@ class Finder:
         source = _source_of(obj)
         return (self._last_where(lambda other: _source_of(other) == source, obj.first, self._last) or obj).first
 
-    def _of_gtid(self, text: str, *, before: bool) -> End:
+    def _find_gtid(self, text: str, *, before: bool) -> End:
         try:
             wanted, holds = parse_single_gtid(self._flavor, text)
         except BinlogError as error:
@@ -214,11 +214,11 @@ class Finder:
             raise _EarlierError
         if not places:
             raise RestoreError(f"{wanted} was executed before the archive begins")
-        why, found = "if it is recent, retry after archive.interval. `kingbus archive verify` lists the GTIDs", []
+        reason, found = "if it is recent, retry after archive.interval. `kingbus archive verify` lists the GTIDs", []
         for obj in places.values():
             for txn in self._transactions(max(self._first, _begins(obj))):
                 if isinstance(txn, str):
-                    why = f"{txn}. `kingbus archive verify` lists the gaps"
+                    reason = f"{txn}. `kingbus archive verify` lists the gaps"
                 elif txn.last > obj.last:
                     break
                 elif txn.gtid == wanted:
@@ -228,7 +228,7 @@ class Finder:
         if not found and self._last < self._archive_end:
             raise _LaterError
         if not found:
-            raise RestoreError(f"there is no transaction {wanted} in the archive: {why}")
+            raise RestoreError(f"there is no transaction {wanted} in the archive: {reason}")
         if len(found) > 1:
             times = " and at ".join(when(0 if txn.uncertainty else txn.time // 1000) for txn in found)
             raise RestoreError(f"{wanted} was used more than once, at {times}: use --until instead")

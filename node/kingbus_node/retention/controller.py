@@ -298,8 +298,8 @@ class RetentionController:
             what = f"a file before {oldest.name}" if archived or whole is None else f"{whole.name} or a later file"
             raise PurgeUnfinishedError(f"{what} is not in the archive yet: see `kingbus archive status`")
 
-    def _carry_out(self, leader_term: LeaderTerm, plan: PurgePlan, why: str) -> None:
-        logger.info("purging %d binlogs up to %s: %s", plan.files, plan.oldest.name, why)
+    def _carry_out(self, leader_term: LeaderTerm, plan: PurgePlan, reason: str) -> None:
+        logger.info("purging %d binlogs up to %s: %s", plan.files, plan.oldest.name, reason)
         index = leader_term.propose([plan.entry])
         deadline = time.monotonic() + _TIMEOUT
         while not leader_term.wait_committed(index, min(deadline, time.monotonic() + 1)):

@@ -39,11 +39,11 @@ def resumable_readers(
     left: Iterable[ReplicaReport], connected: Iterable[ReplicaReport], first: int, now: float
 ) -> list[DisconnectedReader]:
     """Return the readers in `left` that could resume from a log that starts at `first`. `now` is in Unix seconds."""
-    here = {r.user for r in connected if not r.registered and not r.once}
+    online = {r.user for r in connected if not r.registered and not r.once}
     latest = {
         (r.user, r.identity if r.registered else ""): r
         for r in sorted(left, key=lambda r: r.last_seen)
-        if r.file and (r.registered or r.user not in here)
+        if r.file and (r.registered or r.user not in online)
     }
     return [
         DisconnectedReader(r.identity, r.user, max(r.index, first), max(0.0, now - r.last_seen))

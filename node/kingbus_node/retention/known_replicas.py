@@ -33,7 +33,7 @@ class KnownReplicas:
     def disconnected(self) -> list[ReplicaReport]:
         """Return the disconnected replicas, except one that has been promoted to source."""
         source = (known_identity(self._log.state) or "").replace("server_id:", "server-").removeprefix("uuid:")
-        return [replica for replica in self._supervisor.remembered() if replica.identity != source]
+        return [replica for replica in self._supervisor.disconnected() if replica.identity != source]
 
     def resumable(self) -> list[DisconnectedReader]:
         """Return the disconnected readers that could resume from this log."""

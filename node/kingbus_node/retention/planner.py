@@ -42,7 +42,7 @@ class Purger:
 
     def __init__(self, log: Log) -> None:
         self._log = log
-        self._known: dict[
+        self._cache: dict[
             int, tuple[int | None, int]
         ] = {}  # per committed, finished segment: file start, last event time
 
@@ -59,14 +59,14 @@ class Purger:
         now = time.time() if now is None else now
         settled = self._log.commit_index  # the catalogue has every file up to this index
         state, files = self._log.state, self._log.segment_files()
-        known, self._known = self._known, {}
+        known, self._cache = self._cache, {}
         found: list[SegmentUse] = []
         written = now
         for file in reversed(files):
             first = file.first_index
             start, last_event = known.get(first) or self._inspect(state, file)
             if file.last_index is not None and file.last_index <= settled:
-                self._known[first] = start, last_event
+                self._cache[first] = start, last_event
             if first <= state.index or file is files[0]:
                 if file.modified <= now:  # otherwise the clock was ahead: use the next segment's time
                     written = max(file.modified, last_event if last_event <= now else 0)
@@ -119,14 +119,14 @@ class Purger:
         catalogue, newest = self._catalogue(state)
         if state.oldest_file >= newest:
             return None
-        start = here = self._log.first_index
+        start = local = self._log.first_index
         older = max(state.oldest_file, catalogue.first_id)
         for following in catalogue.range(older + 1, newest):
-            if following.start_index <= here:
+            if following.start_index <= local:
                 continue
             written = max(written, self._newest_event(start, following.start_index - 1))
             if written >= timestamp:
-                is_first = start == here and catalogue.get(older).start_index < here
+                is_first = start == local and catalogue.get(older).start_index < local
                 return None if is_first else self._up_to(state, following.id - 1, replicas)
             start = following.start_index
         return self._up_to(state, newest, replicas)

@@ -70,12 +70,12 @@ def decide(
     chosen = condemned if low else allowed
     if not chosen:
         return Decision(None, held=held)
-    gone = segments[:chosen]
+    purged = segments[:chosen]
     return Decision(
         cut=segments[chosen].file_start,
         reason=_reason(policy, by_age=aged >= chosen, by_size=sized >= chosen),
-        segments=len(gone),
-        bytes=sum(segment.bytes for segment in gone),
+        segments=len(purged),
+        bytes=sum(segment.bytes for segment in purged),
         held=None if low else held,
         forced=held if low else None,
     )

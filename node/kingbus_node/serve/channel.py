@@ -274,8 +274,8 @@ class Channel:
         if self._compression is None:
             return self._recv_plain(size)
         while not self._inflated:
-            piece = self._compression.inflate() or self._compression.inflate(self._recv_plain(_CHUNK))
-            self._inflated = memoryview(piece)
+            chunk = self._compression.inflate() or self._compression.inflate(self._recv_plain(_CHUNK))
+            self._inflated = memoryview(chunk)
         data, self._inflated = self._inflated[:size], self._inflated[size:]
         return bytes(data)
 
@@ -302,10 +302,10 @@ class Channel:
                 if self._compression is None:
                     yield data
                     continue
-                piece = self._compression.inflate_aside(data)
-                while piece:
-                    yield piece
-                    piece = self._compression.inflate_aside()
+                chunk = self._compression.inflate_aside(data)
+                while chunk:
+                    yield chunk
+                    chunk = self._compression.inflate_aside()
         except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
             return
         except (OSError, ValueError) as problem:

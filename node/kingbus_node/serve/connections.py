@@ -236,7 +236,7 @@ class ConnectionTable:
             if report.identity not in here and (known is None or known.last_seen < report.last_seen):
                 self.remember(report)
 
-    def remembered(self, *, forgotten: bool = False) -> list[ReplicaReport]:
+    def disconnected(self, *, forgotten: bool = False) -> list[ReplicaReport]:
         """Return the disconnected replicas, most recent last."""
         here, since = {report.identity for report in self.reports()}, time.time() - _FORGOTTEN
         left = (report for report in self._left.values() if report.identity not in here and report.last_seen > since)
@@ -244,7 +244,7 @@ class ConnectionTable:
 
     def forget(self, identity: str) -> bool:
         """Mark a disconnected replica as forgotten. Return False if there is no such replica."""
-        known = next((report for report in self.remembered() if report.identity == identity), None)
+        known = next((report for report in self.disconnected() if report.identity == identity), None)
         if known is not None:
             self._left[identity] = replace(known, forgotten=True, last_seen=time.time())
         return known is not None

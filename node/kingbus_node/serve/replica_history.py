@@ -33,7 +33,7 @@ class Replicas(Protocol):
     def replicas(self) -> list[ReplicaReport]:
         """Return the connected replicas."""
 
-    def remembered(self, *, forgotten: bool) -> list[ReplicaReport]:
+    def disconnected(self, *, forgotten: bool) -> list[ReplicaReport]:
         """Return the disconnected replicas."""
 
     def remember(self, replicas: Iterable[ReplicaReport], /) -> None:
@@ -100,7 +100,7 @@ class RememberedFile:
 
     def _known(self) -> list[ReplicaReport]:
         now = time.time()
-        return self._replicas.remembered(forgotten=True) + [
+        return self._replicas.disconnected(forgotten=True) + [
             replace(report, last_seen=now) for report in self._replicas.replicas()
         ]
 

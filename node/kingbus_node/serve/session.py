@@ -347,8 +347,8 @@ class Session:
                 step = login.proceed(self._channel.recv_packet(limits.LOGIN_PACKET))
         except (DisconnectedError, PeerTimeoutError, MalformedError):
             if login.doubted:  # the client can already tell that the password was wrong, so count the failure
-                why = "; ".join(filter(None, ("the client did not finish the login", hint)))
-                self._failed(access_denied(named, self.info.host, using_password=True), why)
+                reason = "; ".join(filter(None, ("the client did not finish the login", hint)))
+                self._failed(access_denied(named, self.info.host, using_password=True), reason)
             raise
         unencrypted = account is not None and account.require_tls and not self.info.tls
         if step.outcome is Outcome.ACCEPTED and account is not None and not unencrypted:
@@ -368,11 +368,11 @@ class Session:
         self._channel.pause(max(0.0, delay - (waited or 0.0)))
         raise refusal
 
-    def _failed(self, refusal: MySQLError, why: str) -> float:
+    def _failed(self, refusal: MySQLError, reason: str) -> float:
         """Count a failed login and log it, subject to a rate limit. Return the seconds to delay the response."""
         penalty = self._server.attempts.failed(self.info.host)
         if penalty.log:
-            because = f": {why}" if why else ""
+            because = f": {reason}" if reason else ""
             logger.warning("connection %d: %s%s%s", self.info.connection_id, refusal.message, because, penalty.more)
         return penalty.delay
 

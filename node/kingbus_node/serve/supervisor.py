@@ -178,10 +178,10 @@ class Supervisor:
         """Return the sum of `LiveLoop.take_latency` over all workers, past ones included; about a second old."""
         return self._send_latency
 
-    def remembered(self, *, forgotten: bool = False) -> list[ReplicaReport]:
+    def disconnected(self, *, forgotten: bool = False) -> list[ReplicaReport]:
         """Return the last known state of the disconnected replicas."""
         with self._lock:
-            return self._table.remembered(forgotten=forgotten)
+            return self._table.disconnected(forgotten=forgotten)
 
     def remember(self, replicas: Iterable[ReplicaReport]) -> None:
         """Merge records of replicas from before a restart or from another node."""
@@ -532,7 +532,7 @@ class Supervisor:
         if self._purge is None:
             return {"problem": "this server does not support PURGE BINARY LOGS"}
         try:
-            done = self._purge(
+            outcome = self._purge(
                 to if isinstance(to, str) else None, float(before) if isinstance(before, int | float) else None
             )
         except UnknownLogError:
@@ -540,7 +540,7 @@ class Supervisor:
         except (StoreError, ConsensusError, OSError) as problem:
             logger.warning("cannot purge binary logs: %s", problem)
             return {"problem": str(problem)}
-        return {} if done is None else {"done": [done.oldest, done.purged, done.held, done.readers]}
+        return {} if outcome is None else {"done": [outcome.oldest, outcome.purged, outcome.held, outcome.readers]}
 
     def _source_for(self) -> Message:
         try:

@@ -311,7 +311,7 @@ class Worker:
     # -- dumps
 
     def _dump(self, request: DumpRequest, info: ConnectionInfo, channel: Channel) -> None:
-        code, why = 0, ""
+        code, reason = 0, ""
         try:
             if self._not_serving is not None or self._out_of_contact() is not None:
                 raise shutting_down()
@@ -319,10 +319,10 @@ class Worker:
         except MySQLError as refusal:
             code = refusal.code
             passes = (shutting_down().message, not_fetched().message)  # these concern the node, not the replica
-            why = "" if refusal.message in passes else refusal.message
+            reason = "" if refusal.message in passes else refusal.message
             raise
         finally:
-            ended: Message = {"op": "undump", "id": info.connection_id, "code": code, "error": why}
+            ended: Message = {"op": "undump", "id": info.connection_id, "code": code, "error": reason}
             self._try_send({**ended, "sent": channel.sent_bytes})
 
     def source_catch_up_index(self, seconds: float) -> int | None:

@@ -141,13 +141,13 @@ class Batcher:
     # Public interface
 
     @property
-    def place(self) -> tuple[str, int]:
+    def position(self) -> tuple[str, int]:
         """The source's file and the position up to which events were received."""
         return self._file, self._pos
 
     @property
     def passed(self) -> tuple[str, int]:
-        """Like `place`, but including any range that the source has reported as skipped."""
+        """Like `position`, but including any range that the source has reported as skipped."""
         return self._file, max(self._pos, self._skip_to or 0)
 
     @property

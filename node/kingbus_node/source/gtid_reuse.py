@@ -193,7 +193,7 @@ def _dump_request(
     assert isinstance(theirs, MariadbState)
     assert isinstance(ours, MariadbState)
     assert isinstance(info.purged, MariadbState)
-    wanted, place = newest.gtid, MariadbState.parse(known_to(info, ours)).position()
+    wanted, position = newest.gtid, MariadbState.parse(known_to(info, ours)).position()
     if not theirs.has(wanted):
         # The source applied it as a replica without logging it. Its own transactions are older, unless its binlogs were
         # reset and it counts from 1 again.
@@ -204,8 +204,8 @@ def _dump_request(
         before = wanted._replace(sequence=own - 1)
     if before is None or info.purged.has(wanted):
         return None
-    place[before.domain] = before
-    state = ",".join(str(gtid) for gtid in place.values() if gtid.sequence)
+    position[before.domain] = before
+    state = ",".join(str(gtid) for gtid in position.values() if gtid.sequence)
     return _DumpRequest(str(wanted), requests.binlog_dump("", FIRST_POSITION, flags, server_id), state)
 
 

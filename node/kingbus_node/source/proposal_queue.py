@@ -52,7 +52,7 @@ class Acknowledgement:
     """A position in the source's binlog to acknowledge once entry `index` is committed."""
 
     index: int
-    place: tuple[str, int]
+    position: tuple[str, int]
     committed_at: float
     """When the source committed the entry's first transaction, or else when the entry was proposed; Unix seconds."""
 
@@ -144,7 +144,7 @@ class ProposalQueue:
         if due is None:
             return None
         self.committed_at = due.committed_at
-        return due.place
+        return due.position
 
     def _propose(self, batch: Batch) -> None:
         self.proposed(batch, self._consensus.propose(batch.entries))

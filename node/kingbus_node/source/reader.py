@@ -305,8 +305,8 @@ class SourceReader:
         return self._connections
 
     @property
-    def place(self) -> tuple[str, int]:
-        return ("", 0) if self._batcher is None else self._batcher.place
+    def position(self) -> tuple[str, int]:
+        return ("", 0) if self._batcher is None else self._batcher.position
 
     @property
     def passed(self) -> tuple[str, int]:
@@ -315,7 +315,7 @@ class SourceReader:
     def status(self) -> SourceStatus:
         """Return the current status. Thread-safe."""
         standing, info, batcher, tally = self._standing, self._info, self._batcher, self._tally
-        file, position = batcher.place if batcher is not None else (None, None)
+        file, position = batcher.position if batcher is not None else (None, None)
         connected = standing.state is SourceState.CONNECTED
         return SourceStatus(
             state=standing.state,
@@ -641,9 +641,9 @@ class SourceReader:
                     unheard = 0
                 batcher.feed(frame)
                 self._record_progress()
-                if batcher.place[0]:
+                if batcher.position[0]:
                     self._arrived(batcher)
-                if batcher.steady or (batcher.place[0] and not searching):
+                if batcher.steady or (batcher.position[0] and not searching):
                     timeout = self._heartbeat * MISSED_HEARTBEATS
             self._all_here = count == 0
             queue.check()
@@ -698,9 +698,9 @@ class SourceReader:
         """
 
         def acknowledge(index: int) -> None:
-            place = queue.committed(index)
-            if place is not None:
-                link.send_nowait(semi_sync_ack(*place))
+            position = queue.committed(index)
+            if position is not None:
+                link.send_nowait(semi_sync_ack(*position))
                 self._acks += 1
                 self._on_ack(time.time() - queue.committed_at)
 
@@ -773,7 +773,7 @@ class SourceReader:
                 info.tls or "no TLS",
                 info.compression or UNCOMPRESSED,
                 "on" if self._uses_semi_sync(info) else "off",
-                *batcher.place,
+                *batcher.position,
             )
 
     def _pass_on(self, batcher: Batcher, queue: ProposalQueue, changes: dict[str, Json], *, everything: bool) -> None:
@@ -795,8 +795,8 @@ class SourceReader:
     def _acknowledge(self, link: DumpSocket, batcher: Batcher, queue: ProposalQueue) -> None:
         """Acknowledge events that are now committed, or that the log already had."""
         settled, committed = batcher.take_settled(), queue.committed(self._commit_index)
-        if (place := committed or settled) is not None:
-            link.send(semi_sync_ack(*place))
+        if (position := committed or settled) is not None:
+            link.send(semi_sync_ack(*position))
             self._acks += 1
         if committed is not None:
             self._on_ack(time.time() - queue.committed_at)
@@ -804,7 +804,7 @@ class SourceReader:
 
 def _unconfirmed(plan: Plan, batcher: Batcher) -> bool:
     """Return whether a dump by position has yet to deliver an event that confirms its start position."""
-    return plan.position is not None and not batcher.steady and batcher.place[1] <= plan.position
+    return plan.position is not None and not batcher.steady and batcher.position[1] <= plan.position
 
 
 def _purged(state: LogState, info: SourceInfo, plan: Plan) -> str:

@@ -175,9 +175,9 @@ def make_plan(
             _refuse_lacking(log, info, settings)  # its message is more specific
             raise
         if confirmed:  # even if the source has deleted domains since
-            place = held.overlap.position
-            command = requests.binlog_dump(held.file.source_name, place, flags, server_id)
-            return Plan(command, None, held, place, skips=False, same_source=True, taken=taken)
+            position = held.overlap.position
+            command = requests.binlog_dump(held.file.source_name, position, flags, server_id)
+            return Plan(command, None, held, position, skips=False, same_source=True, taken=taken)
     _refuse_lacking(log, info, settings)
     accept_purged = switch is not None and switch.accept_purged
     if info.flavor is Flavor.MYSQL:
@@ -191,12 +191,12 @@ def make_plan(
     command = requests.binlog_dump("", FIRST_POSITION, flags, server_id)
     if same:
         return Plan(command, known_to(info, ours), held, None, skips=True, same_source=True, taken=taken)
-    gone = purged_at(ours, info)
+    purged = purged_at(ours, info)
     if not accept_purged:
-        refuse_purged(purged_behind(ours, gone), ours)
+        refuse_purged(purged_behind(ours, purged), ours)
     if switch is None or not switch.forced:
         refuse_skipped_errant(log.state, info)
-    base = MariadbState(purged_ends(ours, gone))
+    base = MariadbState(purged_ends(ours, purged))
     connect_state = known_to(info, MariadbState([*ours, *base]))
     return Plan(command, connect_state, held, None, skips=True, same_source=False, base=base or None, taken=taken)
 

@@ -234,25 +234,25 @@ class LogReader:
         return None
 
     def _last_segment_where(
-        self, accepts: Callable[[ExecutedSet], bool], first: int, last: int, tries: int = 2, until: float = 0.0
+        self, accepts: Callable[[ExecutedSet], bool], first: int, last: int, tries: int = 2, deadline: float = 0.0
     ) -> Segment | None:
         """Return the last segment of entries `first` to `last` for which ``accepts(executed before it)``, or None.
 
         `accepts` must also hold for all earlier segments. Local segments are searched first, so a replica that this
         disk can serve never waits for the archive.
         """
-        if first < (here := self.first_here) <= last:
-            found_here = self._last_segment_where(accepts, here, last)
-            return found_here or self._last_segment_where(accepts, first, here - 1)
+        if first < (local := self.first_here) <= last:
+            found_here = self._last_segment_where(accepts, local, last)
+            return found_here or self._last_segment_where(accepts, first, local - 1)
         found: Segment | None = None
-        until = until or time.monotonic() + _SKIP_SECONDS
+        deadline = deadline or time.monotonic() + _SKIP_SECONDS
         while first <= last:
             middle = (first + last) // 2
             try:
                 segment = self._segments.find(middle)
             except LaterError:  # a corrupt or cold object stops only the readers that need it
-                skips = tries > 0 or time.monotonic() < until
-                found = self._last_segment_where(accepts, middle + 1, last, tries - 1, until) if skips else None
+                skips = tries > 0 or time.monotonic() < deadline
+                found = self._last_segment_where(accepts, middle + 1, last, tries - 1, deadline) if skips else None
                 if found is None:
                     raise
                 return found

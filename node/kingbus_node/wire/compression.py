@@ -81,18 +81,18 @@ class Compression:
     def deflate(self, buffers: Iterable[Buffer]) -> list[bytes]:
         """Return the frames that carry `buffers`. At most one frame of input is copied at a time."""
         out: list[bytes] = []
-        piece = bytearray()
+        chunk = bytearray()
         for buffer in buffers:
             view = memoryview(buffer).cast("B")
             while len(view):
-                part = view[: _PIECE - len(piece)]
-                piece += part
+                part = view[: _PIECE - len(chunk)]
+                chunk += part
                 view = view[len(part) :]
-                if len(piece) == _PIECE:
-                    out.append(self._piece(piece))
-                    piece = bytearray()
-        if piece:
-            out.append(self._piece(piece))
+                if len(chunk) == _PIECE:
+                    out.append(self._piece(chunk))
+                    chunk = bytearray()
+        if chunk:
+            out.append(self._piece(chunk))
         return out
 
     def _piece(self, data: bytearray) -> bytes:

@@ -99,13 +99,13 @@ def pod_template(inputs: Inputs) -> Json:
     }
     given = {**(spec.pod_labels or {}), **labels(inputs.cluster.name)}
     added = spec.pod_template
-    further = {} if added is None else added.model_dump(by_alias=True, exclude_none=True)
-    version = digest([given, annotations, _pod(replace(inputs, cluster_id="")), further])
+    extra = {} if added is None else added.model_dump(by_alias=True, exclude_none=True)
+    version = digest([given, annotations, _pod(replace(inputs, cluster_id="")), extra])
     metadata: Json = {
         "labels": {**given, CLUSTER_LABEL: OWN},
         "annotations": {**annotations, TEMPLATE_ANNOTATION: version, RELEASE_ANNOTATION: inputs.image},
     }
-    made = beside({"metadata": metadata, "spec": _pod(inputs)}, further)
+    made = beside({"metadata": metadata, "spec": _pod(inputs)}, extra)
     assert isinstance(made, dict)
     return made
 
@@ -131,8 +131,8 @@ def beside(ours: object, theirs: object, key: str = "") -> object:
         return ours
     field = _MERGE_KEYS.get(key, "name")
     added = {str(item.get(field)) if isinstance(item, dict) else str(item): item for item in theirs}
-    further = [added.pop(str(item.get(field)), None) for item in ours]
-    joined = [beside(item, more) for item, more in zip(ours, further, strict=True)] if key == "containers" else ours
+    extra = [added.pop(str(item.get(field)), None) for item in ours]
+    joined = [beside(item, more) for item, more in zip(ours, extra, strict=True)] if key == "containers" else ours
     return [*joined, *added.values()]
 
 

@@ -217,8 +217,8 @@ def _place(manifest: Json, subresource: str | None = None) -> str:
 async def read(response: aiohttp.ClientResponse, most: int) -> str:
     """Read the whole response. Raises ValueError if it exceeds `most` bytes."""
     data = bytearray()
-    async for piece in response.content.iter_any():
-        data += piece
+    async for chunk in response.content.iter_any():
+        data += chunk
         if len(data) > most:
             raise ValueError(f"the response has more than {most >> 20} MiB")
     return data.decode()

@@ -138,11 +138,11 @@ _GOOD = ("Ready", "QuorumHealthy", "SourceConnected", "Protected", "SourceRoutab
 
 
 def _conditions(
-    desired: Desired, observed: Observed, plan: Plan, view: Quorum | None, further: Sequence[Problem]
+    desired: Desired, observed: Observed, plan: Plan, view: Quorum | None, extra: Sequence[Problem]
 ) -> list[_Condition]:
     wanted = desired.cluster.spec.replicas
     ready = _ready(observed)
-    problems = [*_problems(observed, plan, view), *further]
+    problems = [*_problems(observed, plan, view), *extra]
     waiting = [pod.name for pod in observed.pods if not pod.ready]
     if ready >= wanted and view is not None and (plan.progress is not None and not desired.cluster.spec.paused):
         # Tools take Ready to mean that this generation of the spec is fully applied.

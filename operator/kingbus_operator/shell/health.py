@@ -66,8 +66,8 @@ class Health:
     def _evict_if_full(self) -> None:
         if len(self._clients) < PLACES:
             return
-        (most, _), *_ = Counter(self._clients.values()).most_common(1)
-        oldest = next(client for client, where in self._clients.items() if where == most)
+        (busiest, _), *_ = Counter(self._clients.values()).most_common(1)
+        oldest = next(client for client, address in self._clients.items() if address == busiest)
         del self._clients[oldest]
         oldest.transport.abort()
 

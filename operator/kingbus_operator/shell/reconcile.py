@@ -157,8 +157,8 @@ class Reconciler:
         now = self._clock()
         kinds = await self._optional_kinds(now)
         sight = await observe(self._api, self._nodes, cluster, kinds, now, self._settings.cluster_domain)
-        further = cluster.spec.access.tls.dns_names
-        hosts = host_names(Names(name, namespace), self._settings.cluster_domain, further)
+        extra = cluster.spec.access.tls.dns_names
+        hosts = host_names(Names(name, namespace), self._settings.cluster_domain, extra)
         certificates = renewed(sight.certificates, f"{name}.{namespace}", hosts, now)
         desired = Desired(
             cluster=cluster,

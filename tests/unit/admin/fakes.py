@@ -128,13 +128,13 @@ class FakeNode:
         self.mended.append(segment)
         return RepairResult(segment, "node-2")
 
-    def stale(self) -> str | None:
+    def stale_reason(self) -> str | None:
         return self.cut_off
 
     def leader_health(self) -> Health | None:
         return self.leaders
 
-    def remembered(self) -> Sequence[Replica]:
+    def disconnected_replicas(self) -> Sequence[Replica]:
         return self.left
 
     def forget_replica(self, replica_id: str) -> bool:
@@ -231,7 +231,7 @@ class FakeOrders:
         self._note("promote", to, lossy, rehearse)
         return PROMOTED
 
-    def readmit(self, server: str) -> None:
+    def rejoin(self, server: str) -> None:
         self._note("readmit", server)
 
     def add_member(self, name: str, address: str, role: MemberKind, priority: int) -> None:

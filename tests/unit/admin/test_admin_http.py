@@ -21,7 +21,7 @@ from unit.admin.fakes import STATUS, FakeNode, FakeOrders
 from unit.admin.servers import NOBODY, ask, serving
 
 from kingbus_node.admin import command_handlers, connection_limit
-from kingbus_node.admin.connection_limit import CONNECTIONS
+from kingbus_node.admin.connection_limit import MAX_CONNECTIONS
 from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.server import AdminError, AdminServer
 from kingbus_node.admin.views import Readiness
@@ -499,7 +499,7 @@ def test_connections_are_bounded_and_the_oldest_that_asks_nothing_has_to_go(encr
     cert, key = self_signed(tmp_path)
     context = ssl._create_unverified_context() if encrypted else None
     with serving(FakeNode(), tls=AdminTls(cert=cert, key=key) if encrypted else None) as server, ExitStack() as stack:
-        idle = [waiting(server, stack, context) for _ in range(CONNECTIONS + 20)]
+        idle = [waiting(server, stack, context) for _ in range(MAX_CONNECTIONS + 20)]
         assert [one.recv(1) for one in idle[:20]] == [b""] * 20
         idle[20].sendall(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n")
         assert idle[20].recv(12) == b"HTTP/1.1 200"
@@ -511,7 +511,7 @@ def test_a_connection_whose_request_is_being_answered_stays() -> None:
         order = clients.submit(ask, server, "/v1/source/stop", method="POST")
         try:
             assert orders.waits.wait(60)
-            idle = [waiting(server, stack) for _ in range(CONNECTIONS + 1)]
+            idle = [waiting(server, stack) for _ in range(MAX_CONNECTIONS + 1)]
             assert [one.recv(1) for one in idle[:2]] == [b"", b""]
         finally:
             orders.go_on.set()
@@ -530,7 +530,8 @@ def test_strangers_who_say_nothing_are_bounded_and_keep_nobody_out(
         probe = waiting(server, stack, context)
         where = (server.address.host, server.address.port)
         silent = [
-            stack.enter_context(socket.create_connection(where, 30, ("127.0.0.2", 0))) for _ in range(CONNECTIONS + 20)
+            stack.enter_context(socket.create_connection(where, 30, ("127.0.0.2", 0)))
+            for _ in range(MAX_CONNECTIONS + 20)
         ]
         assert [one.recv(1) for one in silent[:20]] == [b""] * 20
         waiting(server, stack, context)

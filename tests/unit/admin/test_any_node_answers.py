@@ -14,7 +14,7 @@ from unit.admin.fakes import AWAY, REPLICA, STATUS, FakeNode
 from unit.admin.servers import NAMES, Answer, ask, serving, trio
 
 from kingbus_node.admin import peers
-from kingbus_node.admin.peers import cut_off
+from kingbus_node.admin.peers import stranded_replicas
 from kingbus_node.admin.views import Binlog, Health, Member, Replica
 from kingbus_node.config.schema import AdminTls
 
@@ -107,7 +107,7 @@ def test_what_a_source_left_out_counts_in_positions_and_not_in_sizes() -> None:
     """A promoted replica's first file begins with what the cluster has."""
     file = Binlog("binlog.100001", 500, True, left_out=100_000)
     left = [replace(AWAY, file=file.name, position=position) for position in (100_200, 100_500)]
-    assert cut_off({"replicas": [asdict(one) for one in left]}, [file]) == [asdict(left[0])]
+    assert stranded_replicas({"replicas": [asdict(one) for one in left]}, [file]) == [asdict(left[0])]
 
 
 def test_a_replica_is_killed_wherever_it_is() -> None:

@@ -7,14 +7,14 @@ from pathlib import Path
 import pytest
 from unit.store.samples import UUID, reading, started, write
 
-from kingbus_node.admin.binlog_search import Contents, find
+from kingbus_node.admin.binlog_search import BinlogIndex, find
 from kingbus_node.store.log import Log
 from kingbus_node.util.errors import CommandRejected
 
 
 def test_an_empty_log_has_no_files_and_nothing_is_found_in_it(tmp_path: Path) -> None:
     with reading(Log.open(tmp_path)) as reader:
-        assert Contents(reader).listed() == []
+        assert BinlogIndex(reader).list_files() == []
         for question in ((1_700_000_000, None), (None, f"{UUID}:1")):
             with pytest.raises(CommandRejected, match="there is no binlog file yet") as refused:
                 find(reader, *question)
@@ -25,11 +25,11 @@ def test_files_whose_heads_say_nothing_are_listed_by_what_the_log_knows(tmp_path
     log, source = started(tmp_path, transactions=3)
     write(log, source.end_of_file(), source.file(), source.transaction(), source.transaction())
     with reading(log) as reader:
-        contents = Contents(reader)
-        first, second = contents.listed()
+        contents = BinlogIndex(reader)
+        first, second = contents.list_files()
         assert (first.gtids, second.gtids) == (f"{UUID}:1-3", f"{UUID}:4-5")
         assert (first.first_time, first.last_time) == (None, 1_700_000_003)
-        assert contents.listed() == [first, second]
+        assert contents.list_files() == [first, second]
         for gtid in ("x", "0-1-1", f"{UUID}:1-2", ""):
             with pytest.raises(CommandRejected, match="expected a single mysql GTID"):
                 find(reader, None, gtid)

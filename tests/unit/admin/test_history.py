@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from unit.admin.fakes import STATUS
 
-from kingbus_node.admin.history import History, merged
+from kingbus_node.admin.history import History, merge_samples
 from kingbus_node.admin.views import Counters
 
 
@@ -29,4 +29,4 @@ def test_a_leader_notes_how_fast_it_went() -> None:
 def test_what_is_old_or_still_to_come_is_left_out() -> None:
     now = int(time.time())
     told = [[{"time": now - 5}, {"time": now - 4000}], None, [{"time": now + 7200}, {"time": now - 60}, 7]]
-    assert merged(told) == [{"time": now - 60}, {"time": now - 5}]
+    assert merge_samples(told) == [{"time": now - 60}, {"time": now - 5}]

@@ -8,7 +8,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from unit.admin.fakes import REPLICA, STATUS, FakeNode
 
 from kingbus_node.admin.metrics import Metrics, snapshot
-from kingbus_node.admin.views import Copying, Counters
+from kingbus_node.admin.views import CopyProgress, Counters
 from kingbus_node.ingest.status import Source
 from kingbus_node.serve.latency import LatencyHistogram
 
@@ -98,7 +98,7 @@ def test_only_the_leader_tells_the_state_of_the_source() -> None:
 def test_a_copy_of_the_log_is_told_while_it_goes_on() -> None:
     quiet = samples(scrape(FakeNode()))
     assert not [name for name, _ in quiet if "cop" in name]
-    found = samples(scrape(FakeNode(replace(STATUS, copying=Copying("node-2", 5, 20)))))
+    found = samples(scrape(FakeNode(replace(STATUS, copying=CopyProgress("node-2", 5, 20)))))
     assert found["kingbus_store_copied_bytes", ""] == 5
     assert found["kingbus_store_copy_total_bytes", ""] == 20
 

@@ -8,8 +8,8 @@ from dataclasses import asdict, replace
 import pytest
 from unit.admin.fakes import STATUS
 
-from kingbus_node.admin.health import WITH_FINDINGS, from_rpc, judge, to_rpc, worst
-from kingbus_node.admin.views import Copying, Member, Status
+from kingbus_node.admin.health import WITH_FINDINGS, assess, combine, from_rpc, to_rpc
+from kingbus_node.admin.views import CopyProgress, Member, Status
 from kingbus_node.failover.protection import COMMITS_WAIT
 from kingbus_node.ingest.status import Source
 from kingbus_node.raft.errors import NO_SPACE
@@ -135,7 +135,7 @@ CASES: list[tuple[Status, str, str]] = [
         "node-2: cannot repair 2 corrupt segments. See the node's log for the reason",
     ),
     (
-        replace(FOLLOWS, ready=False, copying=Copying("node-1", 5, 10)),
+        replace(FOLLOWS, ready=False, copying=CopyProgress("node-1", 5, 10)),
         "degraded",
         "node-2: copying the log from node-1",
     ),
@@ -164,14 +164,14 @@ CASES: list[tuple[Status, str, str]] = [
 
 @pytest.mark.parametrize(("status", "state", "text"), CASES)
 def test_a_node_says_what_is_wrong_and_what_to_do(status: Status, state: str, text: str) -> None:
-    verdict = judge(status)
+    verdict = assess(status)
     assert (verdict.state, verdict.text) == (state, text)
     assert 0 < len(verdict.summary) <= 95
 
 
 def test_verdicts_of_older_nodes_are_merged_by_their_text():
     def merged(*verdicts):
-        found = worst(verdicts)
+        found = combine(verdicts)
         return found.state, found.text
 
     well, away, down = ({"state": s, "text": t} for s, t in (("healthy", "w"), ("degraded", "a"), ("down", "d")))
@@ -185,7 +185,7 @@ def test_verdicts_of_older_nodes_are_merged_by_their_text():
 
 def test_a_problem_of_several_nodes_is_one_finding_and_advice_is_given_once():
     reasons = {"a": "its disk is full", "b": "its disk is full", "c": "its disk failed"}
-    verdict = worst(asdict(judge(replace(FOLLOWS, node=node, suspended=why))) for node, why in reasons.items())
+    verdict = combine(asdict(assess(replace(FOLLOWS, node=node, suspended=why))) for node, why in reasons.items())
     assert verdict.summary == "a, b, c: cannot store new binlogs"
     assert list(map(str, verdict.findings)) == [
         f"a, b: cannot store new binlogs: its disk is full. {ROOM}",
@@ -194,20 +194,20 @@ def test_a_problem_of_several_nodes_is_one_finding_and_advice_is_given_once():
 
 
 def test_long_node_names_do_not_push_the_problem_out_of_the_summary():
-    verdict = worst(asdict(judge(replace(WELL, node=letter * 63, quorum=False))) for letter in "abc")
+    verdict = combine(asdict(assess(replace(WELL, node=letter * 63, quorum=False))) for letter in "abc")
     assert (verdict.state, verdict.summary) == ("down", "3 nodes: no quorum, not serving replicas")
 
 
 def test_the_leaders_verdict_crosses_the_raft_connection_in_both_forms():
-    verdict = judge(replace(WELL, source=replace(REFUSED, error="this; or that")))
+    verdict = assess(replace(WELL, source=replace(REFUSED, error="this; or that")))
     assert from_rpc(to_rpc(verdict, WITH_FINDINGS)) == verdict
     assert to_rpc(verdict, None) == ["degraded", verdict.text]
     assert from_rpc(["degraded", verdict.text]).text == verdict.text
-    assert from_rpc(to_rpc(judge(WELL), WITH_FINDINGS)) == judge(WELL)
+    assert from_rpc(to_rpc(assess(WELL), WITH_FINDINGS)) == assess(WELL)
     assert from_rpc("nonsense") is None
 
 
 @pytest.mark.parametrize(("mode", "warns"), [("off", False), ("manual", True), ("automatic", True)])
 def test_lost_quorum_says_that_commits_hang_if_failover_is_on(mode, warns):
-    verdict = judge(replace(FOLLOWS, quorum=False, cluster_id="a", failover=mode))
+    verdict = assess(replace(FOLLOWS, quorum=False, cluster_id="a", failover=mode))
     assert (verdict.state, "commits on the source hang" in verdict.text) == ("down", warns)

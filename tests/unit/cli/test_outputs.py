@@ -16,7 +16,7 @@ from unit.admin.fakes import AWAY, REPLICA, STATUS, FakeNode, FakeOrders
 from unit.admin.servers import serving
 from unit.cli.runner import run
 
-from kingbus_node.admin.views import BinlogPosition, Copying, Member, Replica
+from kingbus_node.admin.views import BinlogPosition, CopyProgress, Member, Replica
 from kingbus_node.cli import main
 from kingbus_node.cli.binlogs import commands as binlogs_commands
 from kingbus_node.util.errors import CommandRejected
@@ -40,7 +40,7 @@ NOW = replace(
     ready=False,
     reasons=["this node has no quorum contact"],
     suspended="its disk is full",
-    copying=Copying("node-2", 30 << 20, 120 << 20),
+    copying=CopyProgress("node-2", 30 << 20, 120 << 20),
 )
 DAYS_AGO = int(time.time()) - 3 * 86400
 LEFT = [

@@ -386,7 +386,7 @@ def test_whoever_comes_while_the_source_is_being_switched_is_told_so(
 def test_of_two_orders_at_once_both_are_carried_out(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each command rewrites all settings, so the second must not read them before the first has written."""
     monkeypatch.setattr(module, "MAX_QUEUE_TIME", 60.0)
-    turn, propose, waits = bench.orders._switching.turn._changed, bench.cluster.propose, threading.Event()
+    turn, propose, waits = bench.orders._switcher.turn._changed, bench.cluster.propose, threading.Event()
     others: list[Future[None]] = []
 
     def wait(seconds: float) -> bool:

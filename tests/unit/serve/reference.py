@@ -100,7 +100,7 @@ def _mariadb_gtid(event: bytes) -> tuple[MariadbGtid, bool]:
 class Refused(Exception):
     """The error that ends a dump, with the GTID concerned. `sent`: the events before it."""
 
-    why: str
+    reason: str
     gtid: MariadbGtid | None = None
     sent: list[bytes] = field(default_factory=list)
 

@@ -245,7 +245,7 @@ def test_only_so_many_replicas_that_are_gone_are_remembered() -> None:
         number = dumping(table, 0, server_id=server_id)
         table.apply_message(0, {"op": "undump", "id": number, "code": 1236, "sent": 1})
         table.apply_message(0, {"op": "closed", "id": number})
-    assert len(table.remembered()) == 1000
+    assert len(table.disconnected()) == 1000
     assert table.sent_bytes() == 1101
     assert table.refusals == {1236: 1101}
 
@@ -259,17 +259,17 @@ def test_a_replica_that_left_is_remembered_until_it_is_back_and_why_it_was_refus
     table = ConnectionTable()
     first = dumping(table, 0, uuid="u", server_id=7)
     table.apply_message(0, {"op": "progress", "id": first, "file": "b.1", "position": 99, "gtid_sent": "u:1-5"})
-    assert table.remembered() == []
+    assert table.disconnected() == []
     leave(table, first)
-    (left,) = table.remembered()
+    (left,) = table.disconnected()
     assert (left.identity, left.user, left.file, left.position, left.error) == ("u", "repl", "b.1", 99, "")
     again = dumping(table, 0, uuid="u", server_id=7)
-    assert table.remembered() == []
+    assert table.disconnected() == []
     leave(table, again)
-    (left,) = table.remembered()
+    (left,) = table.disconnected()
     assert (left.file, left.position, left.gtid_sent) == ("b.1", 99, "u:1-5"), "it was sent nothing the second time"
     leave(table, dumping(table, 0, uuid="u", server_id=7), "purged" * 1000)
-    (left,) = table.remembered()
+    (left,) = table.disconnected()
     assert (left.file, left.gtid_sent) == ("", ""), "it has said that it is somewhere else"
     assert left.error == ("purged" * 1000)[:512]
 
@@ -277,20 +277,20 @@ def test_a_replica_that_left_is_remembered_until_it_is_back_and_why_it_was_refus
 def test_what_others_tell_of_replicas_counts_only_if_it_is_newer() -> None:
     table, other = ConnectionTable(), ConnectionTable()
     leave(other, dumping(other, 0, uuid="u", server_id=7))
-    (told,) = other.remembered()
+    (told,) = other.disconnected()
     here = dumping(table, 0, uuid="u", server_id=7)
     table.recall([told])
     assert table.reports()[0].sent_before == 0, "nothing is counted twice"
     leave(table, here)
     assert other.forget("u")
     assert not other.forget("u")
-    assert other.remembered() == []
-    table.recall(other.remembered(forgotten=True))
-    assert table.remembered() == [], "it is forgotten everywhere"
+    assert other.disconnected() == []
+    table.recall(other.disconnected(forgotten=True))
+    assert table.disconnected() == [], "it is forgotten everywhere"
     table.recall([told])
-    assert table.remembered() == []
+    assert table.disconnected() == []
     leave(table, dumping(table, 0, uuid="u", server_id=7))
-    assert [left.identity for left in table.remembered()] == ["u"], "it has come back"
+    assert [left.identity for left in table.disconnected()] == ["u"], "it has come back"
 
 
 def test_who_reads_once_or_under_ever_new_names_drives_no_replica_out() -> None:
@@ -301,11 +301,11 @@ def test_who_reads_once_or_under_ever_new_names_drives_no_replica_out() -> None:
     once = table.open(0, "10.0.0.1", 5000)
     table.apply_message(0, {"op": "dump", "id": once, "uuid": "", "server_id": 2, "once": True})
     leave(table, once)
-    assert [left.identity for left in table.remembered()] == ["u"]
+    assert [left.identity for left in table.disconnected()] == ["u"]
     for server_id in range(1100):
         leave(table, dumping(table, 0, server_id=server_id))
-    assert [left.identity for left in table.remembered()][:2] == ["u", "server-101"]
-    assert len(table.remembered()) == 1000
+    assert [left.identity for left in table.disconnected()][:2] == ["u", "server-101"]
+    assert len(table.disconnected()) == 1000
 
 
 def test_a_message_may_be_of_any_size() -> None:

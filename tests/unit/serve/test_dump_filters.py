@@ -217,7 +217,7 @@ def test_mariadb_groups_that_the_replica_has_are_left_out(
         assert answer.error is None
     else:
         texts = {"hole": sequence_gap, "ahead": not_in_binlog, "diverged": diverged}
-        error = state_not_found() if refused.gtid is None else texts[refused.why](refused.gtid)
+        error = state_not_found() if refused.gtid is None else texts[refused.reason](refused.gtid)
         assert answer.message == error.message
     assert answer.sequences == [number % 256 for number in range(1, len(answer.sequences) + 1)]
 

@@ -42,7 +42,7 @@ HEADING: Final = f"{'POSITION':>10}  {'TIME (UTC)':<20}  {'TYPE':<24}  {'SERVER'
 _UNNAMED: Final = re.compile(r"UNKNOWN_COL(\d+)")
 _MAGIC: Final = b"\xfebin"
 _HEADER: Final = struct.Struct("<IBIIIH")
-_PIECE: Final = 1 << 20
+_CHUNK: Final = 1 << 20
 _ROWS: Final = frozenset(
     {
         EventType.WRITE_ROWS_V1, EventType.UPDATE_ROWS_V1, EventType.DELETE_ROWS_V1, EventType.WRITE_ROWS,
@@ -248,16 +248,16 @@ def _exactly(read: Read, count: int, *, may_end: bool = False) -> bytes:
     parts: list[bytes] = []
     missing = count
     while missing:
-        piece = read(min(missing, _PIECE))
-        if not piece:
+        chunk = read(min(missing, _CHUNK))
+        if not chunk:
             if may_end and missing == count:
                 return b""
             raise click.ClickException("the file ends in the middle of an event: the connection may have been lost")
-        parts.append(piece)
-        missing -= len(piece)
+        parts.append(chunk)
+        missing -= len(chunk)
     return b"".join(parts)
 
 
 def _pass_over(read: Read, count: int) -> None:
     while count:
-        count -= len(_exactly(read, min(count, _PIECE)))
+        count -= len(_exactly(read, min(count, _CHUNK)))

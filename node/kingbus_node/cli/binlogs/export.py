@@ -14,7 +14,7 @@ from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeR
 from kingbus_node.cli.client import AdminClient
 from kingbus_node.cli.output import visible
 
-_PIECE: Final = 1 << 20
+_CHUNK: Final = 1 << 20
 
 PathOf = Callable[[str], str]
 
@@ -47,9 +47,9 @@ def to_stream(client: AdminClient, sizes: Mapping[str, int], out: BinaryIO, path
         for name in sizes:
             progress.update(whole, description=visible(name))
             with client.stream(path_of(name)) as read:
-                while piece := read(_PIECE):
-                    out.write(piece)
-                    progress.advance(whole, len(piece))
+                while chunk := read(_CHUNK):
+                    out.write(chunk)
+                    progress.advance(whole, len(chunk))
     out.flush()
 
 
@@ -58,10 +58,10 @@ def _copy(client: AdminClient, path: str, target: Path, advance: Callable[[int],
     copied = 0
     try:
         with client.stream(path) as read, part.open("wb") as out:
-            while piece := read(_PIECE):
-                out.write(piece)
-                copied += len(piece)
-                advance(len(piece))
+            while chunk := read(_CHUNK):
+                out.write(chunk)
+                copied += len(chunk)
+                advance(len(chunk))
             out.flush()
             os.fsync(out.fileno())
         part.replace(target)

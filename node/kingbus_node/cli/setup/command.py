@@ -97,11 +97,11 @@ def setup(
         raise click.ClickException("expected one host or three: with two, the loss of either would stop the cluster")
     try:
         if again:
-            common, here = parts.common_of(directory / known[0]), []
+            common, local = parts.common_of(directory / known[0]), []
         elif known:
             common = parts.common_of(directory / known[0])
-            here = parts.resolve_hosts(hosts, common.port, known)
-            if common.source_is_here and set(hosts) - set(here):
+            local = parts.resolve_hosts(hosts, common.port, known)
+            if common.source_is_here and set(hosts) - set(local):
                 raise click.ClickException(
                     "the source has a loopback address, which nodes on other machines cannot reach. Switch to an "
                     "address that all can reach with `kingbus source switch HOST:PORT`, and put it into "
@@ -109,9 +109,9 @@ def setup(
                 )
             parts.check_all_reach([*known, *hosts])
         else:
-            here = parts.resolve_hosts(hosts, port)
+            local = parts.resolve_hosts(hosts, port)
             parts.check_all_reach(hosts)
-            common = _prompt_for_source(source, user, password_file, port, elsewhere=bool(set(hosts) - set(here)))
+            common = _prompt_for_source(source, user, password_file, port, elsewhere=bool(set(hosts) - set(local)))
         if not again:
             parts.write(directory, hosts, common)
     except (parts.SetupError, SourceError, CertificatesError, ConfigError, ValueError, OSError) as error:
@@ -122,16 +122,16 @@ def setup(
         click.echo(f"{directory} already has files for {', '.join(hosts)}: they set up the same node on a new machine.")
     click.echo(f"Keep {directory} private: it contains passwords, and the cluster's CA in {directory}/certs.")
     click.echo(f"Replicas log in as {parts.REPLICAS_USER}; the password is in {directory}/{first}/repl.password.")
-    if len(here) > 1:
+    if len(local) > 1:
         click.echo(
-            f"{', '.join(here)} are all this machine, but the commands further down assume one machine each. To try "
+            f"{', '.join(local)} are all this machine, but the commands further down assume one machine each. To try "
             "the cluster here, start the nodes like this:"
         )
-        for host in here:
+        for host in local:
             own = shlex.quote(str(directory / host))
             click.echo(f"  KINGBUS_NODE__DATA_DIR={own}/data kingbus node --config {own}/kingbus.yaml &")
     click.echo("Install Kingbus in /opt/kingbus on each host, then start the nodes:\n")
-    alone = not known and here == list(hosts) and len(hosts) == 1
+    alone = not known and local == list(hosts) and len(hosts) == 1
     commands = (_HERE if alone else _ELSEWHERE) + _CLIENT_ENV
     commands += "" if known else "kingbus init --voters {count}\n"
     joining = [str(Address(host, common.raft_port)) for host in (hosts if known else hosts[1:]) if not again]

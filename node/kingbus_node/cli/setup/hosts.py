@@ -125,26 +125,28 @@ def resolve_hosts(hosts: Sequence[str], port: int, known: Sequence[str] = ()) ->
     for host in known:
         with contextlib.suppress(OSError, UnicodeError):  # the host may no longer exist
             found[_address(host)] = host
-    here = []
+    local = []
     for host in hosts:
         if ":" in host:
             raise SetupError(f"{host}: expected a host without a port; for IPv6, use a host name")
         try:
-            where = _address(host)
+            address = _address(host)
         except (OSError, UnicodeError) as error:
             raise SetupError(f"cannot resolve {host}: {error}") from error
-        if where in found:
-            raise SetupError(f"{found[where]} and {host} are the same machine ({where}): expected one for each node")
-        found[where] = host
-        if _is_free(where):
-            here.append(host)
+        if address in found:
+            raise SetupError(
+                f"{found[address]} and {host} are the same machine ({address}): expected one for each node"
+            )
+        found[address] = host
+        if _is_free(address):
+            local.append(host)
             for number in (port, RAFT_PORT, ADMIN_PORT):
                 if not _is_free(_listens_at(host), number):
                     raise SetupError(
                         f"{host} is this machine, and its port {number} is already in use: expected {port} "
                         f"(--port), {RAFT_PORT} and {ADMIN_PORT} to be free"
                     )
-    return here
+    return local
 
 
 def _address(host: str) -> str:

@@ -136,16 +136,16 @@ def refuse(connection: socket.socket, reason: str, deadline: float) -> None:
         send(connection, Refusal(reason), deadline)
 
 
-def check(ours: Hello, theirs: Hello) -> None:
+def check(ours: Hello, remote: Hello) -> None:
     """Raise ProtocolError, whose message both sides log, unless the two greetings are compatible."""
-    hello.agree(ours, theirs)
-    if theirs.receiver != ours.sender:
-        raise ProtocolError(f"this node is {ours.sender}, not {theirs.receiver}: check DNS and raft.advertise")
-    if theirs.sender == ours.sender:
-        raise ProtocolError(f"two nodes advertise the address {theirs.sender}: check raft.advertise")
-    if ours.cluster and theirs.cluster and ours.cluster != theirs.cluster:
+    hello.agree(ours, remote)
+    if remote.receiver != ours.sender:
+        raise ProtocolError(f"this node is {ours.sender}, not {remote.receiver}: check DNS and raft.advertise")
+    if remote.sender == ours.sender:
+        raise ProtocolError(f"two nodes advertise the address {remote.sender}: check raft.advertise")
+    if ours.cluster and remote.cluster and ours.cluster != remote.cluster:
         raise ProtocolError(
-            f"{ours.sender} belongs to cluster {ours.cluster}, {theirs.sender} to cluster {theirs.cluster}"
+            f"{ours.sender} belongs to cluster {ours.cluster}, {remote.sender} to cluster {remote.cluster}"
         )
 
 

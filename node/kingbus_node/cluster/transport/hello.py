@@ -172,12 +172,12 @@ def _decode_hello(data: bytes) -> Hello:
     )
 
 
-def agree(ours: Hello, theirs: Hello) -> int:
+def agree(ours: Hello, remote: Hello) -> int:
     """Return the protocol version to use. Raises ProtocolError if there is no common one."""
-    version = min(ours.newest, theirs.newest)
-    if version < max(ours.oldest, theirs.oldest):
+    version = min(ours.newest, remote.newest)
+    if version < max(ours.oldest, remote.oldest):
         raise ProtocolError(
-            f"{theirs.sender} speaks versions {theirs.oldest} to {theirs.newest} of the Raft protocol, {ours.sender} "
+            f"{remote.sender} speaks versions {remote.oldest} to {remote.newest} of the Raft protocol, {ours.sender} "
             f"{ours.oldest} to {ours.newest}: upgrade one release at a time"
         )
     return version

@@ -58,10 +58,10 @@ class PeerTls:
         check_names(_names(connection), address)
         shown = connection.getpeercert(binary_form=True)
         try:
-            theirs = purposes(x509.load_der_x509_certificate(shown or b""))
+            remote = purposes(x509.load_der_x509_certificate(shown or b""))
         except (ValueError, x509.DuplicateExtension) as error:
             raise ProtocolError(f"cannot parse the peer's certificate: {error}") from error
-        check_purposes(theirs, self._made.get().purposes)
+        check_purposes(remote, self._made.get().purposes)
 
     def _load(self) -> _Made:
         files = self._files
@@ -99,9 +99,9 @@ def _names(connection: ssl.SSLSocket) -> list[str]:
     return [name for kind, name in certificate.get("subjectAltName", ()) if kind in ("DNS", "IP Address")]
 
 
-def check_purposes(theirs: frozenset[x509.ObjectIdentifier], own: frozenset[x509.ObjectIdentifier]) -> None:
-    """Raise ProtocolError unless the extended key usages `theirs` are acceptable to a node that has `own`."""
-    if (theirs or own) and not theirs >= own | BOTH_SIDES:
+def check_purposes(remote: frozenset[x509.ObjectIdentifier], own: frozenset[x509.ObjectIdentifier]) -> None:
+    """Raise ProtocolError unless the extended key usages `remote` are acceptable to a node that has `own`."""
+    if (remote or own) and not remote >= own | BOTH_SIDES:
         raise ProtocolError("the peer's certificate is not a node certificate: create one with `kingbus certs`")
 
 

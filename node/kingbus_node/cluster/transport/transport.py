@@ -274,9 +274,9 @@ class Transport:
         """Return the greeting of the node at `address`. Raises the errors of ``open_stream``."""
         with self._attempt() as attempt:
             request = {_STREAM_KIND: _GREETING}
-            _, _, theirs = self._reach(attempt, address, address, Purpose.STREAM, 0, deadline, request)
+            _, _, remote = self._reach(attempt, address, address, Purpose.STREAM, 0, deadline, request)
             attempt.close()
-            return theirs
+            return remote
 
     def check_way_back(self, address: str, deadline: float) -> None:
         """Raise OSError or RaftError unless the node at `address` can connect to this node's advertised address."""
@@ -343,19 +343,19 @@ class Transport:
         deadline = time.monotonic() + HANDSHAKE_SECONDS
         number = secrets.randbits(63) | 1
         with self._attempt() as attempt:
-            control, ours, theirs = self._reach(
+            control, ours, remote = self._reach(
                 attempt, address, address, Purpose.CONTROL, number, deadline, None, peer
             )
             ip, port = control.getpeername()[:2]
             where = str(Address(ip, port))  # reuse the IP: the name may resolve to another node by now
             bulk, _, again = self._reach(attempt, where, address, Purpose.BULK, number, deadline, None, peer)
-            if again.incarnation != theirs.incarnation:
+            if again.incarnation != remote.incarnation:
                 raise ProtocolError("two different nodes respond at that address")
             with self._changed:
                 self._check_link(peer)
                 peer.link, peer.since = number, time.monotonic()
                 attempt.release()
-            return _ready(theirs, ours, number, control, bulk)
+            return _ready(remote, ours, number, control, bulk)
 
     def _reach(
         self,
@@ -383,15 +383,15 @@ class Transport:
             ours = replace(ours, info=info)
         handshake.send(connection, ours, deadline)
         try:
-            theirs = handshake.receive_hello(connection, deadline)
+            remote = handshake.receive_hello(connection, deadline)
         except RefusedError as error:
             if str(error) == _BUSY:
                 raise _BusyError(_BUSY) from error
             raise
-        if theirs.sender != address:
-            raise ProtocolError(f"the node at that address advertises itself as {theirs.sender}")
-        handshake.check(ours, theirs)
-        return connection, ours, theirs
+        if remote.sender != address:
+            raise ProtocolError(f"the node at that address advertises itself as {remote.sender}")
+        handshake.check(ours, remote)
+        return connection, ours, remote
 
     def _check_link(self, peer: _Peer) -> None:
         """Raise an error if the link being dialed is no longer needed. The caller holds ``_changed``."""
@@ -446,20 +446,20 @@ class Transport:
                 handshake.tune(connection, self._timeout)
                 if self._tls is not None:
                     connection = handshake.secure(connection, self._tls, deadline, server=True, opened=attempt.add)
-                theirs = handshake.receive_hello(connection, deadline)
+                remote = handshake.receive_hello(connection, deadline)
                 try:
                     if self._tls is not None:
-                        self._tls.check(connection, theirs.sender)
-                    ours = self._greeting(theirs.purpose, theirs.link, theirs.sender)
-                    handshake.check(ours, theirs)
-                    proceed = self._admit(connection, ours, theirs, attempt)
+                        self._tls.check(connection, remote.sender)
+                    ours = self._greeting(remote.purpose, remote.link, remote.sender)
+                    handshake.check(ours, remote)
+                    proceed = self._admit(connection, ours, remote, attempt)
                 except RaftError as error:
                     handshake.refuse(connection, str(error), deadline)
                     raise
                 try:
                     handshake.send(connection, ours, deadline)
                 except OSError:
-                    self._take_back(theirs)
+                    self._take_back(remote)
                     raise
                 with self._changed:
                     self._handshakes.pop(attempt, None)
@@ -474,57 +474,57 @@ class Transport:
                 self._handshakes.pop(attempt, None)
                 self._threads.discard(threading.current_thread())
 
-    def _admit(self, connection: socket.socket, ours: Hello, theirs: Hello, attempt: _Attempt) -> Callable[[], None]:
+    def _admit(self, connection: socket.socket, ours: Hello, remote: Hello, attempt: _Attempt) -> Callable[[], None]:
         """Admit a connection, or raise RaftError with the reason. Return what to call once the greeting is answered."""
         with self._changed:
             if self._closing:  # the greeting arrived just before the close
                 raise ConnectionAbortedError("the transport was closed")
-            if theirs.purpose is Purpose.STREAM:
-                return self._admit_stream(connection, theirs)
-            peer = self._peers.get(theirs.sender)
+            if remote.purpose is Purpose.STREAM:
+                return self._admit_stream(connection, remote)
+            peer = self._peers.get(remote.sender)
             if peer is None and len(self._peers) >= MAX_LINKS:
-                raise RefusedError(f"the limit of {MAX_LINKS} peers is reached, and {theirs.sender} is not a member")
+                raise RefusedError(f"the limit of {MAX_LINKS} peers is reached, and {remote.sender} is not a member")
             now = time.monotonic()
             started = None if peer is None else peer.dialing if peer.link is None else peer.since
-            if started is not None and self._address < theirs.sender and now - started < _YOUNG:
+            if started is not None and self._address < remote.sender and now - started < _YOUNG:
                 raise _BusyError(_BUSY)
-            if theirs.purpose is Purpose.CONTROL:
+            if remote.purpose is Purpose.CONTROL:
                 self._expire_halves(now)
                 if len(self._halves) >= MAX_HANDSHAKES:
                     raise RefusedError("too many handshakes are in progress")
-                self._halves[theirs.link] = _Half(theirs, ours, connection, now + HANDSHAKE_SECONDS)
+                self._halves[remote.link] = _Half(remote, ours, connection, now + HANDSHAKE_SECONDS)
                 attempt.release()
                 return lambda: None
-            half = self._halves.pop(theirs.link, None)
-            if half is None or half.peer.sender != theirs.sender:
+            half = self._halves.pop(remote.link, None)
+            if half is None or half.peer.sender != remote.sender:
                 raise ProtocolError("the control connection of this link is closed or has timed out")
-            peer = self._peers.setdefault(theirs.sender, _Peer())
-            peer.link, peer.since = theirs.link, now
+            peer = self._peers.setdefault(remote.sender, _Peer())
+            peer.link, peer.since = remote.link, now
             attempt.add(half.control)
             self._changed.notify_all()
 
         def proceed() -> None:
             attempt.release()
-            self._on_link(_ready(half.peer, half.ours, theirs.link, half.control, connection))
+            self._on_link(_ready(half.peer, half.ours, remote.link, half.control, connection))
 
         return proceed
 
-    def _take_back(self, theirs: Hello) -> None:
+    def _take_back(self, remote: Hello) -> None:
         """Undo `_admit` after the response could not be sent."""
-        if theirs.purpose is not Purpose.STREAM:
-            self.is_down(theirs.sender, theirs.link)
+        if remote.purpose is not Purpose.STREAM:
+            self.is_down(remote.sender, remote.link)
             return
         with self._changed:
             self._streams -= 1
 
-    def _admit_stream(self, connection: socket.socket, theirs: Hello) -> Callable[[], None]:
+    def _admit_stream(self, connection: socket.socket, remote: Hello) -> Callable[[], None]:
         """Admit a stream, as in `_admit`. The caller holds ``_changed``."""
-        kind = theirs.info.get(_STREAM_KIND, "")
+        kind = remote.info.get(_STREAM_KIND, "")
         handler = self._handlers.get(kind)
         if handler is None:
             raise RefusedError(f"{UNSERVED} {kind!r}")
-        if kind not in _FOR_ANYBODY and not self._serves(theirs.sender):
-            raise RefusedError(f"{theirs.sender} is not a member, as far as this node knows")
+        if kind not in _FOR_ANYBODY and not self._serves(remote.sender):
+            raise RefusedError(f"{remote.sender} is not a member, as far as this node knows")
         if self._streams >= MAX_STREAMS:
             raise RefusedError(f"this node has reached its limit of {MAX_STREAMS} streams")
         self._streams += 1
@@ -532,7 +532,7 @@ class Transport:
         def proceed() -> None:
             try:
                 connection.settimeout(None)
-                handler(connection, theirs)
+                handler(connection, remote)
             finally:
                 connection.close()
                 with self._changed:

@@ -145,13 +145,13 @@ class ManagedServer(ABC):
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def do(self, until: float | None, *statements: str) -> None:
-        """Run the statements as one batch, or none of them if `until` has passed when the server receives it."""
+    def do(self, deadline: float | None, *statements: str) -> None:
+        """Run the statements as one batch, or none of them if `deadline` has passed when the server receives it."""
         text = list(statements)
-        if until is not None:
+        if deadline is not None:
             clock = float(self._query_value("SELECT UNIX_TIMESTAMP(NOW(6))"))
             # read after the server's clock, so that the deadline errs on the early side
-            left = until - time.monotonic()
+            left = deadline - time.monotonic()
             if left <= 0:
                 raise LateError(_LATE)
             condition = f"UNIX_TIMESTAMP(NOW(6)) < {clock + left:.6f}"
@@ -163,12 +163,12 @@ class ManagedServer(ABC):
                 raise LateError(_LATE) from error
             raise
 
-    def _set(self, until: float | None, values: Mapping[str, str]) -> None:
-        self.do(until, "SET " + ", ".join(f"GLOBAL {name} = {value}" for name, value in values.items()))
+    def _set(self, deadline: float | None, values: Mapping[str, str]) -> None:
+        self.do(deadline, "SET " + ", ".join(f"GLOBAL {name} = {value}" for name, value in values.items()))
 
-    def _set_semi_sync(self, until: float | None, values: Mapping[str, str]) -> None:
+    def _set_semi_sync(self, deadline: float | None, values: Mapping[str, str]) -> None:
         old = self._has_old_plugin()
-        self._set(until, {old_variable(name) if old else name: value for name, value in values.items()})
+        self._set(deadline, {old_variable(name) if old else name: value for name, value in values.items()})
 
     def _has_old_plugin(self) -> bool:
         return False
@@ -349,30 +349,30 @@ class ManagedServer(ABC):
 
     # Changes
 
-    def refuse_writes(self, until: float | None = None) -> None:
+    def refuse_writes(self, deadline: float | None = None) -> None:
         """Make the server read-only. Raises QueryError (`LOCKED`) if running commits take over `COMMITS` seconds."""
-        self._set(until, self._read_only)
+        self._set(deadline, self._read_only)
 
-    def shut(self, until: float | None = None) -> None:
+    def shut(self, deadline: float | None = None) -> None:
         """Fence the server: admit only administrators, and kill all clients. None sees a waiting commit succeed."""
-        self._set(until, self._shut)
+        self._set(deadline, self._shut)
         for _ in range(_ROUNDS):  # a client that was logging in shows up in a later round
             others = [s for s in self._clients() if _ACKNOWLEDGEMENT not in s.state]
             if not others:
                 break
-            self._kill(others, until)
+            self._kill(others, deadline)
         # Kill the semi-sync waiter last: MariaDB then reports success to all commits queued behind it.
-        self._kill(self._clients(), until)
+        self._kill(self._clients(), deadline)
 
-    def stop_writes(self, until: float | None = None) -> None:
+    def stop_writes(self, deadline: float | None = None) -> None:
         """Stop the event scheduler and set read_only. `shut` alone keeps neither events nor administrators out.
         read_only is skipped while commits wait for an acknowledgement: it cannot be set, and they block later ones.
         """
         variables = self._named("VARIABLES")
         if variables.get("event_scheduler") == "ON":
-            self._set(until, {"event_scheduler": "0"})
+            self._set(deadline, {"event_scheduler": "0"})
         if not is_read_only(variables) and not int(self._named("STATUS").get(f"{SEMI_SYNC}wait_sessions", "0")):
-            self.refuse_writes(until)
+            self.refuse_writes(deadline)
 
     def _clients(self) -> list[Session]:
         """Return the client sessions: all except this cluster's and the server's own."""
@@ -384,38 +384,38 @@ class ManagedServer(ABC):
             and not s.command.startswith((_DUMP, "Daemon", "Killed"))
         ]
 
-    def _kill(self, sessions: Sequence[Session], until: float | None) -> None:
+    def _kill(self, sessions: Sequence[Session], deadline: float | None) -> None:
         for session in sessions:
             with contextlib.suppress(QueryError, Refused):  # it has already ended, or has more privileges than ours
-                self.do(until, f"KILL {session.number}")
+                self.do(deadline, f"KILL {session.number}")
 
-    def let_read(self, until: float | None = None) -> None:
+    def let_read(self, deadline: float | None = None) -> None:
         """Unfence the server, leaving read_only as it is."""
-        self._set(until, self._unshut)
+        self._set(deadline, self._unshut)
 
-    def open(self, until: float | None = None, *, events: bool = False) -> None:
+    def open(self, deadline: float | None = None, *, events: bool = False) -> None:
         """Unfence the server and make it writable. With `events`, also start the event scheduler."""
         writable = {**self._writable, **self._unshut}
         running = {"event_scheduler": "1"} if events and self._scheduler() != "DISABLED" else {}
         try:
-            self._set(until, {**running, **writable})
+            self._set(deadline, {**running, **writable})
         except QueryError as error:
             if error.code != _NO_EVENTS:
                 raise
-            self._set(until, writable)
-        if until is not None and self._access_mode(self._named("VARIABLES")) is not AccessMode.OPEN:
+            self._set(deadline, writable)
+        if deadline is not None and self._access_mode(self._named("VARIABLES")) is not AccessMode.OPEN:
             raise LateError("the server was not made writable in time, and another node may be the leader by now")
 
     def _scheduler(self) -> str | None:
         """Return event_scheduler: ON, OFF, or DISABLED, which cannot be changed at run time."""
         return self._named("VARIABLES").get("event_scheduler")
 
-    def demand_acknowledgements(self, until: float | None = None) -> None:
+    def demand_acknowledgements(self, deadline: float | None = None) -> None:
         """Enable semi-sync without a timeout. On a replica this blocks the applier, whose commits wait too."""
-        self._set_semi_sync(until, self._waiting)
+        self._set_semi_sync(deadline, self._waiting)
 
     @abstractmethod
-    def demand_nothing(self, until: float | None = None) -> None: ...
+    def demand_nothing(self, deadline: float | None = None) -> None: ...
 
     def raise_max_connections(self) -> None:
         """Raise max_connections by one, so that the cluster can connect and acknowledge the waiting commits."""
@@ -430,17 +430,17 @@ class ManagedServer(ABC):
         return False
 
     @abstractmethod
-    def pause_replication(self, until: float | None = None) -> None: ...
+    def pause_replication(self, deadline: float | None = None) -> None: ...
 
     @abstractmethod
-    def resume_replication(self, until: float | None = None) -> None: ...
+    def resume_replication(self, deadline: float | None = None) -> None: ...
 
     @abstractmethod
-    def end_replication(self, until: float | None = None) -> None:
+    def end_replication(self, deadline: float | None = None) -> None:
         """Stop replication and delete its configuration, so that it does not resume after a restart."""
 
     @abstractmethod
-    def replicate(self, upstream: Upstream, password: str, until: float | None = None) -> None:
+    def replicate(self, upstream: Upstream, password: str, deadline: float | None = None) -> None:
         """Start replicating from `upstream`, after the server's own last transaction."""
 
     @abstractmethod

@@ -84,32 +84,32 @@ class MariadbServer(ManagedServer):
             return True, None
         return False, self._access_mode(variables) is AccessMode.CLOSED and is_read_only(variables)
 
-    def _kill(self, sessions: Sequence[Session], until: float | None) -> None:
+    def _kill(self, sessions: Sequence[Session], deadline: float | None) -> None:
         kills = " ".join(
             f"KILL {session.number};" for session in sessions
         )  # one batch: a thousand round trips would be slow
         if kills:
-            self.do(until, f"BEGIN NOT ATOMIC DECLARE CONTINUE HANDLER FOR {_GONE} BEGIN END; {kills} END")
+            self.do(deadline, f"BEGIN NOT ATOMIC DECLARE CONTINUE HANDLER FOR {_GONE} BEGIN END; {kills} END")
 
-    def refuse_writes(self, until: float | None = None) -> None:
-        super().refuse_writes(until)
+    def refuse_writes(self, deadline: float | None = None) -> None:
+        super().refuse_writes(deadline)
         if self._scheduler() == "ON":
-            self._set(until, {"event_scheduler": "0"})  # read_only does not stop events that are defined by root
+            self._set(deadline, {"event_scheduler": "0"})  # read_only does not stop events that are defined by root
 
-    def demand_nothing(self, until: float | None = None) -> None:
-        self._set(until, {"rpl_semi_sync_master_enabled": "0"})
+    def demand_nothing(self, deadline: float | None = None) -> None:
+        self._set(deadline, {"rpl_semi_sync_master_enabled": "0"})
 
-    def pause_replication(self, until: float | None = None) -> None:
-        self.do(until, "STOP ALL SLAVES")
+    def pause_replication(self, deadline: float | None = None) -> None:
+        self.do(deadline, "STOP ALL SLAVES")
 
-    def resume_replication(self, until: float | None = None) -> None:
-        self.do(until, "START ALL SLAVES")
+    def resume_replication(self, deadline: float | None = None) -> None:
+        self.do(deadline, "START ALL SLAVES")
 
-    def end_replication(self, until: float | None = None) -> None:
+    def end_replication(self, deadline: float | None = None) -> None:
         names = [quote(row["Connection_name"] or "") for row in self._statements.table(self._channels)] or ["''"]
-        self.do(until, "STOP ALL SLAVES", *(f"RESET SLAVE {name} ALL" for name in names))
+        self.do(deadline, "STOP ALL SLAVES", *(f"RESET SLAVE {name} ALL" for name in names))
 
-    def replicate(self, upstream: Upstream, password: str, until: float | None = None) -> None:
+    def replicate(self, upstream: Upstream, password: str, deadline: float | None = None) -> None:
         options = {
             "MASTER_HOST": quote(upstream.host),
             "MASTER_PORT": str(upstream.port),
@@ -128,7 +128,7 @@ class MariadbServer(ManagedServer):
         for gtid in (*executed, *applied):
             newest[gtid.domain] = max(gtid, newest.get(gtid.domain, gtid), key=lambda g: g.sequence)
         place = f"SET GLOBAL gtid_slave_pos = '{','.join(map(str, newest.values()))}'"
-        self.do(until, "STOP SLAVE", place, f"CHANGE MASTER TO {change}", "START SLAVE")
+        self.do(deadline, "STOP SLAVE", place, f"CHANGE MASTER TO {change}", "START SLAVE")
 
     def await_applied(self, gtids: ExecutedSet, seconds: int) -> bool:
         assert isinstance(gtids, MariadbState)

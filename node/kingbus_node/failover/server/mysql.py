@@ -26,7 +26,7 @@ from kingbus_node.util.addresses import Address
 
 _CONNECTION_ERRORS: Final = (2002, 2003, 2005, 2013)
 """CR_CONNECTION_ERROR and related errors: the server is unreachable."""
-_GLANCE: Final = 0.05
+_POLL_INTERVAL: Final = 0.05
 
 
 class MysqlServer(ManagedServer):
@@ -129,24 +129,24 @@ class MysqlServer(ManagedServer):
                 (row,) = self._statements.table(f"SHOW REPLICA STATUS {channel}")
                 if error := int(row["Last_IO_Errno"] or 0):
                     return error not in _CONNECTION_ERRORS
-                time.sleep(_GLANCE)
+                time.sleep(_POLL_INTERVAL)
             return False
         finally:
             self.do(None, f"STOP REPLICA {channel}", f"RESET REPLICA ALL {channel}")
 
-    def demand_nothing(self, until: float | None = None) -> None:
-        self._set_semi_sync(until, {"rpl_semi_sync_source_enabled": "0"})
+    def demand_nothing(self, deadline: float | None = None) -> None:
+        self._set_semi_sync(deadline, {"rpl_semi_sync_source_enabled": "0"})
 
-    def pause_replication(self, until: float | None = None) -> None:
-        self.do(until, "STOP REPLICA")
+    def pause_replication(self, deadline: float | None = None) -> None:
+        self.do(deadline, "STOP REPLICA")
 
-    def resume_replication(self, until: float | None = None) -> None:
-        self.do(until, "START REPLICA")
+    def resume_replication(self, deadline: float | None = None) -> None:
+        self.do(deadline, "START REPLICA")
 
-    def end_replication(self, until: float | None = None) -> None:
-        self.do(until, "STOP REPLICA", "RESET REPLICA ALL")
+    def end_replication(self, deadline: float | None = None) -> None:
+        self.do(deadline, "STOP REPLICA", "RESET REPLICA ALL")
 
-    def replicate(self, upstream: Upstream, password: str, until: float | None = None) -> None:
+    def replicate(self, upstream: Upstream, password: str, deadline: float | None = None) -> None:
         options = {
             "SOURCE_HOST": quote(upstream.host),
             "SOURCE_PORT": str(upstream.port),
@@ -158,7 +158,7 @@ class MysqlServer(ManagedServer):
             **({"SOURCE_SSL": "1"} if upstream.tls else {"GET_SOURCE_PUBLIC_KEY": "1"}),
         }
         change = ", ".join(f"{name} = {value}" for name, value in options.items())
-        self.do(until, "STOP REPLICA", f"CHANGE REPLICATION SOURCE TO {change}", "START REPLICA")
+        self.do(deadline, "STOP REPLICA", f"CHANGE REPLICATION SOURCE TO {change}", "START REPLICA")
 
     def await_applied(self, gtids: ExecutedSet, seconds: int) -> bool:
         return self._query_value(f"SELECT WAIT_FOR_EXECUTED_GTID_SET('{gtids}', {seconds})") == "0"

@@ -21,22 +21,20 @@ class Choice:
     keep: for each event, whether to send it.
     carried: whether to send the remainder of an event that began in an earlier block.
     inserts: ordered (row, event) pairs; each artificial event goes before `row`, which may be the end of the block.
-    refusal: (row, error); fail before that event. An error given as text gets the event's coordinates appended.
+    error: (row, error); fail before that event. An error given as text gets the event's coordinates appended.
     stop: the row before which the stream ends, at the client's request.
     """
 
     keep: Bools
     carried: bool
     inserts: list[tuple[int, bytes]] = field(default_factory=list)
-    refusal: tuple[int, MySQLError | str] | None = None
+    error: tuple[int, MySQLError | str] | None = None
     stop: int | None = None
 
     @property
     def sends_all(self) -> bool:
         """Whether the block is sent unchanged."""
-        return (
-            self.carried and not self.inserts and self.refusal is None and self.stop is None and bool(self.keep.all())
-        )
+        return self.carried and not self.inserts and self.error is None and self.stop is None and bool(self.keep.all())
 
 
 class Filter(Protocol):

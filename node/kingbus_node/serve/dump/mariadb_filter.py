@@ -220,9 +220,9 @@ class MariadbFilter:
             if not len(mine):
                 continue
             if domain in self._start.foreign:
-                refusal = missing(gtid, self._executed())
-                if refusal is not None:
-                    self._refuse(plan, groups.begin(int(mine[0])), come_again(refusal))
+                error = missing(gtid, self._executed())
+                if error is not None:
+                    self._refuse(plan, groups.begin(int(mine[0])), come_again(error))
                     continue
                 self._start.foreign.discard(domain)
             at = mine[(gtids.server[mine] == gtid.server) & (gtids.sequence[mine] >= gtid.sequence)]
@@ -239,9 +239,9 @@ class MariadbFilter:
             del self._start.gtids[domain]
         return out
 
-    def _refuse(self, plan: Choice, row: int, refusal: MySQLError | str) -> None:
-        if plan.refusal is None or row < plan.refusal[0]:
-            plan.refusal = row, refusal
+    def _refuse(self, plan: Choice, row: int, error: MySQLError | str) -> None:
+        if plan.error is None or row < plan.error[0]:
+            plan.error = row, error
 
     def _reach_until(self, groups: _Groups, until: Position) -> list[_Due]:
         """Skip the groups after the UNTIL position. Return the final GTID_LIST once all domains have reached it."""

@@ -128,8 +128,8 @@ def check_start(
 ) -> None:
     """Apply rule 1 and the second half of rule 4. `forgotten`: the result of `take_for_granted`."""
     for gtid in list(start.gtids.values()):
-        refusal = missing(gtid, executed)
-        if refusal is None:
+        error = missing(gtid, executed)
+        if error is None:
             continue
         newest = executed.newest(gtid.domain)
         if newest is None or newest in forgotten:
@@ -137,7 +137,7 @@ def check_start(
         elif newest.sequence < gtid.sequence and ignore_duplicates:
             continue
         elif not _ends_before(gtid, until, executed):
-            raise MaybeLateError(refusal)  # even past that sequence number: another server may have written since
+            raise MaybeLateError(error)  # even past that sequence number: another server may have written since
 
 
 def _ends_before(gtid: MariadbGtid, until: Position | None, executed: MariadbState) -> bool:

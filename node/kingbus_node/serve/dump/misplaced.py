@@ -50,9 +50,9 @@ def _bytes_at(reader: LogReader, file: FileInfo, event_start: int, position: int
     out = bytearray()
     skip = position - event_start
     try:
-        for piece in _unpacked(cursor, file.id):
-            out += piece[skip : skip + HEADER_LENGTH - len(out)]
-            skip = max(0, skip - len(piece))
+        for chunk in _unpacked(cursor, file.id):
+            out += chunk[skip : skip + HEADER_LENGTH - len(out)]
+            skip = max(0, skip - len(chunk))
             if len(out) == HEADER_LENGTH:
                 break
     finally:

@@ -73,7 +73,7 @@ class MysqlFilter:
             row = int(np.argmax(anonymous))
             position = view.end_position(row - 1) if row else int(view.block.records[0]["start_pos"])
             plan = self._plan(view) or Choice(np.ones(len(view), np.bool_), True)
-            plan.refusal = row, anonymous_transaction(self._artificial.file, position)
+            plan.error = row, anonymous_transaction(self._artificial.file, position)
             return plan
         if not self._held and not self._skipping and self._position_sent:
             return None

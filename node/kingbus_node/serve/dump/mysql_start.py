@@ -107,11 +107,11 @@ def check_fits(request: DumpRequest, info: ConnectionInfo, state: LogState) -> N
         raise has_written(info.replica_uuid)
     if request.kind is DumpKind.GTID and isinstance(state.executed, GtidSet):
         held = decode_set(request.gtid_set)
-        more = GtidSet()
+        extra = GtidSet()
         for uuid in known:
-            more = more | (held.only(parse_uuid(uuid)) - state.executed)
-        if more:
-            raise behind_the_end(str(more))
+            extra = extra | (held.only(parse_uuid(uuid)) - state.executed)
+        if extra:
+            raise behind_the_end(str(extra))
 
 
 def check_ahead(reader: LogReader, held: GtidSet) -> None:

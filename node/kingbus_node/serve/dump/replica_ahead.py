@@ -52,12 +52,12 @@ class Lateness:
         Raises the refusal once it is final. `seen` is the last visible index before the attempt that raised `late`.
         """
         if self._all_by is not None and seen >= self._all_by:
-            raise late.refusal from None
+            raise late.error from None
         now = time.monotonic()
         left = self._deadline - now
         if left <= 0:
             if self._source is None:
-                raise late.refusal from None
+                raise late.error from None
             return None
         if self._source is None or self._all_by is not None:
             return left

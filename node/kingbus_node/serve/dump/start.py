@@ -27,12 +27,12 @@ _ROTATE_POSITION: Final = 8
 class MaybeLateError(Exception):
     """The requested data is missing but may still arrive, because this node may lag behind the client's last server.
 
-    `refusal` is the error to send if it does not arrive.
+    `error` is the error to send if it does not arrive.
     """
 
-    def __init__(self, refusal: MySQLError) -> None:
-        super().__init__(str(refusal))
-        self.refusal = refusal
+    def __init__(self, error: MySQLError) -> None:
+        super().__init__(str(error))
+        self.error = error
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,8 +69,8 @@ def check_position(flavor: Flavor, file: FileInfo, requested: str, position: int
     if position < FIRST_POSITION:
         raise impossible_position(requested, position) if mariadb else position_before_first()
     if position > file.end_pos:
-        refusal = impossible_position(requested, position) if mariadb else position_past_end()
-        raise refusal if file.closed else MaybeLateError(refusal)
+        error = impossible_position(requested, position) if mariadb else position_past_end()
+        raise error if file.closed else MaybeLateError(error)
 
 
 def _rotated_to(reader: LogReader, name: str) -> FileInfo | None:

@@ -230,11 +230,11 @@ class _Stream:
                 return self._start()
             except MaybeLateError as late:
                 if self._settings.ends or self._reader.current_file() is None:
-                    raise late.refusal from None
+                    raise late.error from None
                 wait = lateness.wait(late, seen)
                 if wait is None:
                     self._show_life()
-                    raise come_again(late.refusal) from None
+                    raise come_again(late.error) from None
                 if wait > 0:
                     self._wait(wait)
             except PurgedError:
@@ -552,11 +552,11 @@ class _Stream:
 
     def _carry_out(self, plan: Choice, view: BlockView) -> bool:
         behind = len(view) if plan.stop is None else plan.stop
-        refusal = plan.refusal
-        if refusal is not None and (plan.stop is None or refusal[0] < plan.stop):
-            behind = refusal[0]
+        error = plan.error
+        if error is not None and (plan.stop is None or error[0] < plan.stop):
+            behind = error[0]
         else:
-            refusal = None  # it concerns events after the client's stop position
+            error = None  # it concerns events after the client's stop position
         if view.block.starts_file:
             plan.keep[0] = False  # sent already
         row = 0
@@ -567,9 +567,9 @@ class _Stream:
             self._out.event(event)
             row = before
         self._send_rows(plan, view, row, behind)
-        if refusal is not None:
+        if error is not None:
             self._flush()
-            raise self._refusal(view, *refusal)
+            raise self._refusal(view, *error)
         if plan.stop is not None:
             return self._finish()
         if self._filter is not None and self._period and time.monotonic() >= self._last_sent + self._period:
@@ -578,13 +578,13 @@ class _Stream:
                 self._out.event(event_due)
         return True
 
-    def _refusal(self, view: BlockView, row: int, refusal: MySQLError | str) -> MySQLError:
+    def _refusal(self, view: BlockView, row: int, error: MySQLError | str) -> MySQLError:
         """Return the error that ends the stream before event `row`. Text gets that event's coordinates."""
-        if isinstance(refusal, MySQLError):
-            return refusal
+        if isinstance(error, MySQLError):
+            return error
         self._at.last = view.end_position(row)
         self._at.before = self._at.last - view.size(row)
-        return self._at.fatal(refusal)
+        return self._at.fatal(error)
 
     def _send_rows(self, plan: Choice, view: BlockView, first: int, behind: int) -> None:
         packets, starts, ends = view.cut(plan.keep, first, behind, carried=plan.carried)

@@ -135,12 +135,12 @@ class SqlSession(SessionState):
             before = to_unix_seconds(evaluate(self, statement.before), statement.interval, self.time_zone())
             if before is None:
                 raise error(ErrorCode.WRONG_ARGUMENTS, "Incorrect arguments to PURGE LOGS BEFORE")
-        done = self.neighbours.purge(statement.to_file, before)
-        if done is None or not done.held or self.view.mariadb:  # MariaDB keeps files in use without a warning
+        outcome = self.neighbours.purge(statement.to_file, before)
+        if outcome is None or not outcome.held or self.view.mariadb:  # MariaDB keeps files in use without a warning
             return Ok()
         message = (
-            f"file ./{done.oldest} was not purged because it was being read by {max(1, done.readers)} thread(s), "
-            f"purged only {done.purged} out of {done.purged + done.held} files."
+            f"file ./{outcome.oldest} was not purged because it was being read by {max(1, outcome.readers)} thread(s), "
+            f"purged only {outcome.purged} out of {outcome.purged + outcome.held} files."
         )
         self.diagnostic = Diagnostic("Warning", ErrorCode.WARN_PURGE_LOG_IN_USE, message)
         return Ok(warnings=1)

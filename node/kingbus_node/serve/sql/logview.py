@@ -158,6 +158,6 @@ class LogView:
             raise _events_error(str(problem)) from problem
 
 
-def _events_error(why: str) -> MySQLError:
+def _events_error(reason: str) -> MySQLError:
     """Return ER_ERROR_WHEN_EXECUTING_COMMAND in MySQL's wording."""
-    return error(ErrorCode.ERROR_WHEN_EXECUTING_COMMAND, f"Error when executing command SHOW BINLOG EVENTS: {why}")
+    return error(ErrorCode.ERROR_WHEN_EXECUTING_COMMAND, f"Error when executing command SHOW BINLOG EVENTS: {reason}")
