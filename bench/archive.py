@@ -250,7 +250,7 @@ def files(pool: Pool, _store: ObjectStore, report: Report) -> None:
         for _ in range(_FILES // 1000):
             write(log, *(made.file() for _ in range(1000)), term=log.state.term)
         objects = open_archive(ArchiveSettings.model_validate(archive))
-        writer = uploader.Writer(log.directory, watermark, objects, uploader.CommitTimes(watermark), 0)
+        writer = uploader.Uploader(log.directory, watermark, objects, uploader.CommitTimes(watermark), 0)
         with mock.patch.object(uploader, "MAX_OBJECT_BYTES", 1), mock.patch.object(os, "fsync", id):
             while writer.step():
                 pass

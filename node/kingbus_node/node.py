@@ -67,8 +67,8 @@ from kingbus_node.util.signals import Ending, catch_shutdown_signals
 from kingbus_node.util.systemd import sd_notify
 
 if TYPE_CHECKING:  # only a node with an archive imports these
-    from kingbus_node.archive.client import Archive
-    from kingbus_node.archive.controller import Archiving
+    from kingbus_node.archive.client import ArchiveClient
+    from kingbus_node.archive.controller import ArchiveController
     from kingbus_node.archive.existing import ExistingArchives
     from kingbus_node.restore.bootstrap import Bootstrap
 
@@ -164,7 +164,7 @@ class Node:
         self._existing: ExistingArchives | None = None
         self._lease: ReadLease
         self._leader: LeaderWork
-        self._archiving: Archiving | None = None
+        self._archiving: ArchiveController | None = None
 
     def start(self) -> None:
         """Start all components. Raises ``FatalError``; call ``stop`` in either case."""
@@ -220,7 +220,7 @@ class Node:
             in_archive=lambda index: self._archive is not None and self._archive.oldest(index) == index,
         )
         if self._archive is not None:
-            from kingbus_node.archive.controller import Archiving
+            from kingbus_node.archive.controller import ArchiveController
             from kingbus_node.archive.existing import ExistingArchives
             from kingbus_node.restore.bootstrap import Bootstrap
 
@@ -231,7 +231,7 @@ class Node:
             cluster.bootstrap_advice = self._empty_node_advice
             purge, interval = retention.give_up, config.archive.interval
             metadata, source = self._leader.metadata, self._leader.status
-            self._archiving = Archiving(self._log, cluster, metadata, self._archive, purge, interval, source)
+            self._archiving = ArchiveController(self._log, cluster, metadata, self._archive, purge, interval, source)
             self._undo.callback(self._archiving.stop)
             self._archiving.start()
         switcher = Switching(config, self._log, cluster, self._leader, self._supervisor.replicas)
@@ -391,13 +391,13 @@ class Node:
         )
 
     @staticmethod
-    def _archive_of(config: Config) -> Archive | None:
+    def _archive_of(config: Config) -> ArchiveClient | None:
         if config.archive.url is None:
             return None
-        from kingbus_node.archive.client import Archive
+        from kingbus_node.archive.client import ArchiveClient
 
-        log, least = config.node.data_dir / "log", config.storage.min_free_bytes
-        return Archive(log, config.archive, least, config.log.level, config.log.format)
+        log, min_free = config.node.data_dir / "log", config.storage.min_free_bytes
+        return ArchiveClient(log, config.archive, min_free, config.log.level, config.log.format)
 
     def _archived(self) -> int | None:
         """Return how far the log is archived. If archive.url may be missing by mistake, return 0: retention waits."""
@@ -408,7 +408,7 @@ class Node:
 
     def _await_repair(self, entry: int, seconds: float) -> bool:
         if self._archive is not None and entry < self._log.first_index:
-            self._archive.forget(entry)
+            self._archive.evict(entry)
             return True
         return self._cluster.repairer.wait_repaired(entry, seconds)
 

@@ -75,7 +75,7 @@ def test_archive_object_keeps_its_stored_keys():
     )
     keys = archive_format.Keys()
     data = archive_format.pack(about, b"", keys, "name")
-    layout = archive_format.layout_of(data, "name")
+    layout = archive_format.parse_layout(data, "name")
     assert json.loads(archive_format.zstd.decompress(data[archive_format.HEAD_SIZE : layout.metadata_end])) == {
         "first": 5,
         "last": 6,

@@ -28,7 +28,7 @@ from support.servers.raw import dump, file_command
 from support.servers.workload import Workload
 
 from kingbus_node.archive.bucket import Bucket, BucketError
-from kingbus_node.archive.format import name_of
+from kingbus_node.archive.format import object_name
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.demo.nodes.node_process import NodeProcess
@@ -122,7 +122,7 @@ def test_a_hole_raises_the_boundary_and_is_in_no_stream(pool: Pool, store: Objec
     stored = list(parcels.all(1))
     ends = next(at for at, about in enumerate(stored) if files[1] in (file.name for file in about.files))
     for about in stored[0 if where == "oldest" else ends : ends + 1]:  # where the third file begins
-        parcels.bucket.delete(name_of(parcels.parts[-1].name, about.first))
+        parcels.bucket.delete(object_name(parcels.parts[-1].name, about.first))
     replica = chain.replica(FilePosition(files[0]))
     wait_until(
         lambda: names(chain.node) == files[3:], 120, "a purge", interval=0.2, found=lambda: str(names(chain.node))
@@ -163,7 +163,7 @@ def test_a_copy_of_a_cluster_writes_over_nothing_and_says_so(pool: Pool, store: 
         own["url"] = "s3://binlogs/copy"
         old, new = (open_archive(ArchiveSettings.model_validate(archive)), Bucket(ArchiveSettings.model_validate(own)))
         for about in old.all(1):
-            name = name_of(old.parts[-1].name, about.first)
+            name = object_name(old.parts[-1].name, about.first)
             new.create(name, old.bucket.read(name, about.length))
         copy.start()
         for _ in range(3):
@@ -205,7 +205,7 @@ def test_what_the_disk_has_stays_when_the_bucket_loses_it(pool: Pool, store: Obj
         wait_stored(chain.node)
     first, parcels = names(chain.node)[0], open_archive(ArchiveSettings.model_validate(archive))
     for about in list(parcels.all(1))[:-1]:
-        parcels.bucket.delete(name_of(parcels.parts[-1].name, about.first))
+        parcels.bucket.delete(object_name(parcels.parts[-1].name, about.first))
     wait_verdict(chain.node, "is missing from the archive: run FLUSH BINARY LOGS")
     wait_until(lambda: first not in names(chain.node), 120, "a purge", interval=0.2)
     assert kept in names(chain.node)
@@ -310,7 +310,7 @@ def test_cold_objects_do_not_stop_a_restore_from_a_newer_backup(
     warm = [about.first for about in parcels.all(1)]
     write(6)
     # The oldest object is cold, and so are most of those in the second file, where the server's search goes first.
-    cold = [name_of(parcels.parts[-1].name, one.first) for one in parcels.all(1) if one.first not in warm[1:]]
+    cold = [object_name(parcels.parts[-1].name, one.first) for one in parcels.all(1) if one.first not in warm[1:]]
     chain.workload.flush_logs()
     chain.converge(backup)
     backup.sql("STOP REPLICA", "RESET REPLICA ALL")

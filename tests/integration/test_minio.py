@@ -67,7 +67,7 @@ MISTAKES = {
 def test_a_store_error_is_one_line_with_its_cause(minio, tmp_path, mistake):
     changes, cause = MISTAKES[mistake]
     wrong = bucket(minio, **changes(minio, tmp_path))
-    for request in (wrong.probe, wrong.directories, lambda: wrong.read("a/1", 1), lambda: wrong.numbers("a", 0)):
+    for request in (wrong.probe, wrong.directories, lambda: wrong.read("a/1", 1), lambda: wrong.list_indexes("a", 0)):
         with pytest.raises(BucketError, match=cause) as refusal:
             request()
         assert "\n" not in str(refusal.value)

@@ -132,8 +132,8 @@ def play(pool: Pool, store: ObjectStore, flavor: Flavor, rounds: int, seed: int,
 
 def _commits(workload: Workload, cluster: ClusterProcess, seconds: float) -> str:
     """Commit twice a second, then rotate the binlog. Describe the commit latency and the leader's peak memory."""
-    ends, took = time.monotonic() + seconds, []
-    while (started := time.monotonic()) < ends:
+    deadline, took = time.monotonic() + seconds, []
+    while (started := time.monotonic()) < deadline:
         workload.small(1)
         took.append(1000 * (time.monotonic() - started))
         time.sleep(0.5)

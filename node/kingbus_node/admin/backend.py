@@ -54,8 +54,8 @@ from kingbus_node.util.certificates import first_end
 from kingbus_node.util.errors import CommandRejected
 
 if TYPE_CHECKING:  # only a node with an archive imports these
-    from kingbus_node.archive.client import Archive
-    from kingbus_node.archive.controller import Archiving
+    from kingbus_node.archive.client import ArchiveClient
+    from kingbus_node.archive.controller import ArchiveController
 
 logger = logging.getLogger(__name__)
 
@@ -81,8 +81,8 @@ class NodeBackend:
     users_file: UsersFileCheck
     scrub: Scrub
     metrics: Metrics
-    archive: Archive | None
-    archive_controller: Archiving | None
+    archive: ArchiveClient | None
+    archive_controller: ArchiveController | None
     archived_index: Callable[[], int | None]  # as for `RetentionController`
     bootstrapper: Callable[[BootstrapRequest, float | None], BootstrapResult] | None  # None without an archive
     is_stopping: Callable[[], bool]

@@ -180,7 +180,7 @@ class AdminCommands:
             shown = settings.shown(self._config, state.metadata)
         return SourceDetails(
             settings=settings_view(shown),
-            status=source_view(status, state, leads=True),
+            status=source_view(status, state, is_leader=True),
             missing=status.missing,
             identity=status.identity,
             tls=status.tls,

@@ -34,7 +34,7 @@ logger = logging.getLogger(__name__)
 
 PAGE: Final = 1000  # object names per listing request
 _NUMBER: Final = re.compile(r"0[0-8][0-9]{18}")
-_CONNECT: Final = "5s"
+_CONNECT_TIMEOUT: Final = "5s"
 _TIMEOUT: Final = "60s"  # timeout of one request: enough for 16 MiB at 300 kB/s
 _PROBE: Final = "probe"
 _NO_KEY: Final = "NoSuchKey"
@@ -77,7 +77,7 @@ class Bucket:
         self._directory = Path(url.path) if url.scheme == "file" else None
         self._endpoint = _endpoint(settings, os.environ) or "Amazon S3"
         ca = [] if settings.tls.ca is None else [settings.tls.ca]
-        self._client = Followed(ca, lambda: _store_of(settings), BucketError, "archive.tls.ca", logger)
+        self._client = Followed(ca, lambda: _create_store(settings), BucketError, "archive.tls.ca", logger)
 
     @property
     def _store(self) -> S3Store | LocalStore:
@@ -113,7 +113,7 @@ class Bucket:
                 raise ColdObjectError(self.url, name) from error
             raise self._error("read from", error) from error
 
-    def numbers(self, directory: str, after: int) -> list[int]:
+    def list_indexes(self, directory: str, after: int) -> list[int]:
         """Return the first `PAGE` 20-digit names above `after` in a directory, ascending. Raises BucketError."""
         last = f"{after:020d}"
         try:
@@ -147,9 +147,9 @@ class Bucket:
         name = f"{_PROBE}/{os.urandom(8).hex()}"
         self.create(name, b"Kingbus asks: does this store refuse a second object of this name?")
         self.read(name, 1)  # "already exists" can also mean a lost response, or a conflict that stored nothing
-        twice = self.create(name, b"It does not.")
+        overwritten = self.create(name, b"It does not.")
         self.delete(name)
-        if twice:
+        if overwritten:
             raise BucketError(
                 f"{self.url} ignores conditional writes and overwrites existing objects: use a store that "
                 "supports If-None-Match, such as S3 or a current release of MinIO, Ceph or SeaweedFS"
@@ -169,23 +169,23 @@ class Bucket:
 def _create_file(path: Path, data: bytes) -> bool:
     """Create a file that appears only once it is durable, because a node that sees it may delete its own copy."""
     path.parent.mkdir(exist_ok=True)
-    work = path.with_name(f".{os.urandom(8).hex()}")
+    temp = path.with_name(f".{os.urandom(8).hex()}")
     try:
-        with work.open("xb") as file:
+        with temp.open("xb") as file:
             file.write(data)
             file.flush()
             os.fsync(file.fileno())
-        path.hardlink_to(work)
+        path.hardlink_to(temp)
     except FileExistsError:
         return False
     finally:
-        work.unlink(missing_ok=True)
+        temp.unlink(missing_ok=True)
         fsync_directory(path.parent)
         fsync_directory(path.parent.parent)
     return True
 
 
-def _store_of(settings: ArchiveSettings) -> S3Store | LocalStore:
+def _create_store(settings: ArchiveSettings) -> S3Store | LocalStore:
     url = urlsplit(settings.url or "")
     prefix = url.path.strip("/")
     if url.scheme == "file":
@@ -201,7 +201,7 @@ def _store_of(settings: ArchiveSettings) -> S3Store | LocalStore:
         _check_endpoint(endpoint, "archive.endpoint" if settings.endpoint else "the S3 endpoint in the environment")
         # The client prefers the second key, and fills it from AWS_ENDPOINT_URL_S3 unless it is set here.
         config["endpoint"] = config["aws_endpoint_url_s3"] = endpoint
-    options: ClientConfig = {"allow_http": True, "connect_timeout": _CONNECT, "timeout": _TIMEOUT}
+    options: ClientConfig = {"allow_http": True, "connect_timeout": _CONNECT_TIMEOUT, "timeout": _TIMEOUT}
     if settings.tls.ca is not None:
         options["root_certificate"] = read_ca(settings.tls.ca)
     try:

@@ -17,7 +17,7 @@ from typing import Final
 from kingbus_node.archive.bucket import BucketError
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import ObjectError, ObjectMetadata
-from kingbus_node.archive.uploader import MOST
+from kingbus_node.archive.uploader import MAX_OBJECT_BYTES
 from kingbus_node.store.durable import FileHandle, write_at
 from kingbus_node.store.errors import CorruptLogError, LaterError, StoreError
 from kingbus_node.store.recovery import verify_entries
@@ -26,9 +26,9 @@ from kingbus_node.store.segments import Segment, derive_index
 
 logger = logging.getLogger(__name__)
 
-_AT_ONCE: Final = 4
-_AHEAD: Final = 16  # objects, and at most a quarter of the cache
-_FILES: Final = 1000  # the most objects in the cache, however small, because readers list the directory
+_DOWNLOAD_THREADS: Final = 4
+_READ_AHEAD: Final = 16  # objects, and at most a quarter of the cache
+_MAX_OBJECTS: Final = 1000  # the most objects in the cache, however small, because readers list the directory
 _ERROR_PERIOD: Final = 600.0  # seconds for which a failed read is reported, unless a retry succeeds
 _RECHECK: Final = 2.0
 _RECHECK_CORRUPT: Final = 30.0  # longer, because each retry downloads the corrupt object
@@ -38,20 +38,20 @@ _PART: Final = ".part"
 class ArchiveCache:
     """The archive cache. It is this process's `Elsewhere`, and fills the directory for the others. Thread-safe."""
 
-    def __init__(self, directory: Path, catalog: ArchiveCatalog, limit: int, least: int = 0) -> None:
-        """`limit` and `least` are in bytes. Files from an earlier process are deleted: they may be of another log."""
+    def __init__(self, directory: Path, catalog: ArchiveCatalog, limit: int, min_free: int = 0) -> None:
+        """`limit` and `min_free` are in bytes. Files from an earlier process are deleted: they may be of another log."""
         self.directory = directory
         self.catalog = catalog
         self.missing: int | None = None  # the last requested entry that no object holds
         self._error = ""
         self._failed = (0, -_ERROR_PERIOD)  # the entry, and when
         self._recheck_at = 0.0
-        self._finding = threading.Lock()
+        self._lookup_lock = threading.Lock()
         self._limit = limit
-        self._least = least
+        self._min_free = min_free
         self._lock = threading.Lock()
-        self._coming: dict[int, Future[None]] = {}
-        self._pool = ThreadPoolExecutor(_AT_ONCE, "fetch")
+        self._downloads: dict[int, Future[None]] = {}
+        self._pool = ThreadPoolExecutor(_DOWNLOAD_THREADS, "fetch")
         shutil.rmtree(directory, ignore_errors=True)
         directory.mkdir()
 
@@ -77,13 +77,13 @@ class ArchiveCache:
                 self._record_failure(error)
 
     def _fetch(self, index: int, seconds: float, *, read_ahead: bool) -> ObjectMetadata:
-        ends = time.monotonic() + seconds
+        deadline = time.monotonic() + seconds
         obj = self._find(index, seconds)
-        coming = self._coming_with(obj.first)
+        download = self._start_download(obj.first)
         if read_ahead and index == obj.first:  # otherwise this is a lookup, not a sequential read
-            for first in self.catalog.following(obj, min(_AHEAD, self._limit // (4 * MOST))):
-                self._coming_with(first)
-        coming.result(max(0.0, ends - time.monotonic()))
+            for first in self.catalog.following(obj, min(_READ_AHEAD, self._limit // (4 * MAX_OBJECT_BYTES))):
+                self._start_download(first)
+        download.result(max(0.0, deadline - time.monotonic()))
         return obj
 
     def _record_failure(self, error: Exception) -> str:
@@ -103,7 +103,7 @@ class ArchiveCache:
         """Return why a recent read failed; empty if none did."""
         return self._error if time.monotonic() - self._failed[1] < _ERROR_PERIOD else ""
 
-    def forget(self, index: int) -> None:
+    def evict(self, index: int) -> None:
         """Evict the corrupt object that holds entry `index`, so that the next read downloads it again."""
         firsts = [first for first in list_segments(self.directory) if first <= index]
         if firsts:
@@ -111,26 +111,26 @@ class ArchiveCache:
 
     def _find(self, index: int, seconds: float) -> ObjectMetadata:
         """Look up an object. Lookups are serialized, because concurrent readers usually want the same one."""
-        if not self._finding.acquire(timeout=seconds):
+        if not self._lookup_lock.acquire(timeout=seconds):
             raise TimeoutError
         try:
             obj = self.catalog.lookup(index)
         finally:
-            self._finding.release()
+            self._lookup_lock.release()
         if obj is None:  # only the log decides that an entry is permanently lost
             self.missing = index
             raise ObjectError(f"no object holds entry {index}")
         return obj
 
-    def _coming_with(self, first: int) -> Future[None]:
+    def _start_download(self, first: int) -> Future[None]:
         with self._lock:
-            known = self._coming.get(first)
+            known = self._downloads.get(first)
             if known is None:
-                known = self._coming[first] = self._pool.submit(self._bring, first)
-                known.add_done_callback(lambda _: self._coming.pop(first, None))
+                known = self._downloads[first] = self._pool.submit(self._download, first)
+                known.add_done_callback(lambda _: self._downloads.pop(first, None))
         return known
 
-    def _bring(self, first: int) -> None:
+    def _download(self, first: int) -> None:
         if log_path(self.directory, first).exists():
             return
         found = self.catalog.entries(first)
@@ -140,13 +140,13 @@ class ArchiveCache:
             raise LaterError("not enough free disk space to download them")
         unpack(self.directory, *found)
 
-    def give_way(self) -> None:
+    def evict_for_log(self) -> None:
         """Evict objects if the log has grown into the disk space that must stay free."""
-        if self._lacking(0) > 0:
+        if self._shortfall(0) > 0:
             self._free_space(0)
 
-    def _lacking(self, wanted: int) -> int:
-        return self._least + wanted - shutil.disk_usage(self.directory).free
+    def _shortfall(self, wanted: int) -> int:
+        return self._min_free + wanted - shutil.disk_usage(self.directory).free
 
     def _free_space(self, wanted: int) -> bool:
         """Evict the least recently opened objects until `wanted` bytes fit. Return False if the disk is too full."""
@@ -156,13 +156,13 @@ class ArchiveCache:
                 found = log_path(self.directory, first).stat()
                 files.append((found.st_mtime, first, found.st_size))
                 used += found.st_size
-        lacking = self._lacking(wanted)
+        shortfall = self._shortfall(wanted)
         for removed, (_, first, size) in enumerate(sorted(files)):
-            if used <= self._limit and lacking <= 0 and len(files) - removed < _FILES:
+            if used <= self._limit and shortfall <= 0 and len(files) - removed < _MAX_OBJECTS:
                 break
             self._remove(first)
-            used, lacking = used - size, lacking - size
-        return lacking <= 0
+            used, shortfall = used - size, shortfall - size
+        return shortfall <= 0
 
     def _remove(self, first: int) -> None:
         log_path(self.directory, first).unlink(missing_ok=True)
@@ -171,22 +171,22 @@ class ArchiveCache:
 
 def unpack(directory: Path, obj: ObjectMetadata, entries: bytes) -> None:
     """Write an object as a segment, which readers see only once it is complete. Raises CorruptLogError, OSError."""
-    work = directory / f"{obj.first}{_PART}"
-    shutil.rmtree(work, ignore_errors=True)
-    work.mkdir()
+    temp = directory / f"{obj.first}{_PART}"
+    shutil.rmtree(temp, ignore_errors=True)
+    temp.mkdir()
     try:
         header = SegmentHeader(obj.first, obj.previous_term, obj.snapshot).encode()
-        log = FileHandle(log_path(work, obj.first), os.O_RDWR | os.O_CREAT)
+        log = FileHandle(log_path(temp, obj.first), os.O_RDWR | os.O_CREAT)
         size = write_at(log.fd, [header, entries], 0)
         end, last, problem = verify_entries(log, len(header), obj.first - 1, size, obj.last)
         if problem is not None or last != obj.last:
             raise CorruptLogError(log.path, end, f"{problem or 'the data ends'} after entry {last} of {obj.last}")
         os.ftruncate(log.fd, end)
-        index = FileHandle(index_path(work, obj.first), os.O_RDWR | os.O_CREAT)
+        index = FileHandle(index_path(temp, obj.first), os.O_RDWR | os.O_CREAT)
         cancel = obj.last if obj.cancelled else None
-        records = derive_index(Segment(work, obj.first), obj.last, lambda _: cancel)
+        records = derive_index(Segment(temp, obj.first), obj.last, lambda _: cancel)
         write_at(index.fd, [records.tobytes()], 0)
         for path in (index_path, log_path):  # the index first: a reader that sees the segment needs it
-            path(work, obj.first).rename(path(directory, obj.first))
+            path(temp, obj.first).rename(path(directory, obj.first))
     finally:
-        shutil.rmtree(work, ignore_errors=True)
+        shutil.rmtree(temp, ignore_errors=True)

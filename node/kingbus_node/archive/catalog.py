@@ -22,18 +22,18 @@ from kingbus_node.archive.format import (
     Keys,
     ObjectError,
     ObjectMetadata,
-    layout_of,
-    name_of,
+    object_name,
+    parse_layout,
     read_entries,
     read_metadata,
 )
-from kingbus_node.archive.listing import Names
+from kingbus_node.archive.listing import ObjectListing
 from kingbus_node.store.catalogue import CatalogueReader, FileInfo
 from kingbus_node.store.entry import Json
 from kingbus_node.store.state import LogState
 
-_HEAD: Final = 16 << 10  # bytes; a large GTID set needs a second request
-_KEPT: Final = 128
+_METADATA_READ: Final = 16 << 10  # bytes; a large GTID set needs a second request
+_CACHE_SIZE: Final = 128
 _NO_END: Final = 1 << 62
 
 
@@ -44,7 +44,7 @@ class Part(NamedTuple):
     first: int
 
     @classmethod
-    def all_of(cls, value: Json) -> list[Part]:
+    def parse_list(cls, value: Json) -> list[Part]:
         """Parse the list of parts in `KEY_ARCHIVE`."""
         rows = value if isinstance(value, list) else []
         return [cls(str(row[0]), int(str(row[1]))) for row in rows if isinstance(row, list)]
@@ -65,7 +65,7 @@ class ArchiveCatalog:
         self.bucket = bucket
         self.keys = keys
         self.parts = list(parts)  # oldest first
-        self._names = [Names(bucket, part.name) for part in parts]
+        self._listings = [ObjectListing(bucket, part.name) for part in parts]
         self._lock = threading.Lock()
         self._cache: OrderedDict[str, ObjectMetadata] = OrderedDict()
         self._origin: Sizes | None = None  # the correction to the newest object's running totals
@@ -78,10 +78,10 @@ class ArchiveCatalog:
         try:
             obj = self._cached(number, index)
             if obj is None or obj.last < index:
-                first = self._names[number].up_to(index)
-                obj = None if first is None else self.read(name_of(self.parts[number].name, first))
+                first = self._listings[number].up_to(index)
+                obj = None if first is None else self.read(object_name(self.parts[number].name, first))
         except NoObjectError:
-            self.forget()
+            self.clear_cache()
             return None
         if obj is None or obj.last < index:
             return None
@@ -93,41 +93,41 @@ class ArchiveCatalog:
         obj = self.lookup(index)
         if obj is None:
             return None
-        name = name_of(self.parts[self._part_of(index)].name, obj.first)
+        name = object_name(self.parts[self._part_of(index)].name, obj.first)
         try:
             data = self.bucket.read(name, obj.length)
-            return obj, read_entries(data, obj, layout_of(data, name), self.keys, name)
+            return obj, read_entries(data, obj, parse_layout(data, name), self.keys, name)
         except NoObjectError:
-            self.forget()
+            self.clear_cache()
             return None
         except ObjectError:
-            self.forget()  # it may have been deleted and uploaded again
+            self.clear_cache()  # it may have been deleted and uploaded again
             raise
 
     def following(self, obj: ObjectMetadata, count: int) -> list[int]:
         """Return the first entries of up to `count` objects after this one, from cached listings only."""
         number = self._part_of(obj.first)
-        known = self._names[number].known_from(obj.first)[1 : 1 + count]
+        known = self._listings[number].cached_from(obj.first)[1 : 1 + count]
         return [first for first in known if first < self._end_of(number)]
 
     def newest(self) -> ObjectMetadata | None:
         """Return the last object of the newest part."""
-        first = self._names[-1].up_to(_NO_END)
-        return None if first is None else self.read(name_of(self.parts[-1].name, first))
+        first = self._listings[-1].up_to(_NO_END)
+        return None if first is None else self.read(object_name(self.parts[-1].name, first))
 
-    def first_behind(self, index: int) -> int | None:
+    def first_from(self, index: int) -> int | None:
         """Return the first entry of the first object that starts at or after `index`, in its part's valid range."""
         for number in range(max(0, self._part_of(index)), len(self.parts)):
-            page = self._names[number].behind(max(index, self.parts[number].first) - 1)
+            page = self._listings[number].list_after(max(index, self.parts[number].first) - 1)
             if page and page[0] < self._end_of(number):
                 return page[0]
         return None
 
     def oldest(self, index: int) -> int | None:
         """Return the first stored entry from `index` on, bypassing the cache. None suggests a wrong location."""
-        self.forget()
+        self.clear_cache()
         try:
-            return index if self.lookup(index) is not None else self.first_behind(index)
+            return index if self.lookup(index) is not None else self.first_from(index)
         except ColdObjectError:
             return index
 
@@ -153,10 +153,10 @@ class ArchiveCatalog:
             count = size = 0
             for number, part in enumerate(self.parts):
                 end = self._end_of(number)
-                if (page := self._names[number].behind(0)) and page[0] < end:
+                if (page := self._listings[number].list_after(0)) and page[0] < end:
                     first = None
                     with suppress(ColdObjectError):  # then objects that have expired before it are counted too
-                        first = self.read(name_of(part.name, page[0]))
+                        first = self.read(object_name(part.name, page[0]))
                         count, size = count - first.number, size - first.offset
                     with suppress(ColdObjectError):
                         if end < _NO_END and (last := self.lookup(end - 1) or first) is not None:
@@ -164,10 +164,10 @@ class ArchiveCatalog:
             origin = self._origin = Sizes(count, size)
         return Sizes(origin.objects + newest.number + 1, origin.bytes + newest.offset + newest.length)
 
-    def forget(self) -> None:
+    def clear_cache(self) -> None:
         """Drop all cached listings and metadata, because objects may have been deleted."""
-        for names in self._names:
-            names.forget()
+        for listing in self._listings:
+            listing.clear_cache()
         with self._lock:
             self._cache.clear()
             self._origin = None
@@ -179,27 +179,27 @@ class ArchiveCatalog:
             if known is not None:
                 self._cache.move_to_end(name)
                 return known
-        data = self.bucket.read(name, _HEAD)
-        layout = layout_of(data[:HEAD_SIZE], name)
+        data = self.bucket.read(name, _METADATA_READ)
+        layout = parse_layout(data[:HEAD_SIZE], name)
         if layout.metadata_end > len(data):
             data = self.bucket.read(name, layout.metadata_end)
         obj = read_metadata(data, layout, self.keys, name)
-        if name_of(name.partition("/")[0], obj.first) != name or obj.last < obj.first:
+        if object_name(name.partition("/")[0], obj.first) != name or obj.last < obj.first:
             raise ObjectError(f"{name} has invalid metadata: it claims the entries {obj.first} to {obj.last}")
         with self._lock:
             self._cache[name] = obj
-            while len(self._cache) > _KEPT:
+            while len(self._cache) > _CACHE_SIZE:
                 self._cache.popitem(last=False)
         return obj
 
     def _cached(self, number: int, index: int) -> ObjectMetadata | None:
         """Return a part's last object that starts at or before entry `index`, if no listing is needed to find it."""
         part = self.parts[number].name
-        if firsts := self._names[number].known_from(index):
-            return self.read(name_of(part, firsts[0]))
+        if firsts := self._listings[number].cached_from(index):
+            return self.read(object_name(part, firsts[0]))
         with self._lock:
             holders = ((name, cached) for name, cached in self._cache.items() if cached.first <= index <= cached.last)
-            return next((cached for name, cached in holders if name == name_of(part, cached.first)), None)
+            return next((cached for name, cached in holders if name == object_name(part, cached.first)), None)
 
     def _part_of(self, index: int) -> int:
         """Return the number of the part that holds an entry; -1 if it is before the first part."""
@@ -209,7 +209,7 @@ class ArchiveCatalog:
         return self.parts[number + 1].first if number + 1 < len(self.parts) else _NO_END
 
 
-def unlisted(log: Path, state: LogState, before: Callable[[int, int], Iterable[FileInfo]]) -> list[FileInfo]:
+def unlisted_files(log: Path, state: LogState, before: Callable[[int, int], Iterable[FileInfo]]) -> list[FileInfo]:
     """Return the binlog files that the catalogue in `log` lacks, oldest first: a copied log lists only those that start
     in the copy. `before` lists the older ones, like `ArchiveCatalog.files_before`.
     """

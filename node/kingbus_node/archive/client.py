@@ -27,7 +27,7 @@ from kingbus_node.util.control import ControlClosedError, ControlSocket, Message
 logger = logging.getLogger(__name__)
 
 _TIMEOUT: Final = 25.0
-_BURIAL: Final = 5.0
+_EXIT_TIMEOUT: Final = 5.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +39,7 @@ class ArchiveState:
     trouble: str = ""  # why archiving has stopped
     damaged: int | None = None  # the first entry of a corrupt local segment that cannot be archived
     foreign: str = ""  # the part that holds a conflicting history
-    skipped: int | None = None  # see `Writer.skipped`
+    skipped: int | None = None  # see `Uploader.skipped`
     unreadable: str = ""  # why this node cannot read the archive
     parcels: int = 0  # the number of archive objects
     bytes: int = 0  # their total size
@@ -49,21 +49,21 @@ class ArchiveState:
     cold: bool = False
 
 
-class Archive:
+class ArchiveClient:
     """The client of the archive process, and an `Elsewhere`. Thread-safe. Call `start` and `stop` once."""
 
     def __init__(
         self,
         log: Path,
         settings: ArchiveSettings,
-        least: int,
+        min_free: int,
         log_level: Literal["debug", "info", "warning", "error"] = "info",
         log_format: Literal["text", "json"] = "text",
     ) -> None:
         self.directory = log / CACHE_DIRECTORY
         self.url = settings.url
         self.state = ArchiveState()
-        self._task = Task(log, settings, least, -1, log_level, log_format)
+        self._task = Task(log, settings, min_free, -1, log_level, log_format)
         self._lock = threading.Lock()
         self._control: ControlSocket | None = None
         self._parts_message: Message = {}
@@ -82,9 +82,9 @@ class Archive:
             if self._control is not None:
                 self._control.end()
         if self._thread.is_alive():
-            self._thread.join(2 * _BURIAL)
+            self._thread.join(2 * _EXIT_TIMEOUT)
 
-    def follow(self, parts: Sequence[Part], *, writes: bool) -> None:
+    def set_parts(self, parts: Sequence[Part], *, writes: bool) -> None:
         """Send the process the archive's current parts. `writes` is true on the node that should upload."""
         message: Message = {"op": "parts", "parts": [list(part) for part in parts], "writes": writes}
         if message != self._parts_message:
@@ -95,7 +95,7 @@ class Archive:
         """Download the object with this entry into the cache. Raises LaterError."""
         self._request("fetch", seconds, index)
 
-    def forget(self, index: int) -> None:
+    def evict(self, index: int) -> None:
         """Drop the corrupt cached object that holds this entry. Raises LaterError."""
         self._request("forget", _TIMEOUT, index)
 
@@ -140,25 +140,25 @@ class Archive:
         while not self._stopping.is_set():
             started = time.monotonic()
             try:
-                self._accompany()
+                self._run_process()
             except OSError as error:
                 logger.error("cannot start the archive process: %s", error)
             self.state = ArchiveState()
-            if time.monotonic() - started > _BURIAL:
+            if time.monotonic() - started > _EXIT_TIMEOUT:
                 backoff.reset()
             self._stopping.wait(backoff.next())
 
-    def _accompany(self) -> None:
+    def _run_process(self) -> None:
         """Run one archive process until it exits."""
-        ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        control = ControlSocket(ours)
+        parent, child = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        control = ControlSocket(parent)
         try:
-            with theirs:
-                task = replace(self._task, control_fd=theirs.fileno())
+            with child:
+                task = replace(self._task, control_fd=child.fileno())
                 process = subprocess.Popen(
                     [sys.executable, "-m", "kingbus_node.archive.worker"],
                     stdin=subprocess.PIPE,
-                    pass_fds=(theirs.fileno(),),
+                    pass_fds=(child.fileno(),),
                 )
             if process.stdin is not None:
                 with contextlib.suppress(BrokenPipeError):
@@ -172,20 +172,20 @@ class Archive:
                 while not self._stopping.is_set():
                     received = control.receive()
                     if received is not None:
-                        self._take(received[0])
+                        self._handle(received[0])
         finally:
             with self._lock:
                 self._control = None
             control.close()
         try:
-            code = process.wait(_BURIAL)
+            code = process.wait(_EXIT_TIMEOUT)
         except subprocess.TimeoutExpired:
             process.kill()
             code = process.wait()
         if not self._stopping.is_set():
             logger.error("the archive process exited with code %d; restarting it", code)
 
-    def _take(self, message: Message) -> None:
+    def _handle(self, message: Message) -> None:
         match text_of(message, "op"):
             case "state":
                 fields = {name: message[name] for name in ArchiveState.__dataclass_fields__}

@@ -18,9 +18,9 @@ from collections.abc import Callable, Iterable, Mapping
 from itertools import islice
 from typing import Final
 
-from kingbus_node.archive.catalog import Part, unlisted
-from kingbus_node.archive.client import Archive
-from kingbus_node.archive.uploader import CHECK
+from kingbus_node.archive.catalog import Part, unlisted_files
+from kingbus_node.archive.client import ArchiveClient
+from kingbus_node.archive.uploader import CHECK_INTERVALS
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.metadata import Metadata
@@ -37,16 +37,16 @@ logger = logging.getLogger(__name__)
 KEY_ARCHIVE_GAP: Final = "archive_hole"
 """``[Unix seconds, text]``: the time and description of the latest gap in the archive."""
 _GAP_REPORT_PERIOD: Final = 86400.0
-_MISSING: Final = "archive-missing"
-_LISTED: Final = "archive-files"
-_FILES: Final = 10_000  # the most files to add to the catalogue at once
-_LEVELS: Final = 3600  # the most samples of the source's time to keep while nothing is being archived
+_MISSING_RPC: Final = "archive-missing"
+_FILES_RPC: Final = "archive-files"
+_MAX_FILES: Final = 10_000  # the most files to add to the catalogue at once
+_MAX_SAMPLES: Final = 3600  # the most samples of the source's time to keep while nothing is being archived
 _STALL_TIMEOUT: Final = 60.0  # seconds of unknown progress before it is reported: a file system can hang
 _INTERVAL: Final = 1.0
 _TIMEOUT: Final = 10.0
 
 
-def _foreign(url: str | None) -> str:
+def _conflict_message(url: str | None) -> str:
     """Return the conflict message. Show it only once the conflict is recorded, or it would follow to a new URL."""
     return (
         f"{url} holds binlogs that differ from this log: a cluster that was copied from this one also writes there. "
@@ -54,7 +54,7 @@ def _foreign(url: str | None) -> str:
     )
 
 
-class Archiving:
+class ArchiveController:
     """The archive's coordinator on a node. Call `start` and `stop` once, and stop it before the archive."""
 
     def __init__(
@@ -62,7 +62,7 @@ class Archiving:
         log: Log,
         cluster: Cluster,
         metadata: Metadata,
-        archive: Archive,
+        archive: ArchiveClient,
         purge: Callable[[str], None],
         interval: float,
         source: Callable[[], SourceStatus],
@@ -70,13 +70,13 @@ class Archiving:
         """`purge` purges up to the named file, even what readers need. `interval` is ``archive.interval``."""
         self._purge = purge
         self._source = source
-        self._known = time.monotonic()  # when the archive's progress was last known, or not needed
+        self._progress_at = time.monotonic()  # when the archive's progress was last known, or not needed
         # (index, source time up to which it is complete)
-        self._levels: deque[tuple[int, float]] = deque(maxlen=_LEVELS)
+        self._samples: deque[tuple[int, float]] = deque(maxlen=_MAX_SAMPLES)
         self._source_time = 0.0  # the latest of those times
         self.recoverable: float | None = None
         """On the leader: the time (Unix seconds) up to which all of the source's commits are archived."""
-        self._check_interval = CHECK * interval
+        self._check_interval = CHECK_INTERVALS * interval
         self._next_check = time.monotonic() + self._check_interval
         self._lost: set[int] = set()  # entries that were missing at the last check
         self._skipped: int | None = None  # the last skip that was reported as a gap
@@ -88,10 +88,10 @@ class Archiving:
         self._stopping = threading.Event()
         self._threads = [
             threading.Thread(target=self._run, args=(work,), name=name, daemon=True)
-            for name, work in (("archiving", self._reconcile), ("archive-survey", self._survey))
+            for name, work in (("archiving", self._reconcile), ("archive-survey", self._check_store))
         ]
-        rpc.register(cluster, _MISSING, self._handle_missing)
-        rpc.register(cluster, _LISTED, self._listed)
+        rpc.register(cluster, _MISSING_RPC, self._handle_missing)
+        rpc.register(cluster, _FILES_RPC, self._handle_files)
 
     def start(self) -> None:
         for thread in self._threads:
@@ -108,11 +108,13 @@ class Archiving:
     def last_error(self) -> str:
         """Why archiving has stopped, whichever node detected it; empty if it is working."""
         value, url = self._log.state.metadata.get(KEY_ARCHIVE), self._archive.url
-        is_foreign = isinstance(value, dict) and value.get("foreign") == url
+        conflict = isinstance(value, dict) and value.get("foreign") == url
         stalled = (
-            f"{url} is not responding: see the node's log" if time.monotonic() - self._known > _STALL_TIMEOUT else ""
+            f"{url} is not responding: see the node's log"
+            if time.monotonic() - self._progress_at > _STALL_TIMEOUT
+            else ""
         )
-        return _foreign(url) if is_foreign else self._archive.state.trouble or stalled
+        return _conflict_message(url) if conflict else self._archive.state.trouble or stalled
 
     @property
     def gap(self) -> str:
@@ -141,24 +143,24 @@ class Archiving:
                 last_error = str(error)
 
     def _reconcile(self) -> None:
-        leads = self._cluster.is_leader
-        if not leads or self._archive.state.stored is not None:
-            self._known = time.monotonic()
-        if leads:
+        is_leader = self._cluster.is_leader
+        if not is_leader or self._archive.state.stored is not None:
+            self._progress_at = time.monotonic()
+        if is_leader:
             self._update_recoverable()
-        if leads and self._missing(self._log.state.metadata):
-            self._metadata.change(self._cluster.leader_term(), self._missing, time.monotonic() + _TIMEOUT)
+        if is_leader and self._new_part(self._log.state.metadata):
+            self._metadata.change(self._cluster.leader_term(), self._new_part, time.monotonic() + _TIMEOUT)
         metadata, report, url = self._log.state.metadata, self._archive.state, self._archive.url
         value = metadata.get(KEY_ARCHIVE)
         if isinstance(value, dict):
-            parts = Part.all_of(value.get("parts"))
-            writes = leads and value.get("cluster") == self._cluster.cluster_id and "foreign" not in value
+            parts = Part.parse_list(value.get("parts"))
+            writes = is_leader and value.get("cluster") == self._cluster.cluster_id and "foreign" not in value
             if writes and report.foreign == parts[-1].name:
                 found: dict[str, Json] = {KEY_ARCHIVE: {**value, "foreign": url}}
                 self._metadata.change(self._cluster.leader_term(), lambda _: found, time.monotonic() + _TIMEOUT)
-                logger.error("%s", _foreign(url))
-            self._archive.follow(parts, writes=writes)
-        if leads and report.skipped not in (None, self._skipped):
+                logger.error("%s", _conflict_message(url))
+            self._archive.set_parts(parts, writes=writes)
+        if is_leader and report.skipped not in (None, self._skipped):
             self.record_gap(self.gap or "binlogs were purged before they were archived")
             self._skipped = report.skipped
         if (corrupt := self._archive.state.damaged) is not None:
@@ -172,53 +174,53 @@ class Archiving:
             self._source_time = now - source.lag_seconds
         else:
             self._source_time = min(max(self._source_time, state.timestamp), now - (source.lag_seconds or 0.0))
-        if self._levels and self._levels[-1][0] == state.visible_index:
-            self._levels.pop()
-        self._levels.append((state.visible_index, self._source_time))
-        while self._levels and self._levels[0][0] <= (stored or 0):
-            self.recoverable = self._levels.popleft()[1] or None
+        if self._samples and self._samples[-1][0] == state.visible_index:
+            self._samples.pop()
+        self._samples.append((state.visible_index, self._source_time))
+        while self._samples and self._samples[0][0] <= (stored or 0):
+            self.recoverable = self._samples.popleft()[1] or None
         if stored is not None and self._log.first_index <= stored < state.visible_index:  # works without samples, too
             written = float(self._log.records_from(stored, stored)[0]["timestamp"])
             self.recoverable = max(self.recoverable or 0.0, min(written, self._source_time)) or None
 
-    def _survey(self) -> None:
+    def _check_store(self) -> None:
         """Run the tasks that may block on the object store."""
         state = self._log.state
         if KEY_ARCHIVE not in state.metadata:
             return
         if state.file is not None and state.file.start_index < self._log.first_index:
             return  # a new data directory, which does not know yet where that file ends
-        if files := unlisted(self._log.directory, state, self._files_before):
+        if files := unlisted_files(self._log.directory, state, self._files_before):
             self._log.add_files(files)
             logger.info("binlogs %s to %s are only in the archive", files[0].name, files[-1].name)
         elif time.monotonic() >= self._next_check:
             self._next_check = time.monotonic() + self._check_interval
             missed = None
             with contextlib.suppress(LaterError):  # corruption is reported by the reader that hits it
-                missed = self._missed_here()
+                missed = self._missing_entry()
             if self._cluster.is_leader:
                 self._handle_missing(missed)
-                self._give_up_lost()
+                self._purge_before_gap()
                 self._check_current()
             elif missed is not None:
-                rpc.call_leader(self._cluster, _MISSING, missed, _TIMEOUT)
+                rpc.call_leader(self._cluster, _MISSING_RPC, missed, _TIMEOUT)
 
     def _files_before(self, index: int, oldest: int) -> Iterable[FileInfo]:
         """Return a batch of `ArchiveCatalog.files_before`. Ask the leader first: it is faster and needs no object store."""
         if not self._cluster.is_leader:
             with contextlib.suppress(rpc.UnansweredError):
-                rows = rpc.call_leader(self._cluster, _LISTED, index, _TIMEOUT)
+                rows = rpc.call_leader(self._cluster, _FILES_RPC, index, _TIMEOUT)
                 if isinstance(rows, list) and (files := [FileInfo(*row) for row in rows if row[0] >= oldest]):
                     return files
-        return islice(self._archive.files_before(index, oldest), _FILES)
+        return islice(self._archive.files_before(index, oldest), _MAX_FILES)
 
-    def _listed(self, index: object) -> object:
+    def _handle_files(self, index: object) -> object:
         """Handle a follower's `_files_before` request from this node's catalogue; None if it lacks the file."""
         with contextlib.suppress(StoreError):
             known = CatalogueReader(self._log.directory)
             file = known.starting_from(index, known.first_id, known.last_id) if isinstance(index, int) else None
             if file is not None and file.start_index == index:
-                return [item.to_row() for item in known.range(file.id - _FILES, file.id - 1)][::-1]
+                return [item.to_row() for item in known.range(file.id - _MAX_FILES, file.id - 1)][::-1]
         return None
 
     def _check_current(self) -> None:
@@ -229,7 +231,7 @@ class Archiving:
                 f"the beginning of {file.name} is missing from the archive: run FLUSH BINARY LOGS on the source"
             )
 
-    def _missed_here(self) -> int | None:
+    def _missing_entry(self) -> int | None:
         """Return an entry that is missing from the archive, but needed here to list older files or for a reader."""
         state, known = self._log.state, CatalogueReader(self._log.directory)
         index = self._archive.state.missing or 0
@@ -241,7 +243,7 @@ class Archiving:
         if isinstance(missed, int):
             self._missed = missed
 
-    def _first(self) -> int:
+    def _first_boundary(self) -> int:
         """Return the first local entry at a transaction boundary. A part must not start inside a transaction."""
         index = self._log.retained_index
         state = self._log.state_at(index - 1)
@@ -252,16 +254,16 @@ class Archiving:
                 break
         return index
 
-    def _give_up_lost(self) -> None:
+    def _purge_before_gap(self) -> None:
         """Purge the log up to the first file after any missing objects, and report that. Lifecycle rules may delete old
         objects, and administrators any. An object counts as missing after two consecutive checks.
         """
         state = self._log.state
-        begins, oldest = state.first_index, state.oldest_file
-        wanted = {item for item in (begins, self._missed or 0, *self._lost) if begins <= item < self._log.first_index}
-        behind = {index: self._archive.oldest(index) or index for index in wanted}
-        before, self._lost = self._lost, {index for index in wanted if behind[index] > index}
-        found = max((behind[index] for index in before & self._lost), default=None)
+        first, oldest = state.first_index, state.oldest_file
+        wanted = {item for item in (first, self._missed or 0, *self._lost) if first <= item < self._log.first_index}
+        next_stored = {index: self._archive.oldest(index) or index for index in wanted}
+        before, self._lost = self._lost, {index for index in wanted if next_stored[index] > index}
+        found = max((next_stored[index] for index in before & self._lost), default=None)
         if found is None:
             return
         known = CatalogueReader(self._log.directory)
@@ -269,21 +271,21 @@ class Archiving:
         file = known.starting_from(min(found, local), oldest, min(state.file_id, known.last_id))
         if file is None or (file.id == known.first_id and found < min(file.start_index, local)):
             return  # older files may be complete, but not listed yet
-        if found == behind[begins]:
+        if found == next_stored[first]:
             logger.info("purging the binlogs before %s, which have expired in the archive", file.name)
         else:
             self.record_gap(f"objects were deleted from the middle of the archive: purging binlogs before {file.name}")
         self._purge(file.name)
 
-    def _missing(self, metadata: Mapping[str, Json]) -> dict[str, Json]:
+    def _new_part(self, metadata: Mapping[str, Json]) -> dict[str, Json]:
         """Return the new value of `KEY_ARCHIVE` if a new part must start; otherwise an empty dict."""
         known, cluster = metadata.get(KEY_ARCHIVE), self._cluster.cluster_id
         has_moved = isinstance(known, dict) and known.get("foreign") not in (None, self._archive.url)
         if isinstance(known, dict) and known.get("cluster") == cluster and not has_moved:
             return {}
-        first = self._first()
+        first = self._first_boundary()
         earlier: list[Json] = []
         # the log still includes entries from earlier parts
         if isinstance(known, dict) and self._log.state.first_index < first:
-            earlier = [[*part] for part in Part.all_of(known.get("parts")) if part.first < first]
+            earlier = [[*part] for part in Part.parse_list(known.get("parts")) if part.first < first]
         return {KEY_ARCHIVE: {"cluster": cluster, "parts": [*earlier, [secrets.token_hex(8), first]]}}

@@ -75,9 +75,9 @@ class ExistingArchives:
                     logger.warning("%s", error)
                 self._error = str(error)
             else:
-                is_news = names and not self._names
+                is_new = names and not self._names
                 self._names, self._error = names, ""
-                if is_news:
+                if is_new:
                     logger.info("%s", self.advice())
             self._listed.set()
             self._stopping.wait(_INTERVAL)

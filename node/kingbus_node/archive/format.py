@@ -54,7 +54,7 @@ class ObjectError(StoreError):
     """An archive object is not in this format, is corrupt, or cannot be decrypted with the configured keys."""
 
     @property
-    def advised(self) -> str:
+    def with_advice(self) -> str:
         """The message with advice, for an archive's newest object, which blocks everything while it is unreadable."""
         return f"{self}. If it is corrupt, move it out of the bucket"
 
@@ -63,7 +63,7 @@ class KeysError(ObjectError):
     """The keys are missing or do not fit. The object itself may be intact."""
 
     @property
-    def advised(self) -> str:
+    def with_advice(self) -> str:
         """The message alone: the object must stay in the bucket."""
         return str(self)
 
@@ -97,8 +97,8 @@ class Keys:
 
     def __init__(self, keys: Sequence[bytes] = (), *, plain: bool = False) -> None:
         self._plain = plain or not keys
-        self._keys = {_number_of(key): AESGCM(key) for key in keys}
-        self.newest = _number_of(keys[-1]) if keys else 0  # the id of the key that encrypts; 0 if there is none
+        self._keys = {_key_id(key): AESGCM(key) for key in keys}
+        self.newest = _key_id(keys[-1]) if keys else 0  # the id of the key that encrypts; 0 if there is none
 
     @classmethod
     def read(cls, path: Path | None) -> Keys:
@@ -135,16 +135,16 @@ class Keys:
         nonce = os.urandom(_NONCE)
         return nonce + self._keys[self.newest].encrypt(nonce, data, name.encode())
 
-    def open(self, data: bytes, number: int, name: str, part: str) -> bytes:
-        """Decrypt data that is bound to ``name/part``, with the key whose id is `number`. Raises ObjectError."""
-        if not number and self._plain:
+    def decrypt(self, data: bytes, key_id: int, name: str, part: str) -> bytes:
+        """Decrypt data that is bound to ``name/part``, with the key whose id is `key_id`. Raises ObjectError."""
+        if not key_id and self._plain:
             return data
-        if not number:
+        if not key_id:
             raise KeysError(
                 f"{name} is not encrypted, so it cannot be authenticated. If it was written before encryption was "
                 f"enabled, add the line `{_PLAIN}` to archive.encryption.key_file"
             )
-        key = self._keys.get(number)
+        key = self._keys.get(key_id)
         if key is None:
             unset = "" if self._keys else ", which is not set"
             raise KeysError(f"{name} is encrypted with a key that is not in archive.encryption.key_file{unset}")
@@ -154,11 +154,11 @@ class Keys:
             raise ObjectError(f"cannot decrypt {name}: it was modified or renamed") from None
 
 
-def _number_of(key: bytes) -> int:
+def _key_id(key: bytes) -> int:
     return int.from_bytes(hashlib.sha256(b"kingbus" + key).digest()[:4], "little") | 1
 
 
-def name_of(archive: str, first: int) -> str:
+def object_name(archive: str, first: int) -> str:
     return f"{archive}/{first:020d}"
 
 
@@ -192,7 +192,7 @@ class Layout:
     end: int
 
 
-def layout_of(data: bytes, name: str) -> Layout:
+def parse_layout(data: bytes, name: str) -> Layout:
     """Parse an object's header, its first `HEAD_SIZE` bytes. Raises ObjectError."""
     if len(data) < HEAD_SIZE or not data.startswith(_MAGIC):
         raise ObjectError(f"{name} is not a Kingbus archive object: it is corrupt, or another program wrote it")
@@ -208,7 +208,9 @@ def layout_of(data: bytes, name: str) -> Layout:
 
 def read_metadata(data: bytes, layout: Layout, keys: Keys, name: str) -> ObjectMetadata:
     """Parse an object's metadata. `data` must reach at least to its end. Raises ObjectError."""
-    text = _inflated(keys.open(data[HEAD_SIZE : layout.metadata_end], layout.key, name, "about"), _MAX_METADATA, name)
+    text = _decompress(
+        keys.decrypt(data[HEAD_SIZE : layout.metadata_end], layout.key, name, "about"), _MAX_METADATA, name
+    )
     try:
         fields = json.loads(text)
         return ObjectMetadata(
@@ -232,7 +234,7 @@ def read_entries(data: bytes, obj: ObjectMetadata, layout: Layout, keys: Keys, n
     """Return a whole object's entries in segment format, without verifying their checksums. Raises ObjectError."""
     if len(data) != layout.end:
         raise ObjectError(f"{name} has {len(data)} bytes, expected {layout.end}")
-    entries = _inflated(keys.open(data[layout.metadata_end :], layout.key, name, "entries"), MAX_ENTRIES, name)
+    entries = _decompress(keys.decrypt(data[layout.metadata_end :], layout.key, name, "entries"), MAX_ENTRIES, name)
     if len(entries) != obj.size:
         raise ObjectError(f"{name} holds {len(entries)} bytes of entries, expected {obj.size}")
     return entries
@@ -248,12 +250,12 @@ def headers_in(entries: bytes) -> Iterator[Header]:
         at += header.size
 
 
-def _inflated(data: bytes, limit: int, name: str) -> bytes:
-    inflater = zstd.ZstdDecompressor()
+def _decompress(data: bytes, limit: int, name: str) -> bytes:
+    decompressor = zstd.ZstdDecompressor()
     try:
-        found = inflater.decompress(data, limit)
+        found = decompressor.decompress(data, limit)
     except zstd.ZstdError as error:
         raise ObjectError(f"{name} is corrupt: {error}") from error
-    if not inflater.eof:
+    if not decompressor.eof:
         raise ObjectError(f"{name} is corrupt: it is truncated, or expands to more than {limit} bytes")
     return found

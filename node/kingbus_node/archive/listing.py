@@ -11,11 +11,11 @@ from typing import Final
 
 from kingbus_node.archive.bucket import PAGE, Bucket
 
-_KEPT: Final = 32
-_LEAP: Final = 4  # the factor by which the search advances while the end of the names is unknown
+_CACHED_PAGES: Final = 32
+_GALLOP_FACTOR: Final = 4  # the factor by which the search advances while the end of the names is unknown
 
 
-class Names:
+class ObjectListing:
     """The objects of one part, identified by their first entries. Thread-safe. Listing raises BucketError."""
 
     def __init__(self, bucket: Bucket, directory: str) -> None:
@@ -23,14 +23,14 @@ class Names:
         self._directory = directory
         self._pages: tuple[array[int], ...] = ()  # most recently listed first
 
-    def behind(self, index: int) -> Sequence[int]:
+    def list_after(self, index: int) -> Sequence[int]:
         """List one page of the objects that start after entry `index`. Only the last page has fewer than `PAGE`."""
-        page = array("Q", self._bucket.numbers(self._directory, index))
+        page = array("Q", self._bucket.list_indexes(self._directory, index))
         if page:
-            self._pages = (page, *self._pages[: _KEPT - 1])
+            self._pages = (page, *self._pages[: _CACHED_PAGES - 1])
         return page
 
-    def known_from(self, index: int) -> Sequence[int]:
+    def cached_from(self, index: int) -> Sequence[int]:
         """Return the last object that starts at or before entry `index` and some later ones, from cached pages only."""
         for page in self._pages:
             if page[0] <= index <= page[-1]:
@@ -42,7 +42,7 @@ class Names:
         found, high = 0, index  # no object starts between `high` and `index`
         start = max((page[-1] - 1 for page in self._pages if page[-1] <= index), default=0)
         while found < high:
-            page = self.behind(start)
+            page = self.list_after(start)
             at = bisect_right(page, index)
             if not at:
                 high = start
@@ -50,8 +50,8 @@ class Names:
                 return page[at - 1]
             else:
                 found = page[-1]
-            start = min(_LEAP * found, (found + high) // 2)
+            start = min(_GALLOP_FACTOR * found, (found + high) // 2)
         return found or None
 
-    def forget(self) -> None:
+    def clear_cache(self) -> None:
         self._pages = ()

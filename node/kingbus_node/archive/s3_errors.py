@@ -13,7 +13,7 @@ _CERTIFICATE: Final = re.compile(r"InvalidCertificate\(\s*(?:Other\(\s*OtherErro
 _OWN_ERROR: Final = re.compile(r"credential provider: BucketError: (.*)")
 _VARYING: Final = re.compile(r"\?\S+| in \d[\d.]*[a-zµ]+|, after \d+ retries, max_retries: .*?(?= - )")
 """Query strings and timings. Without them a repeated error has the same text, and is logged once."""
-_LONGEST: Final = 200
+_MAX_LENGTH: Final = 200
 
 _CREDENTIALS: Final = "Check archive.credentials_file, or the credentials in the environment"
 _REGION: Final = "Set archive.region to the bucket's region"
@@ -64,8 +64,8 @@ def describe(error: BaseException, endpoint: str) -> str:
     if found := _CERTIFICATE.search(text):
         fault = _CERTIFICATE_FAULTS.get(found[1].removesuffix("Context"), f"is not valid ({found[1]})")
         return f"the TLS certificate of {endpoint} {fault}"
-    for sign, cause in _OTHER_FAULTS:
-        if sign in text:
+    for marker, cause in _OTHER_FAULTS:
+        if marker in text:
             return cause.format(endpoint=endpoint)
     if found := _STATUS.search(text):
         return f"{endpoint} answered HTTP {_one_line(found[1])}"
@@ -78,4 +78,4 @@ def describe(error: BaseException, endpoint: str) -> str:
 
 
 def _one_line(text: str) -> str:
-    return " ".join(text.split())[:_LONGEST]
+    return " ".join(text.split())[:_MAX_LENGTH]

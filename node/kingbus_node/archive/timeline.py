@@ -8,7 +8,7 @@ from typing import NamedTuple
 from kingbus_node.archive.bucket import ColdObjectError
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import ObjectError, ObjectMetadata, headers_in
-from kingbus_node.archive.verify import folded
+from kingbus_node.archive.verify import replay
 from kingbus_node.binlog.constants import HEADER_LENGTH
 from kingbus_node.binlog.event import EventHeader
 from kingbus_node.binlog.scan import EVENT_AT
@@ -34,7 +34,7 @@ def file_start(catalog: ArchiveCatalog, index: int) -> FileStart | None:
     offset = 0
     for header in headers_in(entries):
         if index <= header.index <= obj.last and header.kind == Kind.DATA and header.flags & Flag.FILE_START:
-            before, _ = folded(obj.up_to(header.index - 1), entries)
+            before, _ = replay(obj.up_to(header.index - 1), entries)
             entry, _ = decode(entries, offset)
             if before is None or entry.meta.file is None:
                 return None
@@ -48,7 +48,7 @@ def oldest_file_object(catalog: ArchiveCatalog) -> tuple[int | None, bool]:
     """Bisect the metadata for the first entry of the oldest readable object in which a file can start, which is where a
     restore can begin. Also return whether an older object is in cold storage. Raises BucketError, ObjectError.
     """
-    first, newest = catalog.first_behind(1), catalog.newest()
+    first, newest = catalog.first_from(1), catalog.newest()
     if first is None or newest is None:
         return None, False
     cold = False

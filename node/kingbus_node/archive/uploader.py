@@ -18,7 +18,15 @@ from typing import Final
 
 from kingbus_node.archive.bucket import NoObjectError
 from kingbus_node.archive.catalog import ArchiveCatalog
-from kingbus_node.archive.format import HEAD_SIZE, ObjectError, ObjectMetadata, headers_in, layout_of, name_of, pack
+from kingbus_node.archive.format import (
+    HEAD_SIZE,
+    ObjectError,
+    ObjectMetadata,
+    headers_in,
+    object_name,
+    pack,
+    parse_layout,
+)
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.durable import read_at
 from kingbus_node.store.entry import HEADER_SIZE, Flag, Header, Kind, Meta, parse_header
@@ -31,15 +39,15 @@ from kingbus_node.util.crc import crc32
 
 logger = logging.getLogger(__name__)
 
-MOST: Final = 16 << 20  # the most bytes of entries in one object, unless a single entry is larger
-CHECK: Final = 60  # interval between checks for deleted objects, in multiples of ``archive.interval``
+MAX_OBJECT_BYTES: Final = 16 << 20  # the most bytes of entries in one object, unless a single entry is larger
+CHECK_INTERVALS: Final = 60  # interval between checks for deleted objects, in multiples of ``archive.interval``
 _CATCH_UP_TIMEOUT: Final = 30.0
 _SAMPLE_INTERVAL: Final = 0.05
 _MAX_SAMPLES: Final = 1 << 17
 """The most samples to keep while nothing is uploaded, about two hours' worth. Then every other one is dropped."""
 
 
-class ForeignError(StoreError):
+class ConflictError(StoreError):
     """The archive under this log's name holds a different history."""
 
 
@@ -65,7 +73,7 @@ class CommitTimes:
         following = found[len(inside) : len(inside) + 1]
         return inside + [(last, at) for _, at in following]
 
-    def forget(self, index: int) -> None:
+    def discard(self, index: int) -> None:
         with self._lock:
             while self._samples and self._samples[0][0] <= index:
                 self._samples.popleft()
@@ -95,14 +103,14 @@ class CommitTimes:
 
 
 @dataclass(slots=True)
-class _Bundle:
+class _Batch:
     """The entries collected for the next object."""
 
     data: bytearray
     files: list[FileInfo]
 
 
-class Writer:
+class Uploader:
     """The uploader of archive objects. One thread calls `step` in a loop while this node is the leader."""
 
     def __init__(
@@ -118,7 +126,7 @@ class Writer:
         self.newest: ObjectMetadata | None = None  # the object that holds the last archived entry
         self.skipped: int | None = None  # the first entry of the latest gap: purged before it was archived
         self._checked = time.monotonic()
-        self._waits_since: float | None = None  # waiting for this log to catch up with the archive
+        self._behind_since: float | None = None  # waiting for this log to catch up with the archive
 
     @property
     def stored(self) -> int | None:
@@ -135,18 +143,18 @@ class Writer:
         if state is None:
             return False
         self._state = state
-        self._times.forget(state.index)
+        self._times.discard(state.index)
         visible = self._times.sample()
         is_due = visible > state.index and self._is_due(state, visible)
-        if (is_due or time.monotonic() - self._checked > CHECK * self._interval) and not self._is_as_left():
+        if (is_due or time.monotonic() - self._checked > CHECK_INTERVALS * self._interval) and not self._is_unchanged():
             self._state = None
-            self._catalog.forget()
+            self._catalog.clear_cache()
             return True
         if not is_due:
             return False
         self._state = None  # mutated below; after a failure it is read from the archive again
         obj, entries = self._gather(state, visible)
-        name = name_of(self._catalog.parts[-1].name, obj.first)
+        name = object_name(self._catalog.parts[-1].name, obj.first)
         if self.newest is not None:
             obj = replace(obj, number=self.newest.number + 1, offset=self.newest.offset + self.newest.length)
             if obj.first > self.newest.last + 1:
@@ -158,14 +166,14 @@ class Writer:
         self._state, self.newest = state, replace(obj, length=len(data))
         return True
 
-    def _is_as_left(self) -> bool:
+    def _is_unchanged(self) -> bool:
         """Return whether the newest object is unchanged: some stores accept two simultaneous uploads and keep the
         later. Raises GapError if it is missing: uploads to the wrong file system or bucket must not justify local
         deletes.
         """
         if self.newest is None:
             return True
-        name = name_of(self._catalog.parts[-1].name, self.newest.first)
+        name = object_name(self._catalog.parts[-1].name, self.newest.first)
         try:
             head = self._catalog.bucket.read(name, HEAD_SIZE)
         except NoObjectError as error:
@@ -175,7 +183,7 @@ class Writer:
                 "transfer` or restart this node, to upload the binlogs on the disk again"
             ) from error
         self._checked = time.monotonic()
-        return layout_of(head, name).end == self.newest.length
+        return parse_layout(head, name).end == self.newest.length
 
     def _is_due(self, state: LogState, visible: int) -> bool:
         since = self._times.oldest
@@ -183,42 +191,45 @@ class Writer:
             return True
         segment, first = self._segments.record(state.index + 1)
         _, last = self._segments.record(visible)
-        return self._segments.newest != segment.first_index or int(last[0]["offset"]) - int(first[0]["offset"]) >= MOST
+        return (
+            self._segments.newest != segment.first_index
+            or int(last[0]["offset"]) - int(first[0]["offset"]) >= MAX_OBJECT_BYTES
+        )
 
     def _find_end(self) -> LogState | None:
         """Return the state after the last archived entry."""
         try:
             newest = self._catalog.newest()
-            return self._state_before(self._catalog.parts[-1].first) if newest is None else self._beside(newest)
+            return self._state_before(self._catalog.parts[-1].first) if newest is None else self._resume_after(newest)
         except ObjectError as error:
-            raise ObjectError(error.advised) from error
+            raise ObjectError(error.with_advice) from error
 
-    def _beside(self, there: ObjectMetadata) -> LogState | None:
+    def _resume_after(self, obj: ObjectMetadata) -> LogState | None:
         """Check an existing object against this log, and return the state after it; None while this log is behind."""
         visible, now = self._watermark.visible_index, time.monotonic()
-        if there.last > visible:
-            self._waits_since = self._waits_since or now
-            if now - self._waits_since > _CATCH_UP_TIMEOUT:
+        if obj.last > visible:
+            self._behind_since = self._behind_since or now
+            if now - self._behind_since > _CATCH_UP_TIMEOUT:
                 raise GapError(
-                    f"{self._catalog.bucket.url} holds binlogs up to entry {there.last}, but this log ends at entry "
+                    f"{self._catalog.bucket.url} holds binlogs up to entry {obj.last}, but this log ends at entry "
                     f"{visible}. If the cluster was restored to an earlier state, give it another archive.url"
                 )
             return None
-        self._waits_since = None
+        self._behind_since = None
         self._segments.refresh()
-        if there.last >= self._segments.oldest and not self._is_same(there):
-            raise ForeignError(f"{self._catalog.bucket.url} holds binlogs that differ from this log")
-        self.newest = there
-        return self._state_before(there.last + 1)
+        if obj.last >= self._segments.oldest and not self._matches_log(obj):
+            raise ConflictError(f"{self._catalog.bucket.url} holds binlogs that differ from this log")
+        self.newest = obj
+        return self._state_before(obj.last + 1)
 
-    def _is_same(self, there: ObjectMetadata) -> bool:
+    def _matches_log(self, obj: ObjectMetadata) -> bool:
         """Return whether an object matches this log, for the entries that are still on the disk."""
-        first = max(there.first, self._segments.oldest)
-        ours = [self._fingerprint(entry.header) for entry, _ in self._segments.entries(first, there.last)]
-        found = self._catalog.entries(there.first)  # download all of it: the local copies will be deleted
+        first = max(obj.first, self._segments.oldest)
+        local = [self._fingerprint(entry.header) for entry, _ in self._segments.entries(first, obj.last)]
+        found = self._catalog.entries(obj.first)  # download all of it: the local copies will be deleted
         if found is None:
-            raise NoObjectError(f"the object that held entry {there.first} was just deleted")
-        return [self._fingerprint(entry) for entry in headers_in(found[1])][first - there.first :] == ours
+            raise NoObjectError(f"the object that held entry {obj.first} was just deleted")
+        return [self._fingerprint(entry) for entry in headers_in(found[1])][first - obj.first :] == local
 
     @staticmethod
     def _fingerprint(header: Header) -> tuple[int, int, int]:
@@ -240,32 +251,30 @@ class Writer:
     def _gather(self, state: LogState, last: int) -> tuple[ObjectMetadata, bytearray]:
         """Collect the entries and metadata of the next object, and advance `state` past them."""
         first, term, snapshot = state.index + 1, state.term, state.to_json()
-        bundle = _Bundle(bytearray(), [])
-        while state.index < last and self._take(state, last, bundle):
+        batch = _Batch(bytearray(), [])
+        while state.index < last and self._add_entries(state, last, batch):
             pass
         cancelled = False
         if state.open_index is not None:
             _, record = self._segments.record(state.index)
             cancelled = bool(record[0]["flags"] & Flag.CANCELLED)
         times = self._times.within(first, state.index)
-        size = len(bundle.data)
-        return ObjectMetadata(first, state.index, size, term, times, snapshot, bundle.files, cancelled), bundle.data
+        size = len(batch.data)
+        return ObjectMetadata(first, state.index, size, term, times, snapshot, batch.files, cancelled), batch.data
 
-    def _take(self, state: LogState, last: int, bundle: _Bundle) -> bool:
+    def _add_entries(self, state: LogState, last: int, batch: _Batch) -> bool:
         """Add entries from one segment, up to entry `last`. Return False if the object is full."""
         segment, record = self._segments.record(state.index + 1)
         offset, size = int(record[0]["offset"]), int(entry_sizes(record)[0])
-        space = MOST - len(bundle.data)
-        if size > space and bundle.data:
+        space = MAX_OBJECT_BYTES - len(batch.data)
+        if size > space and batch.data:
             return False
         data = read_at(segment.log.fd, max(size, space), offset)
-        taken = self._fold(segment, offset, memoryview(data), state, last, bundle)
-        bundle.data += data[:taken] if taken < len(data) else data
+        taken = self._apply(segment, offset, memoryview(data), state, last, batch)
+        batch.data += data[:taken] if taken < len(data) else data
         return True
 
-    def _fold(
-        self, segment: Segment, offset: int, data: memoryview, state: LogState, last: int, bundle: _Bundle
-    ) -> int:
+    def _apply(self, segment: Segment, offset: int, data: memoryview, state: LogState, last: int, batch: _Batch) -> int:
         """Verify the complete entries in `data` and apply them to `state`. Return their size in bytes."""
         at = 0
         while state.index < last and at + HEADER_SIZE <= len(data):
@@ -280,7 +289,7 @@ class Writer:
                 problem = f"the body of entry {header.index} does not match its checksum"
                 raise CorruptLogError(segment.log.path, offset + at, problem)
             if header.kind == Kind.DATA and header.flags & Flag.FILE_START and state.file is not None:
-                bundle.files.append(FileInfo(*state.file))
+                batch.files.append(FileInfo(*state.file))
             state.fold(header, Meta.decode(body[: header.meta_len]))
             at = end
         return at

@@ -34,11 +34,11 @@ def walk(catalog: ArchiveCatalog, index: int | None) -> Iterator[tuple[ObjectMet
             yield found
             index = found[0].last + 1
             continue
-        following = catalog.first_behind(index + bool(problem))
+        following = catalog.first_from(index + bool(problem))
         if following == index:  # it was just uploaded, or is listed but deleted
             if catalog.lookup(index) is not None:
                 continue
-            following = catalog.first_behind(index + 1)
+            following = catalog.first_from(index + 1)
         if problem:
             yield problem
         elif following is not None:
@@ -62,7 +62,7 @@ class _ColdRun(NamedTuple):
 
 def _walk_past_cold(catalog: ArchiveCatalog) -> Iterator[tuple[ObjectMetadata, bytes] | str | _ColdRun]:
     """Walk the whole archive, and yield each run of cold objects in their place."""
-    index, run = catalog.first_behind(1), None
+    index, run = catalog.first_from(1), None
     while index is not None:
         try:
             for found in walk(catalog, index):
@@ -73,12 +73,12 @@ def _walk_past_cold(catalog: ArchiveCatalog) -> Iterator[tuple[ObjectMetadata, b
             index = None
         except ColdObjectError as cold:
             run = _ColdRun(cold, cold, 1) if run is None else _ColdRun(run.first, cold, run.objects + 1)
-            index = catalog.first_behind(max(index or 0, cold.first) + 1)
+            index = catalog.first_from(max(index or 0, cold.first) + 1)
     if run is not None:
         yield run
 
 
-def when(milliseconds: int) -> str:
+def format_time(milliseconds: int) -> str:
     """Format a Unix time in the form that ``--until`` accepts. 0 means that no time was recorded."""
     if not milliseconds:
         return "an unknown time"
@@ -122,11 +122,11 @@ class _Point(NamedTuple):
     at: int
 
     def __str__(self) -> str:
-        return f"{str(self.executed or '') or 'no transaction'} ({when(self.at)})"
+        return f"{str(self.executed or '') or 'no transaction'} ({format_time(self.at)})"
 
 
 @dataclass(slots=True)
-class Check:
+class Verification:
     """A verification run and its counters."""
 
     cold: int = 0  # objects that were skipped because they are in cold storage
@@ -146,7 +146,7 @@ class Check:
                 self.cold += found.objects
                 before = since = until = None
                 continue
-            state, problem = (None, found) if isinstance(found, str) else _following(before, *found)
+            state, problem = (None, found) if isinstance(found, str) else _check_next(before, *found)
             if isinstance(found, str) or state is None:
                 yield from _restorable(since, until)
                 yield f"Problem: {problem}"
@@ -156,11 +156,11 @@ class Check:
             obj, entries = found
             if before is None and until is not None:
                 yield _missing(until, _Point(LogState.from_json(obj.snapshot).executed, arrival_time(obj, obj.first)))
-            for index, breaks in _marks(obj, entries):
+            for index, breaks in _boundaries(obj, entries):
                 if breaks:
-                    yield from _restorable(since, _before(obj, entries, index))
-                    yield f"Break: at {when(arrival_time(obj, index))} {breaks}"
-                since = None if breaks else since or _before(obj, entries, index)
+                    yield from _restorable(since, _point_before(obj, entries, index))
+                    yield f"Break: at {format_time(arrival_time(obj, index))} {breaks}"
+                since = None if breaks else since or _point_before(obj, entries, index)
             events = [h.index for h in headers_in(entries) if h.kind == Kind.DATA and h.index <= obj.last]
             if events or before is None or until is None:
                 until = _Point(None, arrival_time(obj, max(events, default=obj.first)))
@@ -174,10 +174,10 @@ class Check:
             yield "Problem: cannot read the beginning of the newest binlog. Run FLUSH BINARY LOGS and take a new backup"
 
 
-def _following(before: LogState | None, obj: ObjectMetadata, entries: bytes) -> tuple[LogState | None, str]:
+def _check_next(before: LogState | None, obj: ObjectMetadata, entries: bytes) -> tuple[LogState | None, str]:
     if before is not None and before.to_json() != obj.snapshot:
         return None, f"the object that starts at entry {obj.first} does not continue the previous one"
-    return folded(obj, entries)
+    return replay(obj, entries)
 
 
 def arrival_time(obj: ObjectMetadata, index: int) -> int:
@@ -185,7 +185,7 @@ def arrival_time(obj: ObjectMetadata, index: int) -> int:
     return next((at for last, at in obj.times if last >= index and at), 0)
 
 
-def _marks(obj: ObjectMetadata, entries: bytes) -> Iterator[tuple[int, str]]:
+def _boundaries(obj: ObjectMetadata, entries: bytes) -> Iterator[tuple[int, str]]:
     """Yield the entries that start a binlog file, where replay can begin, and the breaks with their descriptions."""
     at = HEADER_SIZE
     for header in headers_in(entries):
@@ -198,8 +198,8 @@ def _marks(obj: ObjectMetadata, entries: bytes) -> Iterator[tuple[int, str]]:
         at += header.size
 
 
-def _before(obj: ObjectMetadata, entries: bytes, index: int) -> _Point:
-    state, _ = folded(obj.up_to(index - 1), entries)
+def _point_before(obj: ObjectMetadata, entries: bytes, index: int) -> _Point:
+    state, _ = replay(obj.up_to(index - 1), entries)
     return _Point(None if state is None else state.executed, arrival_time(obj, index))
 
 
@@ -212,11 +212,11 @@ def _restorable(since: _Point | None, until: _Point | None) -> Iterator[str]:
 def _missing(begin: _Point, end: _Point) -> str:
     if isinstance(begin.executed, GtidSet) and isinstance(end.executed, GtidSet):
         what = str(end.executed - begin.executed) or "no transaction"
-        return f"Missing: {what}, between {when(begin.at)} and {when(end.at)}"
+        return f"Missing: {what}, between {format_time(begin.at)} and {format_time(end.at)}"
     return f"Missing: everything after {begin}, up to {end}"
 
 
-def folded(obj: ObjectMetadata, entries: bytes) -> tuple[LogState | None, str]:
+def replay(obj: ObjectMetadata, entries: bytes) -> tuple[LogState | None, str]:
     """Apply an object's entries to its initial state. Return the final state, or None and the problem."""
     state, view, at = LogState.from_json(obj.snapshot), memoryview(entries), 0
     while state.index < obj.last:

@@ -27,7 +27,7 @@ from kingbus_node.archive.catalog import ArchiveCatalog, Part
 from kingbus_node.archive.existing import archive_names
 from kingbus_node.archive.format import Keys, ObjectError
 from kingbus_node.archive.timeline import file_start, oldest_file_object
-from kingbus_node.archive.uploader import CHECK, CommitTimes, ForeignError, GapError, Writer
+from kingbus_node.archive.uploader import CHECK_INTERVALS, CommitTimes, ConflictError, GapError, Uploader
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import CorruptLogError, LaterError, StoreError
@@ -41,9 +41,9 @@ logger = logging.getLogger("kingbus_node.archive.worker")
 CACHE_DIRECTORY: Final = "archived"  # the cache of downloaded objects, inside the log's directory
 _IDLE_PAUSE: Final = 0.1
 _REPORT_INTERVAL: Final = 1.0
-_RETRY: Final = 10.0
+_MAX_RETRY_PAUSE: Final = 10.0
 """Longest pause in seconds after an object store error, and so the longest that status lags behind a recovery."""
-_FILES: Final = 100  # per response; each may cost a request to the store
+_MAX_FILES: Final = 100  # per response; each may cost a request to the store
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +70,7 @@ class Task:
 
 
 @dataclass(slots=True)
-class _Turn:
+class _UploadState:
     """The upload state, discarded when the leadership or the parts change. `ArchiveState` describes the fields."""
 
     stored: int | None = None
@@ -86,39 +86,39 @@ class _Turn:
     cold: bool = False
 
 
-class Archivist:
+class ArchiveWorker:
     def __init__(self, task: Task) -> None:
         self._task = task
         self._control = ControlSocket(socket.socket(fileno=task.control_fd))
-        self._sending = threading.Lock()
+        self._send_lock = threading.Lock()
         self._watermark = Watermark.open(task.log)
         self._times = CommitTimes(self._watermark)
         self._changed = threading.Condition()
         self._parts: list[Part] = []
         self._writes = False
         self._cache: ArchiveCache | None = None
-        self._turn = _Turn()
-        self._wrong_keys = ""
+        self._upload_state = _UploadState()
+        self._keys_error = ""
 
     def run(self) -> int:
         for number in (signal.SIGINT, signal.SIGTERM):  # the core gets them too, and then closes the control socket
             signal.signal(number, signal.SIG_IGN)
         threading.Thread(target=self._times.sample_forever, name="moments", daemon=True).start()
-        threading.Thread(target=self._write_always, name="write", daemon=True).start()
+        threading.Thread(target=self._upload_loop, name="write", daemon=True).start()
         threading.Thread(target=self._report_loop, name="tell", daemon=True).start()
-        threading.Thread(target=self._survey_always, name="survey", daemon=True).start()
+        threading.Thread(target=self._check_loop, name="survey", daemon=True).start()
         try:
             while True:
                 received = self._control.receive()
                 if received is not None:
-                    self._take(received[0])
+                    self._handle(received[0])
         except ControlClosedError:
             return 0
 
-    def _take(self, message: Message) -> None:
+    def _handle(self, message: Message) -> None:
         match text_of(message, "op"):
             case "parts":
-                parts = Part.all_of(message.get("parts"))
+                parts = Part.parse_list(message.get("parts"))
                 with self._changed:
                     if parts != self._parts:
                         self._parts = parts
@@ -126,14 +126,14 @@ class Archivist:
                             self._cache.close()
                         self._cache = None
                     self._writes = message.get("writes") is True
-                    self._turn = _Turn()
+                    self._upload_state = _UploadState()
                     self._changed.notify_all()
             case "ask":
                 threading.Thread(target=self._respond, args=(message,), name="answer", daemon=True).start()
             case other:
                 raise AssertionError(f"the archive process received the unknown operation {other!r}")
 
-    def _opened(self) -> ArchiveCache:
+    def _open_cache(self) -> ArchiveCache:
         """Return the cache, opening it on first use once the parts are known. Raises LaterError, BucketError."""
         with self._changed:
             if self._cache is None:
@@ -155,18 +155,18 @@ class Archivist:
         try:
             match text_of(message, "what"):
                 case "fetch":
-                    self._opened().fetch(index, within if isinstance(within, int | float) else 0.0)
+                    self._open_cache().fetch(index, within if isinstance(within, int | float) else 0.0)
                 case "forget":
-                    self._opened().forget(index)
+                    self._open_cache().evict(index)
                 case "oldest":
-                    cache = self._opened()
+                    cache = self._open_cache()
                     response["oldest"] = cache.catalog.oldest(index)
                     if response["oldest"] == index == cache.missing:
                         cache.missing = None
                 case "files":
                     response["files"] = self._files(index, number_of(message, "oldest"))
                 case "start":
-                    if (start := file_start(self._opened().catalog, index)) is not None:
+                    if (start := file_start(self._open_cache().catalog, index)) is not None:
                         response["start"] = [start.name, start.time, start.before.to_json()]
         except (StoreError, OSError) as error:
             response = {"later": str(error)}
@@ -179,80 +179,80 @@ class Archivist:
         """Return a batch of `ArchiveCatalog.files_before`, as far back as the objects are readable."""
         found: list[Json] = []
         with contextlib.suppress(ObjectError, ColdObjectError):
-            for file in islice(self._opened().catalog.files_before(index, oldest), _FILES):
+            for file in islice(self._open_cache().catalog.files_before(index, oldest), _MAX_FILES):
                 found.append([*file.to_row()])  # noqa: PERF401 - keeps the files found before an error
         return found
 
     # Writing
 
-    def _write_always(self) -> None:
+    def _upload_loop(self) -> None:
         while True:
             with self._changed:
                 self._changed.wait_for(lambda: self._writes and self._parts)
-                turn, part = self._turn, self._parts[-1].name
-            self._write(turn, part)
+                state, part = self._upload_state, self._parts[-1].name
+            self._upload(state, part)
 
-    def _write(self, turn: _Turn, part: str) -> None:
-        """Upload objects until `turn` is replaced."""
+    def _upload(self, state: _UploadState, part: str) -> None:
+        """Upload objects until `state` is replaced."""
         backoff = Backoff(0.5, 30.0)
-        writer: Writer | None = None
-        while turn is self._turn:
+        uploader: Uploader | None = None
+        while state is self._upload_state:
             try:
-                catalog = self._opened().catalog
-                if writer is None:
+                catalog = self._open_cache().catalog
+                if uploader is None:
                     catalog.bucket.probe()
                     _warn_of_second_archive(catalog)
                     logger.info("archiving binlogs to %s, as archive %s", catalog.bucket.url, part)
                     interval = self._task.settings.interval
-                    writer = Writer(self._task.log, self._watermark, catalog, self._times, interval)
-                pause = 0.0 if writer.step() else _IDLE_PAUSE
-                turn.stored, turn.skipped = writer.stored, writer.skipped
-                if writer.stored is not None:
-                    if turn.trouble:
+                    uploader = Uploader(self._task.log, self._watermark, catalog, self._times, interval)
+                pause = 0.0 if uploader.step() else _IDLE_PAUSE
+                state.stored, state.skipped = uploader.stored, uploader.skipped
+                if uploader.stored is not None:
+                    if state.trouble:
                         logger.info("archiving has resumed")
-                    turn.trouble, turn.damaged = "", None
+                    state.trouble, state.damaged = "", None
                     backoff.reset()
-                if (newest := writer.newest) is not None:
-                    turn.stored_at = max((at / 1000 for _, at in newest.times if at), default=None)
+                if (newest := uploader.newest) is not None:
+                    state.stored_at = max((at / 1000 for _, at in newest.times if at), default=None)
                     try:
-                        turn.parcels, turn.bytes = astuple(catalog.sizes(newest))
+                        state.parcels, state.bytes = astuple(catalog.sizes(newest))
                     except StoreError as error:
                         logger.debug("cannot determine the size of the archive: %s", error)
                         pause = pause and self._task.settings.interval
             except (StoreError, OSError) as error:
-                turn.damaged = error.segment if isinstance(error, CorruptLogError) else None
-                turn.foreign = part if isinstance(error, ForeignError) else ""
+                state.damaged = error.segment if isinstance(error, CorruptLogError) else None
+                state.foreign = part if isinstance(error, ConflictError) else ""
                 if isinstance(error, GapError):
-                    turn.stored = None
-                if str(error) != turn.trouble:
+                    state.stored = None
+                if str(error) != state.trouble:
                     logger.warning("cannot archive binlogs: %s", error)
-                turn.trouble, pause = str(error), backoff.next()
+                state.trouble, pause = str(error), backoff.next()
                 if isinstance(error, BucketError):
-                    pause = min(pause, _RETRY)
+                    pause = min(pause, _MAX_RETRY_PAUSE)
             except BaseException as error:  # a panic in the object store client is not an Exception
                 logger.exception("unexpected error while archiving binlogs")
-                turn.trouble, pause, writer = repr(error), backoff.next(), None
+                state.trouble, pause, uploader = repr(error), backoff.next(), None
             with self._changed:
-                self._changed.wait_for(lambda: turn is not self._turn, pause)
+                self._changed.wait_for(lambda: state is not self._upload_state, pause)
 
-    def _survey_always(self) -> None:
+    def _check_loop(self) -> None:
         """Retry failed reads, and on the leader find out how far back the archive reaches."""
-        surveyed, due, index = self._turn, 0.0, None
+        checked, due, index = self._upload_state, 0.0, None
         while True:
             time.sleep(_REPORT_INTERVAL)
-            cache, turn = self._cache, self._turn
+            cache, state = self._cache, self._upload_state
             if cache is None:
                 continue
             try:
                 cache.recheck()
-                if turn is not surveyed:
-                    surveyed, due, index = turn, 0.0, None
-                if turn.stored is not None and not turn.trouble and time.monotonic() >= due:
+                if state is not checked:
+                    checked, due, index = state, 0.0, None
+                if state.stored is not None and not state.trouble and time.monotonic() >= due:
                     interval = self._task.settings.interval
                     due = time.monotonic() + interval
-                    index = _record_earliest(turn, cache.catalog, index)
-                    if turn.earliest is not None:
-                        due = time.monotonic() + CHECK * interval
+                    index = _record_earliest(state, cache.catalog, index)
+                    if state.earliest is not None:
+                        due = time.monotonic() + CHECK_INTERVALS * interval
             except (StoreError, OSError) as error:
                 logger.debug("cannot tell how far back the archive reaches: %s", error)
             except Exception:
@@ -264,23 +264,23 @@ class Archivist:
     def _report_loop(self) -> None:
         while True:
             time.sleep(_REPORT_INTERVAL)
-            self._follow_keys()
+            self._reload_keys()
             if (cache := self._cache) is not None:
                 with contextlib.suppress(OSError):
-                    cache.give_way()
+                    cache.evict_for_log()
             self._send(self._state())
 
-    def _follow_keys(self) -> None:
+    def _reload_keys(self) -> None:
         """Reload the key file. If it is missing or invalid, keep the current keys."""
         cache = self._cache
         if cache is not None:
             try:
-                cache.catalog.keys, self._wrong_keys = Keys.read(self._task.settings.encryption.key_file), ""
+                cache.catalog.keys, self._keys_error = Keys.read(self._task.settings.encryption.key_file), ""
             except (StoreError, OSError) as error:
-                self._wrong_keys = f"{error}; still using the previous keys"
+                self._keys_error = f"{error}; still using the previous keys"
 
     def _state(self) -> Message:
-        cache, fields = self._cache, asdict(self._turn)
+        cache, fields = self._cache, asdict(self._upload_state)
         stored, since = fields["stored"], self._times.oldest or fields["stored_at"]
         if stored is not None and stored >= self._watermark.visible_index:
             since = time.time()
@@ -288,23 +288,23 @@ class Archivist:
             "op": "state",
             "recoverable": None if stored is None else since,
             "missing": None if cache is None else cache.missing,
-            "unreadable": "" if cache is None else self._wrong_keys or cache.last_error(),
+            "unreadable": "" if cache is None else self._keys_error or cache.last_error(),
         }
 
     def _send(self, message: Message) -> None:
         try:
-            with self._sending:
+            with self._send_lock:
                 self._control.send(message)
         except ControlClosedError:
             logger.debug("cannot send %s: the core process has exited", message.get("op"))
 
 
-def _record_earliest(turn: _Turn, catalog: ArchiveCatalog, known: int | None) -> int | None:
-    """Record the oldest restorable file in `turn`, and return its object. `known` is the previous result."""
-    index, turn.cold = oldest_file_object(catalog)
+def _record_earliest(state: _UploadState, catalog: ArchiveCatalog, known: int | None) -> int | None:
+    """Record the oldest restorable file in `state`, and return its object. `known` is the previous result."""
+    index, state.cold = oldest_file_object(catalog)
     if index != known:
         start = None if index is None else file_start(catalog, index)
-        turn.earliest, turn.earliest_file = (None, "") if start is None else (start.time, start.name)
+        state.earliest, state.earliest_file = (None, "") if start is None else (start.time, start.name)
     return index
 
 
@@ -325,7 +325,7 @@ def _warn_of_second_archive(catalog: ArchiveCatalog) -> None:
 def main() -> None:
     task = Task.decode(sys.stdin.buffer.read())
     logging_setup.configure(task.log_level, task.log_format)
-    code = Archivist(task).run()
+    code = ArchiveWorker(task).run()
     logging.shutdown()
     os._exit(code)  # do not wait for requests in flight
 

@@ -80,11 +80,11 @@ def verify(context: click.Context, path: Path, name: str | None) -> None:
     and skipped.
     """
     with needs_node_extra():
-        from kingbus_node.archive.verify import Check
+        from kingbus_node.archive.verify import Verification
         from kingbus_node.config.loader import ConfigError, load_reading
         from kingbus_node.restore.select_archive import open_archive
         from kingbus_node.store.errors import StoreError
-    check = Check()
+    check = Verification()
     try:
         for line in check.run(open_archive(load_reading(path).archive, name)):
             click.echo(line)

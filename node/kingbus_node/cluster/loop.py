@@ -304,13 +304,13 @@ class Loop:
     def _act(self, *, may_sync: bool) -> bool:
         """Act on the core's state, most urgent first. Returns whether the caller must now sync the log."""
         self._notify_term_change()
-        leads = self.raft.is_leader
+        is_leader = self.raft.is_leader
         proposed = self.feed.pull()
-        if leads and not proposed:
+        if is_leader and not proposed:
             self._commit()  # local readers are waiting for it; followers get only a commit notification
         with self._sending:
             must_sync = self._send(may_sync=may_sync)
-        if leads or not must_sync:  # the leader is waiting for a follower's sync, so that comes first
+        if is_leader or not must_sync:  # the leader is waiting for a follower's sync, so that comes first
             self._commit()
         while self._broken:
             link, error = self._broken.popleft()
@@ -377,7 +377,7 @@ class Loop:
 
     def _adopt(self, connected: Connected, now: float) -> None:
         address = connected.peer.sender
-        if (connected.ours.incarnation, connected.ours.cluster) != self._greeted_as:
+        if (connected.local.incarnation, connected.local.cluster) != self._greeted_as:
             connected.close()
             self._transport.is_down(address, connected.number)
             return
@@ -609,10 +609,10 @@ class Loop:
             committed = raft.commit_index
             self._sync_start = None
             raft.sync_finished(now)
-            leads = raft.is_leader
-            again = not leads and self._sync_begins(now)
+            is_leader = raft.is_leader
+            again = not is_leader and self._sync_begins(now)
             news = raft.commit_index != committed or raft.readable_index > self._committed or raft.unsynced
-        if not leads:
+        if not is_leader:
             self.push()  # the acknowledgement that was waiting for the sync
         if news:
             self.wake()

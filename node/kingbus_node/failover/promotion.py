@@ -182,8 +182,8 @@ class Promoting:
         if isinstance(opened, dict) and opened.get("closing"):
             self._servers.record(leader_term, {KEY_WRITABLE: False})
         with progress.step("wait for its last transactions to reach the cluster"):
-            ends = time.monotonic() + _READY
-            while (missing := self._servers.own(final)) and self._servers.reads(source) and time.monotonic() < ends:
+            deadline = time.monotonic() + _READY
+            while (missing := self._servers.own(final)) and self._servers.reads(source) and time.monotonic() < deadline:
                 time.sleep(_POLL_INTERVAL)
         if not missing:
             return True
@@ -254,14 +254,14 @@ class Promoting:
             self._servers.record(leader_term, finished, over=wanted)  # last: a new leader must enable events
 
     def _await_acknowledged(self, leader_term: LeaderTerm, target: Address, server: ManagedServer) -> None:
-        ends, reconnected = time.monotonic() + _ACKNOWLEDGED, False
+        deadline, reconnected = time.monotonic() + _ACKNOWLEDGED, False
         while not self._servers.reads(target) or self._servers.own(server.poll()):
             leader_term.check()
             status = self._ingest.status()
             if status.state is SourceState.CONNECTED and not status.semi_sync and not reconnected:
                 self._ingest.resume()  # the reader connected before semi-sync was enabled
                 reconnected = True
-            if time.monotonic() > ends:
+            if time.monotonic() > deadline:
                 raise CommandRejected(
                     HTTPStatus.CONFLICT,
                     f"not making {target} writable, because the cluster does not acknowledge its commits: "

@@ -244,8 +244,8 @@ class Servers:
 
     def await_polls(self) -> None:
         """Wait a few seconds at most until every reachable server has been polled since it was last changed."""
-        ends = time.monotonic() + _POLL_WAIT
-        while time.monotonic() < ends:
+        deadline = time.monotonic() + _POLL_WAIT
+        while time.monotonic() < deadline:
             polls = self.polls.items()  # briefly empty while polling starts with new settings
             if polls and all(poll.failed or (poll.error is None and not self._is_old(at, poll)) for at, poll in polls):
                 return

@@ -67,31 +67,31 @@ class SourceDetails:
     warnings: Sequence[str] = ()
 
 
-def source_view(status: SourceStatus, state: LogState, *, leads: bool) -> Source:
+def source_view(status: SourceStatus, state: LogState, *, is_leader: bool) -> Source:
     """Return the state of replication and the committed position. A non-leader omits values from its past terms."""
     wanted = state.metadata.get(KEY_SEMI_SYNC) is True and wants_semi_sync(state.metadata)
     connected = status.state is SourceState.CONNECTED
     return Source(
         endpoint=str(status.endpoint),
-        state=_source_state(status, state, leads=leads),
-        error=status.error if leads else None,
-        semi_sync=status.semi_sync and leads,
-        lag_seconds=status.lag_seconds if leads else None,
+        state=_source_state(status, state, is_leader=is_leader),
+        error=status.error if is_leader else None,
+        semi_sync=status.semi_sync and is_leader,
+        lag_seconds=status.lag_seconds if is_leader else None,
         file=None if state.file is None else state.file.source_name,
         position=None if state.file is None else state.file.end_pos,
         version=status.version,
-        missing=status.missing if leads else None,
+        missing=status.missing if is_leader else None,
         waits=status.source_waits if status.semi_sync else not (wanted and connected),
-        clock_ahead=None if status.clock is None or not leads else round(time.time() - status.clock, 3),
+        clock_ahead=None if status.clock is None or not is_leader else round(time.time() - status.clock, 3),
         commit_wait_seconds=status.commit_wait_seconds,
         warnings=row_logging_warnings(stored_variables(state.metadata)),
     )
 
 
-def _source_state(status: SourceStatus, state: LogState, *, leads: bool) -> StateName:
+def _source_state(status: SourceStatus, state: LogState, *, is_leader: bool) -> StateName:
     """Return "stopped" only if an administrator stopped replication. Between readers or leaders it is "connecting"."""
     name: StateName = status.state.value
-    if leads and name != "stopped":
+    if is_leader and name != "stopped":
         return name
     return "stopped" if is_stopped(state.metadata) else "connecting"
 

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from kingbus_node.archive.bucket import Bucket, ColdObjectError
 from kingbus_node.archive.catalog import ArchiveCatalog, Part
 from kingbus_node.archive.format import Keys, ObjectError, ObjectMetadata
-from kingbus_node.archive.verify import folded, when
+from kingbus_node.archive.verify import format_time, replay
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.config.schema import ArchiveSettings
@@ -52,7 +52,9 @@ def open_archive(settings: ArchiveSettings, name: str | None = None, *, latest: 
             cold[part_name] = error
         except ObjectError as error:
             if name in (None, part_name):
-                raise RestoreError(error.advised + ". Use --archive to choose another archive" * bool(found)) from error
+                raise RestoreError(
+                    error.with_advice + ". Use --archive to choose another archive" * bool(found)
+                ) from error
     continued = {part.name for item in found.values() for part in item.parts[:-1]}
     for part_name, frozen in cold.items():
         if part_name == name or (name is None and part_name not in continued):
@@ -61,7 +63,9 @@ def open_archive(settings: ArchiveSettings, name: str | None = None, *, latest: 
     if name is None and len(names) == 1:
         name = names[0]
     if name is None or name not in names:
-        ends = (f"{item} up to {when(max((at for _, at in found[item].newest.times), default=0))}" for item in names)
+        ends = (
+            f"{item} up to {format_time(max((at for _, at in found[item].newest.times), default=0))}" for item in names
+        )
         wanted = "one archive" if name is None else f"an archive {name}" + " that is not superseded" * latest
         choice = ": choose with --archive" if names else ": check the prefix in archive.url"
         raise RestoreError(f"expected {wanted} in {bucket.url}, found {', '.join(ends) or 'none'}{choice}")
@@ -75,10 +79,10 @@ def _inspect(catalog: ArchiveCatalog) -> _Archive | None:
     end = None
     with suppress(ObjectError):  # reported later, when the object is read
         if (last := catalog.entries(newest.first)) is not None:
-            end, _ = folded(*last)
+            end, _ = replay(*last)
     end = end or LogState.from_json(newest.snapshot)
     value = end.metadata.get(KEY_ARCHIVE)
-    parts = Part.all_of(value.get("parts")) if isinstance(value, dict) else []
+    parts = Part.parse_list(value.get("parts")) if isinstance(value, dict) else []
     if not parts or parts[-1].name != name:
-        parts = [Part(name, catalog.first_behind(1) or 1)]
+        parts = [Part(name, catalog.first_from(1) or 1)]
     return _Archive(parts, newest, end)

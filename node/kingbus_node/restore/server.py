@@ -19,9 +19,9 @@ from typing import Final
 
 from kingbus_node.archive.bucket import ColdObjectError
 from kingbus_node.archive.cache import ArchiveCache, unpack
-from kingbus_node.archive.catalog import ArchiveCatalog, unlisted
+from kingbus_node.archive.catalog import ArchiveCatalog, unlisted_files
 from kingbus_node.archive.format import ObjectError, ObjectMetadata, headers_in
-from kingbus_node.archive.verify import arrival_time, folded, history_of, when
+from kingbus_node.archive.verify import arrival_time, format_time, history_of, replay
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.config.schema import ServeSettings
@@ -85,7 +85,11 @@ class Restore:
         """Return when the last entry arrived, preceded by its source time if it lagged. Raises StoreError."""
         obj = self._catalog.lookup(self.last)
         came, written = 0 if obj is None else arrival_time(obj, self.last), 1000 * self.state.timestamp
-        return when(came) if came - written < _BEHIND else f"{when(written)} (received by the cluster at {when(came)})"
+        return (
+            format_time(came)
+            if came - written < _BEHIND
+            else f"{format_time(written)} (received by the cluster at {format_time(came)})"
+        )
 
     def readers(self) -> list[ReplicaReport]:
         served = self._supervisor
@@ -201,7 +205,7 @@ class Restore:
 
     def _state_behind(self, obj: ObjectMetadata) -> LogState:
         found = self._catalog.entries(obj.first)
-        state, problem = (None, f"the object with entry {obj.first} is gone") if found is None else folded(*found)
+        state, problem = (None, f"the object with entry {obj.first} is gone") if found is None else replay(*found)
         if state is None:
             raise ObjectError(problem)
         return state
@@ -220,7 +224,7 @@ class Restore:
             except ObjectError:
                 return
 
-        log.add_files(unlisted(log.directory, state, before))
+        log.add_files(unlisted_files(log.directory, state, before))
         for file in CatalogueReader(log.directory).range(first, state.file_id):
             try:
                 self._cache.fetch(file.start_index)

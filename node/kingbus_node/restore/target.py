@@ -19,7 +19,7 @@ import numpy as np
 from kingbus_node.archive.bucket import ColdObjectError
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import ObjectError, ObjectMetadata
-from kingbus_node.archive.verify import break_in, given_up_in, history_of, walk, when
+from kingbus_node.archive.verify import break_in, format_time, given_up_in, history_of, walk
 from kingbus_node.binlog.constants import GTID_EVENTS, ChecksumAlgorithm, EventType, Flavor
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import Gtid, gtid_in
@@ -116,12 +116,12 @@ class Finder:
             if not first <= error.first <= last:
                 raise
             cold = error
-        following = self._catalog.first_behind(cold.first + 1)
+        following = self._catalog.first_from(cold.first + 1)
         if following is not None and following <= last:
             with suppress(_EarlierError):
                 return self._search(until, following, last)
         self._passed.append(cold)
-        if len(self._passed) > _COLD_DETOURS or self._catalog.first_behind(first) == cold.first:
+        if len(self._passed) > _COLD_DETOURS or self._catalog.first_from(first) == cold.first:
             raise _EarlierError
         try:
             return self._search(until, first, cold.first - 1)
@@ -137,7 +137,7 @@ class Finder:
         last: _Transaction | None = None
         reset: _Transaction | None = None  # a reset after the target time; the new source's older commits follow it
         gap = ""
-        begin = self._catalog.first_behind(self._first) or 1 if near is None else max(self._first, _begins(near))
+        begin = self._catalog.first_from(self._first) or 1 if near is None else max(self._first, _begins(near))
         for txn in self._transactions(begin):
             if isinstance(txn, str):
                 gap = gap or txn
@@ -155,14 +155,18 @@ class Finder:
             elif near is None and last is None:
                 if self._first > 1:
                     raise _EarlierError
-                raise RestoreError(f"the archive begins after that time, with {txn.gtid} at {when(txn.time // 1000)}")
+                raise RestoreError(
+                    f"the archive begins after that time, with {txn.gtid} at {format_time(txn.time // 1000)}"
+                )
             else:
                 return self._cut(txn, txn.row)
         else:
             if self._last < self._archive_end:
                 raise _LaterError
         if gap:
-            way = "" if last is None else f"--until-gtid {last.gtid} stops earlier, at {when(last.time // 1000)}. "
+            way = (
+                "" if last is None else f"--until-gtid {last.gtid} stops earlier, at {format_time(last.time // 1000)}. "
+            )
             raise RestoreError(
                 f"the archive has a gap around that time: {gap}. {way}`kingbus archive verify` lists the gaps"
             )
@@ -230,7 +234,7 @@ class Finder:
         if not found:
             raise RestoreError(f"there is no transaction {wanted} in the archive: {reason}")
         if len(found) > 1:
-            times = " and at ".join(when(0 if txn.uncertainty else txn.time // 1000) for txn in found)
+            times = " and at ".join(format_time(0 if txn.uncertainty else txn.time // 1000) for txn in found)
             raise RestoreError(f"{wanted} was used more than once, at {times}: use --until instead")
         (txn,) = found
         if before:
@@ -274,7 +278,7 @@ class Finder:
                 unreadable += 1
                 if unreadable > _UNREADABLE:
                     raise
-            index = self._catalog.first_behind(index + 1)
+            index = self._catalog.first_from(index + 1)
         return None
 
     def _transactions(self, index: int) -> Iterator[_Transaction | str]:

@@ -108,7 +108,7 @@ class RetentionController:
         self._in_archive = in_archive
         self.at_risk: list[disconnected_replicas.ReaderAtRisk] = []
         """On the leader: the disconnected readers whose binlogs will be purged soon."""
-        self._known = time.monotonic()  # when the archive's progress was last known
+        self._progress_at = time.monotonic()  # when the archive's progress was last known
         self._interval = interval
         self._space = DiskSpace(log.directory, policy.min_free_bytes)
         self._purger = Purger(log)
@@ -128,7 +128,7 @@ class RetentionController:
     def run_once(self) -> Decision:
         """Run one retention check, and purge if this node is the leader. Raises ConsensusError, StoreError, OSError."""
         if not self._cluster.is_leader:
-            self.at_risk, self._known = [], time.monotonic()
+            self.at_risk, self._progress_at = [], time.monotonic()
             self._log.drop_segments_before(self._purged())
             return NOTHING
         leader_term = self._cluster.leader_term()
@@ -141,7 +141,7 @@ class RetentionController:
                 disconnected_replicas.at_risk(self._disconnected(), segments, policy) if archived == NO_ARCHIVE else []
             )
             if archived is not None:
-                self._known = time.monotonic()
+                self._progress_at = time.monotonic()
             if archived == NO_ARCHIVE:  # local knowledge first: no RPCs while a reader holds the purge back
                 decision = self._sparing(segments, free_bytes, ())
             else:
@@ -194,7 +194,7 @@ class RetentionController:
             return decision
         if archived is not None:
             self._log.drop_segments_before(min(decision.cut, archived))  # keeps the last archived entry, for comparison
-        elif time.monotonic() - self._known < _ARCHIVE_GRACE:
+        elif time.monotonic() - self._progress_at < _ARCHIVE_GRACE:
             return decision
         if decision.cut <= (archived or 0) + 1:
             return decision

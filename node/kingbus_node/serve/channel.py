@@ -371,9 +371,9 @@ class Channel:
         try:
             socket.socket.shutdown(self._socket, socket.SHUT_WR)
             socket.socket.settimeout(self._socket, _LINGER_SECONDS)
-            ends = time.monotonic() + _LINGER_SECONDS
+            deadline = time.monotonic() + _LINGER_SECONDS
             taken = 0
-            while taken < _LINGER_BYTES and time.monotonic() < ends:
+            while taken < _LINGER_BYTES and time.monotonic() < deadline:
                 data = socket.socket.recv(self._socket, _CHUNK)
                 if not data:
                     break

@@ -438,12 +438,12 @@ class Supervisor:
     def _spawn(self, worker: _Worker) -> None:
         with contextlib.ExitStack() as undo:
             try:
-                ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-                undo.callback(ours.close)
-                with theirs:
+                parent, child = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+                undo.callback(parent.close)
+                with child:
                     settings = WorkerSettings(
                         self._options,
-                        theirs.fileno(),
+                        child.fileno(),
                         worker.wake_fd,
                         self.address[1],
                         self._started,
@@ -452,7 +452,7 @@ class Supervisor:
                     process = subprocess.Popen(
                         [sys.executable, "-m", "kingbus_node.serve.worker"],
                         stdin=subprocess.PIPE,
-                        pass_fds=(theirs.fileno(), worker.wake_fd, worker.progress.fd),
+                        pass_fds=(child.fileno(), worker.wake_fd, worker.progress.fd),
                     )
             except OSError as problem:
                 logger.error("cannot start a serve process: %s", problem)
@@ -463,8 +463,8 @@ class Supervisor:
             with contextlib.suppress(BrokenPipeError):  # the worker has died; its control socket will report that
                 process.stdin.write(settings.encode())
                 process.stdin.close()
-        ours.setblocking(False)
-        worker.process, worker.control, worker.started = process, ControlSocket(ours), time.monotonic()
+        parent.setblocking(False)
+        worker.process, worker.control, worker.started = process, ControlSocket(parent), time.monotonic()
         worker.missed = 0
         self._selector.register(worker.control, selectors.EVENT_READ, worker)
         logger.debug("serve process %d started in slot %d", process.pid, worker.slot)

@@ -213,8 +213,8 @@ def _committed(link: DumpSocket, gtid: str, stopping: threading.Event) -> int | 
     """Return the commit time of `gtid` from the dump, or None if it does not arrive in time."""
     framer = Framer(semi_sync=False, buffers=Buffers(_BLOCK))
     checked = False
-    ends = time.monotonic() + _TIMEOUT
-    while time.monotonic() < ends:
+    deadline = time.monotonic() + _TIMEOUT
+    while time.monotonic() < deadline:
         if stopping.is_set():
             raise Stopped("stopped")
         count = link.receive_into(framer.free_space())
@@ -231,7 +231,7 @@ def _committed(link: DumpSocket, gtid: str, stopping: threading.Event) -> int | 
         framer.drop(0, frame.end)
         framer.check_end()
         if not count:
-            link.wait(ends - time.monotonic())
+            link.wait(deadline - time.monotonic())
     return None
 
 

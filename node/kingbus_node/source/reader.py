@@ -735,7 +735,7 @@ class SourceReader:
         """
         total = 0
         portion = framer.portion
-        ends: float | None = None
+        deadline: float | None = None
         while total < portion:
             try:
                 count = link.receive_into(framer.free_space())
@@ -747,8 +747,8 @@ class SourceReader:
                 if total < BULK:
                     break
                 now = time.monotonic()
-                ends = now + MAX_COLLECT_TIME if ends is None else ends
-                if now >= ends or not link.more(LINGER):
+                deadline = now + MAX_COLLECT_TIME if deadline is None else deadline
+                if now >= deadline or not link.more(LINGER):
                     break
                 continue
             framer.received(count)

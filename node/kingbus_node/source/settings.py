@@ -78,13 +78,13 @@ def effective(config: Config, metadata: Metadata) -> SourceSettings:
     file, which allows that or verifies the server's identity.
     Raises ConfigError if the settings conflict with the rest of this node's configuration.
     """
-    ours, held = config.source, _held(config, metadata)
-    mode = ours.tls.mode if _is_laxer(held, ours) else held.tls.mode
-    tls = ours.tls.model_copy(update={"mode": mode})
-    named = set(held.endpoints) <= set(ours.servers)
-    trusted = named and (ours.get_public_key or mode == "verify-identity")
+    local, held = config.source, _held(config, metadata)
+    mode = local.tls.mode if _is_laxer(held, local) else held.tls.mode
+    tls = local.tls.model_copy(update={"mode": mode})
+    named = set(held.endpoints) <= set(local.servers)
+    trusted = named and (local.get_public_key or mode == "verify-identity")
     update: dict[str, object] = {"tls": tls, "get_public_key": trusted}
-    if ours.failover.mode != "off":  # the other servers are replicas of this cluster
+    if local.failover.mode != "off":  # the other servers are replicas of this cluster
         update["endpoints"] = held.endpoints[:1]
     return held.model_copy(update=update)
 
@@ -159,14 +159,14 @@ def ignored(config: Config, metadata: Metadata) -> list[str]:
     """Return a startup warning for each key in this node's file that the cluster metadata overrides."""
     if not is_seeded(metadata):
         return []
-    ours, known = seed(config), _known(metadata)
+    local, known = seed(config), _known(metadata)
     if _is_laxer(_held(config, metadata), config.source):
-        known = {**known, "tls": ours["tls"]}
+        known = {**known, "tls": local["tls"]}
     return [
-        f"source.{key} is {_shown(ours[key])} in the configuration file, but the cluster uses {_shown(known[key])}. "
+        f"source.{key} is {_shown(local[key])} in the configuration file, but the cluster uses {_shown(known[key])}. "
         f"The file applies only to new clusters: use `kingbus source {'switch' if key == 'endpoints' else 'set'}`"
         for key in KEYS
-        if key in known and known[key] != ours[key] and not (key == "endpoints" and _was_promoted(config, known[key]))
+        if key in known and known[key] != local[key] and not (key == "endpoints" and _was_promoted(config, known[key]))
     ]
 
 

@@ -55,10 +55,10 @@ class Commits:
             if header.kind == _DATA and not header.flags & Flag.FILE_START:  # changes nothing but the state
                 self.state.fold(header, entry.meta)
             else:
-                self._fold(header, partial(self.state.fold, header, entry.meta))
+                self._apply(header, partial(self.state.fold, header, entry.meta))
         if self.state.index < index:
             for located, segment in self._segments.entries(self.state.index + 1, index):
-                self._fold(located.header, partial(fold_stored, self.state, located, segment))
+                self._apply(located.header, partial(fold_stored, self.state, located, segment))
         if self.state.file_id != file_id:
             # Sync before the mark records this commit, because `Log.open` trusts any intact record.
             self._due.append(self._catalogue.sync)
@@ -93,7 +93,7 @@ class Commits:
         self._due.clear()
         self._catalogue = Catalogue(self._directory)
 
-    def _fold(self, header: Header, fold: Callable[[], object]) -> None:
+    def _apply(self, header: Header, fold: Callable[[], object]) -> None:
         state = self.state
         opened, position, file, first = state.open_index, state.open_pos, state.file, state.first_index
         fold()

@@ -535,7 +535,7 @@ class Log:
             dropped = [first for first in self._segments.firsts if first > keep]
             for first in reversed(dropped):
                 self._unlink(first)
-            self._segments.forget(keep)
+            self._segments.evict(keep)
             if dropped:
                 fsync_directory(self._directory)
                 self._active = ActiveSegment(self._directory, keep, offset)
@@ -610,7 +610,7 @@ class Log:
         """Reload a segment after its ``.log`` was repaired, and rebuild its index if that no longer matches."""
         with self._commit_lock:
             self._check_usable()
-            self._segments.forget(first_index)
+            self._segments.evict(first_index)
             following = self._segments.after(first_index)
             if following is not None and not index_fits(
                 self._directory, first_index, following - first_index, every=True

@@ -195,7 +195,7 @@ class Segments:
             self._firsts.remove(first_index)
             self._opened.pop(first_index, None)
 
-    def forget(self, first_index: int) -> None:
+    def evict(self, first_index: int) -> None:
         """Drop a segment from the cache after it was truncated or repaired."""
         with self._lock:
             self._opened.pop(first_index, None)

@@ -27,8 +27,8 @@ class Ending:
 
     def wait(self, seconds: float) -> bool:
         """Wait up to `seconds` for a shutdown signal, and return whether one has arrived."""
-        ends = time.monotonic() + seconds
-        while not self._received and (left := ends - time.monotonic()) > 0:
+        deadline = time.monotonic() + seconds
+        while not self._received and (left := deadline - time.monotonic()) > 0:
             time.sleep(min(left, _POLL_INTERVAL))
         return self._received
 

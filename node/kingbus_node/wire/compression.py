@@ -125,7 +125,7 @@ class Compression:
             body = bytes(self._data[_HEADER : _HEADER + length])
             del self._data[: _HEADER + length]
             if size:
-                return _inflated(body, size, self.algorithm)
+                return _decompress(body, size, self.algorithm)
             if body:
                 return body
         return b""
@@ -140,7 +140,7 @@ class Compression:
             self.number = number
 
 
-def _inflated(body: bytes, size: int, algorithm: Algorithm) -> bytes:
+def _decompress(body: bytes, size: int, algorithm: Algorithm) -> bytes:
     """Decompress `body`, which must yield exactly `size` bytes. Never allocate more than that."""
     machine = zstd.ZstdDecompressor(None, _ZSTD_OPTIONS) if algorithm is Algorithm.ZSTD else zlib.decompressobj()
     try:

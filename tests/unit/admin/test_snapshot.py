@@ -46,7 +46,7 @@ def test_stopped_is_only_what_somebody_has_stopped(
 ) -> None:
     now = SourceStatus(reader, Address("db1", 3306))
     state = LogState(metadata={KEY_SETTINGS: {"stopped": by_command}})
-    assert source_view(now, state, leads=leads).state == told
+    assert source_view(now, state, is_leader=leads).state == told
 
 
 HERE: dict[str, str | int | None] = {

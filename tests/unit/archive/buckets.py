@@ -7,7 +7,7 @@ from pathlib import Path
 from kingbus_node.archive.bucket import Bucket
 from kingbus_node.archive.catalog import ArchiveCatalog, Part
 from kingbus_node.archive.format import Keys
-from kingbus_node.archive.uploader import CommitTimes, Writer
+from kingbus_node.archive.uploader import CommitTimes, Uploader
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.store.watermark import Watermark
 
@@ -20,15 +20,15 @@ def catalog_in(directory: Path, *parts: Part, keys: Keys | None = None) -> Archi
     return ArchiveCatalog(bucket, keys or Keys([KEY]), parts or [Part("a", 1)])
 
 
-def writer_of(directory: Path, catalog: ArchiveCatalog) -> Writer:
+def writer_of(directory: Path, catalog: ArchiveCatalog) -> Uploader:
     watermark = Watermark.open(directory)
-    return Writer(directory, watermark, catalog, CommitTimes(watermark), 0)
+    return Uploader(directory, watermark, catalog, CommitTimes(watermark), 0)
 
 
 def stored(directory: Path, catalog: ArchiveCatalog) -> int:
     """Archive a whole log and return its last entry."""
-    writer = writer_of(directory, catalog)
-    while writer.step():
+    uploader = writer_of(directory, catalog)
+    while uploader.step():
         pass
-    assert writer.stored is not None
-    return writer.stored
+    assert uploader.stored is not None
+    return uploader.stored

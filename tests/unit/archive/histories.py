@@ -17,7 +17,7 @@ from unit.store.samples import CANCEL, NOOP, write
 from kingbus_node.archive.bucket import Bucket
 from kingbus_node.archive.catalog import ArchiveCatalog, Part
 from kingbus_node.archive.format import Keys
-from kingbus_node.archive.uploader import CommitTimes, Writer
+from kingbus_node.archive.uploader import CommitTimes, Uploader
 from kingbus_node.binlog.build import make_event, packetize
 from kingbus_node.binlog.constants import EventType, Flavor
 from kingbus_node.binlog.scan import Events
@@ -191,11 +191,11 @@ def archived(flavor: Flavor, plan: list[str]) -> Iterator[tuple[ArchiveSettings,
             case "elected":  # long after the last transaction
                 arrivals.append((write(log, NOOP), source.now // 1000 + 10**7))
             case "store":
-                writer = Writer(directory / "log", watermark, catalog, _Known(watermark, arrivals), 0)
-                while writer.step():
+                uploader = Uploader(directory / "log", watermark, catalog, _Known(watermark, arrivals), 0)
+                while uploader.step():
                     pass
-    writer = Writer(directory / "log", watermark, catalog, _Known(watermark, arrivals), 0)
-    while writer.step():
+    uploader = Uploader(directory / "log", watermark, catalog, _Known(watermark, arrivals), 0)
+    while uploader.step():
         pass
     log.close()
     try:

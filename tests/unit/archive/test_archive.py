@@ -23,8 +23,8 @@ from kingbus_node.archive.bucket import Bucket
 from kingbus_node.archive.cache import ArchiveCache
 from kingbus_node.archive.catalog import ArchiveCatalog, Part, Sizes
 from kingbus_node.archive.format import Keys, ObjectError
-from kingbus_node.archive.uploader import CommitTimes, ForeignError, GapError, Writer
-from kingbus_node.archive.worker import Archivist, Task
+from kingbus_node.archive.uploader import CommitTimes, ConflictError, GapError, Uploader
+from kingbus_node.archive.worker import ArchiveWorker, Task
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.config.schema import ArchiveSettings, Encryption
 from kingbus_node.store.errors import LaterError
@@ -98,7 +98,7 @@ def test_a_log_that_went_another_way_stores_nothing_more(tmp_path: Path) -> None
         write(log, source.transaction((79, size, 31)))
     assert writers[0].step()
     for _ in range(2):
-        with pytest.raises(ForeignError, match="holds binlogs that differ from this log"):
+        with pytest.raises(ConflictError, match="holds binlogs that differ from this log"):
             writers[1].step()
     for log, _ in logs:
         log.close()
@@ -166,12 +166,12 @@ def test_a_further_key_seals_as_soon_as_it_is_in_the_file(tmp_path: Path) -> Non
     file.write_text(KEY.hex())
     settings = ArchiveSettings(url=f"file://{tmp_path}/bucket", encryption=Encryption(key_file=file))
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    process = Archivist(Task(log.directory, settings, 0, theirs.detach(), "info", "text"))
-    process._take({"op": "parts", "parts": [["a", 1]], "writes": False})
-    parcels = process._opened().catalog
+    process = ArchiveWorker(Task(log.directory, settings, 0, theirs.detach(), "info", "text"))
+    process._handle({"op": "parts", "parts": [["a", 1]], "writes": False})
+    parcels = process._open_cache().catalog
     for text, newest in ((f"{KEY.hex()}\n{bytes(32).hex()}", bytes(32)), ("no key", bytes(32)), (KEY.hex(), KEY)):
         file.write_text(text)
-        process._follow_keys()
+        process._reload_keys()
         assert parcels.keys.newest == Keys([newest]).newest
     process._control.close()
     ours.close()
@@ -254,7 +254,7 @@ def test_what_has_just_come_has_its_moment_and_waits_for_the_interval(tmp_path: 
     log, source = started(tmp_path / "log", transactions=3)
     watermark, parcels = Watermark.open(log.directory), catalog_in(tmp_path / "bucket")
     patient, eager = (
-        Writer(log.directory, watermark, parcels, CommitTimes(watermark), seconds) for seconds in (3600, 0)
+        Uploader(log.directory, watermark, parcels, CommitTimes(watermark), seconds) for seconds in (3600, 0)
     )
     assert patient.step()
     write(log, source.transaction())

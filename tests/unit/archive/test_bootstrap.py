@@ -103,7 +103,7 @@ def test_the_new_cluster_may_be_lost_after_its_first_parcel(lost: Lost, monkeypa
         node.start(ORDER)
         fact = log.state.metadata["archive"]
         assert isinstance(fact, dict)
-        parts = Part.all_of(fact["parts"])
+        parts = Part.parse_list(fact["parts"])
         stored(log.directory, catalog_in(lost.bucket, *parts, keys=Keys()))
     assert open_archive(lost.config.archive).parts == parts
     first = open_archive(lost.config.archive).lookup(parts[-1].first)
@@ -213,7 +213,7 @@ def test_an_archive_is_taken_over_only_by_one_that_has_all_of_it(lost: Lost) -> 
         node.start(ORDER)
         fact = log.state.metadata["archive"]
         assert isinstance(fact, dict)
-        stored(log.directory, catalog_in(lost.bucket, *Part.all_of(fact["parts"]), keys=Keys()))
+        stored(log.directory, catalog_in(lost.bucket, *Part.parse_list(fact["parts"]), keys=Keys()))
     with lost.node("third") as (node, log, _):
         with pytest.raises(CommandRejected, match="that is not superseded"):
             node.start(BootstrapRequest(from_archive=True, archive="a"))
@@ -227,7 +227,7 @@ def test_an_archive_is_taken_over_only_by_one_that_has_all_of_it(lost: Lost) -> 
 def test_a_cold_archive_that_was_taken_over_is_not_needed(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:
     with lost.node() as (node, log, _):
         node.start(ORDER)
-        parts = Part.all_of(log.state.metadata["archive"]["parts"])
+        parts = Part.parse_list(log.state.metadata["archive"]["parts"])
         stored(log.directory, catalog_in(lost.bucket, *parts, keys=Keys()))
     read = Bucket.read
 
@@ -268,7 +268,7 @@ def test_none_begins_beside_one_that_has_begun_meanwhile(lost: Lost, monkeypatch
             node.start(BootstrapRequest(from_archive=True))
             fact = log.state.metadata["archive"]
             assert isinstance(fact, dict)
-            stored(log.directory, catalog_in(lost.bucket, *Part.all_of(fact["parts"]), keys=Keys()))
+            stored(log.directory, catalog_in(lost.bucket, *Part.parse_list(fact["parts"]), keys=Keys()))
         return stage(staged)
 
     monkeypatch.setattr(bootstrap, "stage", overtaken)

@@ -9,7 +9,7 @@ from unit.archive.histories import MINUTE, archived, expected, served
 
 from kingbus_node.archive.bucket import Bucket, ColdObjectError
 from kingbus_node.archive.timeline import file_start, oldest_file_object
-from kingbus_node.archive.verify import Check
+from kingbus_node.archive.verify import Verification
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.restore.script import statements
 from kingbus_node.restore.select_archive import open_archive
@@ -87,7 +87,7 @@ def test_old_transactions_of_a_new_source_do_not_move_the_end_past_a_cold_object
 
 def test_verify_lists_cold_objects_and_checks_the_rest(cold):
     with archived(Flavor.MYSQL, PLAN) as (settings, source, directory):
-        names, check = objects(directory), Check()
+        names, check = objects(directory), Verification()
         cold.update(names[number] for number in (1, 2, 3, 6))
         run, middle, single, last = check.run(open_archive(settings))
         assert run.startswith(f"Not checked: 3 objects are in cold storage, {settings.url}/{names[1]} to {names[3]}")

@@ -11,14 +11,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kingbus_node.archive import listing
-from kingbus_node.archive.listing import Names
+from kingbus_node.archive.listing import ObjectListing
 
 
 class Listed:
     def __init__(self, firsts: Sequence[int], page: int) -> None:
         self.firsts, self.page, self.asked = firsts, page, 0
 
-    def numbers(self, _folder: str, after: int) -> Sequence[int]:
+    def list_indexes(self, _folder: str, after: int) -> Sequence[int]:
         self.asked += 1
         return self.firsts[bisect_right(self.firsts, after) :][: self.page]
 
@@ -26,7 +26,7 @@ class Listed:
 @given(st.lists(st.tuples(st.sets(st.integers(1, 200)), st.integers(0, 210) | st.just(1 << 62))))
 def test_what_is_found_is_there_now_whatever_was_seen_before(looks: list[tuple[set[int], int]]) -> None:
     bucket: Any = Listed([], 3)
-    found = Names(bucket, "a")
+    found = ObjectListing(bucket, "a")
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(listing, "PAGE", bucket.page)
         for firsts, index in looks:
@@ -37,5 +37,5 @@ def test_what_is_found_is_there_now_whatever_was_seen_before(looks: list[tuple[s
 @pytest.mark.parametrize("index", [7, 123_456_789, 2_900_000_000, 1 << 62])
 def test_a_year_of_parcels_takes_few_requests(index: int) -> None:
     bucket: Any = Listed(range(1, 3_000_000_000, 1000), 1000)
-    assert Names(bucket, "a").up_to(index) == bucket.firsts[bisect_right(bucket.firsts, index) - 1]
+    assert ObjectListing(bucket, "a").up_to(index) == bucket.firsts[bisect_right(bucket.firsts, index) - 1]
     assert bucket.asked <= 25

@@ -11,7 +11,7 @@ from unit.archive.histories import BEGIN, MINUTE, WHO, archived, expected, serve
 from unit.store.samples import examples
 
 from kingbus_node.archive.format import ObjectMetadata
-from kingbus_node.archive.verify import Check, when
+from kingbus_node.archive.verify import Verification, format_time
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.restore.select_archive import open_archive
 from kingbus_node.restore.server import Restore
@@ -90,7 +90,7 @@ def test_only_an_end_in_what_is_lost_is_refused(flavor: Flavor, left: int | None
             assert served(settings, directory, Until(timestamp=source.commits[number - 1][1])) == expected(
                 source, number
             )
-        before, problem, missing, behind = Check().run(open_archive(settings))
+        before, problem, missing, behind = Verification().run(open_archive(settings))
         assert f"up to {expected(source, 2)} (2026-" in before
         assert problem.startswith("Problem")
         assert gtid in missing
@@ -141,13 +141,13 @@ def test_two_histories_are_not_mixed(flavor: Flavor, apart: list[str]) -> None:
         assert served(settings, directory, Until(gtid=source.commits[0][0][:-1] + "4")) == expected(source, 4)
         with pytest.raises(RestoreError, match="used more than once"):
             served(settings, directory, Until(gtid=source.commits[2][0]))
-        assert [line.split()[0] for line in Check().run(open_archive(settings))] == ["Can", "Break:", "Can"]
+        assert [line.split()[0] for line in Verification().run(open_archive(settings))] == ["Can", "Break:", "Can"]
 
 
 def test_an_archive_without_the_beginning_of_its_binlog_has_a_problem() -> None:
     with archived(Flavor.MYSQL, ["one", "store"] * 3) as (settings, _, directory):
         min((directory / "bucket" / "a").iterdir()).unlink()
-        check = Check()
+        check = Verification()
         assert "FLUSH BINARY LOGS" in "".join(check.run(open_archive(settings)))
         assert check.problems == 1
 
@@ -185,7 +185,7 @@ def test_before_a_switch_by_force_nothing_is_given_up(flavor: Flavor, behind: li
 @pytest.mark.parametrize("apart", [[], ["store"]])
 def test_verify_shows_a_break_at_a_forced_switch(flavor: Flavor, apart: list[str]) -> None:
     with archived(flavor, ["one", "one", *apart, "force", *apart, "one"]) as (settings, source, _):
-        check = Check()
+        check = Verification()
         before, switch, after = check.run(open_archive(settings))
         assert f"any backup, up to {expected(source, 2)} (" in before
         assert switch.startswith("Break: at 2026-")
@@ -200,11 +200,11 @@ def test_the_archive_reaches_no_further_for_a_cluster_that_was_behind(came: list
         with closing(Restore(open_archive(settings), directory / "restore", 1 << 30, Until())) as found:
             told = found.reaches()
         written = source.now // 1000  # the events of a batch have the time at which the next one begins
-        assert told.startswith(when(written if came else source.commits[-1][1] // 1000))
+        assert told.startswith(format_time(written if came else source.commits[-1][1] // 1000))
 
 
 @pytest.mark.parametrize("apart", [[], ["store"]])
 def test_a_range_ends_when_its_last_binlog_came_and_not_with_a_later_election(apart: list[str]) -> None:
     with archived(Flavor.MARIADB, ["one", *apart, "elected"]) as (settings, source, _):
-        (told,) = Check().run(open_archive(settings))
-        assert told.endswith(f"up to 0-1-1 ({when(source.commits[0][1] // 1000)})")
+        (told,) = Verification().run(open_archive(settings))
+        assert told.endswith(f"up to 0-1-1 ({format_time(source.commits[0][1] // 1000)})")

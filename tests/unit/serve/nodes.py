@@ -26,9 +26,9 @@ SECONDS = 90.0
 
 def until(condition: Callable[[], object], what: str) -> None:
     """Wait for a condition of other processes."""
-    ends = time.monotonic() + SECONDS
+    deadline = time.monotonic() + SECONDS
     while not condition():
-        assert time.monotonic() < ends, f"waited {SECONDS:g} s for {what}"
+        assert time.monotonic() < deadline, f"waited {SECONDS:g} s for {what}"
         select.select([], [], [], 0.01)
 
 

@@ -136,16 +136,16 @@ def refuse(connection: socket.socket, reason: str, deadline: float) -> None:
         send(connection, Refusal(reason), deadline)
 
 
-def check(ours: Hello, remote: Hello) -> None:
+def check(local: Hello, remote: Hello) -> None:
     """Raise ProtocolError, whose message both sides log, unless the two greetings are compatible."""
-    hello.agree(ours, remote)
-    if remote.receiver != ours.sender:
-        raise ProtocolError(f"this node is {ours.sender}, not {remote.receiver}: check DNS and raft.advertise")
-    if remote.sender == ours.sender:
+    hello.agree(local, remote)
+    if remote.receiver != local.sender:
+        raise ProtocolError(f"this node is {local.sender}, not {remote.receiver}: check DNS and raft.advertise")
+    if remote.sender == local.sender:
         raise ProtocolError(f"two nodes advertise the address {remote.sender}: check raft.advertise")
-    if ours.cluster and remote.cluster and ours.cluster != remote.cluster:
+    if local.cluster and remote.cluster and local.cluster != remote.cluster:
         raise ProtocolError(
-            f"{ours.sender} belongs to cluster {ours.cluster}, {remote.sender} to cluster {remote.cluster}"
+            f"{local.sender} belongs to cluster {local.cluster}, {remote.sender} to cluster {remote.cluster}"
         )
 
 

@@ -172,12 +172,12 @@ def _decode_hello(data: bytes) -> Hello:
     )
 
 
-def agree(ours: Hello, remote: Hello) -> int:
+def agree(local: Hello, remote: Hello) -> int:
     """Return the protocol version to use. Raises ProtocolError if there is no common one."""
-    version = min(ours.newest, remote.newest)
-    if version < max(ours.oldest, remote.oldest):
+    version = min(local.newest, remote.newest)
+    if version < max(local.oldest, remote.oldest):
         raise ProtocolError(
-            f"{remote.sender} speaks versions {remote.oldest} to {remote.newest} of the Raft protocol, {ours.sender} "
-            f"{ours.oldest} to {ours.newest}: upgrade one release at a time"
+            f"{remote.sender} speaks versions {remote.oldest} to {remote.newest} of the Raft protocol, {local.sender} "
+            f"{local.oldest} to {local.newest}: upgrade one release at a time"
         )
     return version

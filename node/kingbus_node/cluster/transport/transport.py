@@ -66,7 +66,7 @@ class Connected:
     """A new link after its handshake, with the greetings of the peer and of this node. `number` is `Hello.link`."""
 
     peer: Hello
-    ours: Hello
+    local: Hello
     number: int
     control: socket.socket
     bulk: socket.socket
@@ -98,7 +98,7 @@ class _Half:
     """The control connection of an incoming link whose bulk connection has not arrived yet."""
 
     peer: Hello
-    ours: Hello
+    local: Hello
     control: socket.socket
     deadline: float
 
@@ -343,7 +343,7 @@ class Transport:
         deadline = time.monotonic() + HANDSHAKE_SECONDS
         number = secrets.randbits(63) | 1
         with self._attempt() as attempt:
-            control, ours, remote = self._reach(
+            control, local, remote = self._reach(
                 attempt, address, address, Purpose.CONTROL, number, deadline, None, peer
             )
             ip, port = control.getpeername()[:2]
@@ -355,7 +355,7 @@ class Transport:
                 self._check_link(peer)
                 peer.link, peer.since = number, time.monotonic()
                 attempt.release()
-            return _ready(remote, ours, number, control, bulk)
+            return _ready(remote, local, number, control, bulk)
 
     def _reach(
         self,
@@ -378,10 +378,10 @@ class Transport:
         if self._tls is not None:
             connection = handshake.secure(connection, self._tls, deadline, server=False, opened=attempt.add)
             self._tls.check(connection, address)  # before the greeting reveals anything
-        ours = self._greeting(purpose, number, address)
+        local = self._greeting(purpose, number, address)
         if info is not None:
-            ours = replace(ours, info=info)
-        handshake.send(connection, ours, deadline)
+            local = replace(local, info=info)
+        handshake.send(connection, local, deadline)
         try:
             remote = handshake.receive_hello(connection, deadline)
         except RefusedError as error:
@@ -390,8 +390,8 @@ class Transport:
             raise
         if remote.sender != address:
             raise ProtocolError(f"the node at that address advertises itself as {remote.sender}")
-        handshake.check(ours, remote)
-        return connection, ours, remote
+        handshake.check(local, remote)
+        return connection, local, remote
 
     def _check_link(self, peer: _Peer) -> None:
         """Raise an error if the link being dialed is no longer needed. The caller holds ``_changed``."""
@@ -450,14 +450,14 @@ class Transport:
                 try:
                     if self._tls is not None:
                         self._tls.check(connection, remote.sender)
-                    ours = self._greeting(remote.purpose, remote.link, remote.sender)
-                    handshake.check(ours, remote)
-                    proceed = self._admit(connection, ours, remote, attempt)
+                    local = self._greeting(remote.purpose, remote.link, remote.sender)
+                    handshake.check(local, remote)
+                    proceed = self._admit(connection, local, remote, attempt)
                 except RaftError as error:
                     handshake.refuse(connection, str(error), deadline)
                     raise
                 try:
-                    handshake.send(connection, ours, deadline)
+                    handshake.send(connection, local, deadline)
                 except OSError:
                     self._take_back(remote)
                     raise
@@ -474,7 +474,7 @@ class Transport:
                 self._handshakes.pop(attempt, None)
                 self._threads.discard(threading.current_thread())
 
-    def _admit(self, connection: socket.socket, ours: Hello, remote: Hello, attempt: _Attempt) -> Callable[[], None]:
+    def _admit(self, connection: socket.socket, local: Hello, remote: Hello, attempt: _Attempt) -> Callable[[], None]:
         """Admit a connection, or raise RaftError with the reason. Return what to call once the greeting is answered."""
         with self._changed:
             if self._closing:  # the greeting arrived just before the close
@@ -492,7 +492,7 @@ class Transport:
                 self._expire_halves(now)
                 if len(self._halves) >= MAX_HANDSHAKES:
                     raise RefusedError("too many handshakes are in progress")
-                self._halves[remote.link] = _Half(remote, ours, connection, now + HANDSHAKE_SECONDS)
+                self._halves[remote.link] = _Half(remote, local, connection, now + HANDSHAKE_SECONDS)
                 attempt.release()
                 return lambda: None
             half = self._halves.pop(remote.link, None)
@@ -505,7 +505,7 @@ class Transport:
 
         def proceed() -> None:
             attempt.release()
-            self._on_link(_ready(half.peer, half.ours, remote.link, half.control, connection))
+            self._on_link(_ready(half.peer, half.local, remote.link, half.control, connection))
 
         return proceed
 
@@ -562,10 +562,10 @@ class Transport:
                 self._attempts.discard(attempt)
 
 
-def _ready(peer: Hello, ours: Hello, number: int, control: socket.socket, bulk: socket.socket) -> Connected:
+def _ready(peer: Hello, local: Hello, number: int, control: socket.socket, bulk: socket.socket) -> Connected:
     control.setblocking(False)
     bulk.setblocking(False)
-    return Connected(peer, ours, number, control, bulk)
+    return Connected(peer, local, number, control, bulk)
 
 
 def _text(error: Exception) -> str:

@@ -124,8 +124,8 @@ class MysqlServer(ManagedServer):
             f"START REPLICA IO_THREAD {channel}",
         )
         try:
-            ends = time.monotonic() + RESPONSE_TIMEOUT
-            while time.monotonic() < ends:
+            deadline = time.monotonic() + RESPONSE_TIMEOUT
+            while time.monotonic() < deadline:
                 (row,) = self._statements.table(f"SHOW REPLICA STATUS {channel}")
                 if error := int(row["Last_IO_Errno"] or 0):
                     return error not in _CONNECTION_ERRORS
