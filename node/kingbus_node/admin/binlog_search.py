@@ -24,10 +24,10 @@ import numpy as np
 from kingbus_node.admin import status as admin_status
 from kingbus_node.admin.archived_files import FileStarts
 from kingbus_node.admin.views import Binlog, BinlogPosition
-from kingbus_node.binlog.checksum import is_correct
+from kingbus_node.binlog.checksum import has_valid_crc
 from kingbus_node.binlog.constants import GTID_EVENTS, HEADER_LENGTH, ChecksumAlgorithm, EventType
 from kingbus_node.binlog.errors import BinlogError
-from kingbus_node.binlog.event import EventHeader, FormatDescription, GtidList, PreviousGtids, gtid_in
+from kingbus_node.binlog.event import EventHeader, FormatDescription, GtidList, PreviousGtids, gtid_text
 from kingbus_node.binlog.executed import ExecutedSet, parse_single_gtid
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
@@ -176,11 +176,11 @@ def _read_head(reader: LogReader, file: FileInfo) -> _Head | None:
             more = _events(reader.beginning(file.start_index + 1, _HEADER_BYTES))
         description = FormatDescription.parse(first)
         checksum = description.checksum is ChecksumAlgorithm.CRC32
-        if checksum and not is_correct(first):
+        if checksum and not has_valid_crc(first):
             return None
         executed: ExecutedSet | None = None
         for event in more[:1]:
-            if checksum and not is_correct(event):
+            if checksum and not has_valid_crc(event):
                 break
             if event[4] == EventType.PREVIOUS_GTIDS:
                 executed = PreviousGtids.parse(event, checksum).gtids
@@ -306,7 +306,7 @@ def _transactions(reader: LogReader, file: FileInfo, index: int) -> Iterator[Bin
             for row in np.flatnonzero(np.isin(view.types, GTID_EVENTS)).tolist():
                 event = view.event(row)
                 at = view.end_position(row) - len(event)
-                yield BinlogPosition(file.name, at, gtid_in(event, checksum), EventHeader.parse(event).timestamp)
+                yield BinlogPosition(file.name, at, gtid_text(event, checksum), EventHeader.parse(event).timestamp)
 
 
 def _not_found(reason: str) -> CommandRejected:

@@ -25,7 +25,7 @@ from kingbus_node.binlog.constants import CHECKSUM_LENGTH, HEADER_LENGTH, MAX_PA
 from kingbus_node.binlog.scan import CONTINUATION, EVENT_AT, OFFSET_MASK, PACKET_HEADER, Ints, Offsets, packet_lengths
 from kingbus_node.util.crc import combine, crc32
 
-CORRECT: Final = 0x2144DF1C
+VALID_CRC: Final = 0x2144DF1C
 """`crc32` of any bytes followed by their own CRC32, little endian. (Inverted: the residue, 0xdebb20e3.)"""
 
 _START: Final = 0xFFFFFFFF
@@ -61,7 +61,7 @@ def bridge(length: int) -> bytes:
     between two runs that each end with their own CRC32, they allow one call to check both.
     """
     zeros = bytes(length - 4)
-    return zeros + _bytes_to_start(crc32(zeros, CORRECT) ^ _START)
+    return zeros + _bytes_to_start(crc32(zeros, VALID_CRC) ^ _START)
 
 
 BRIDGE: Final = bridge(EVENT_AT)
@@ -73,29 +73,31 @@ def with_checksum(event: Buffer) -> bytes:
     return bytes(event) + crc32(event).to_bytes(CHECKSUM_LENGTH, "little")
 
 
-def is_correct(event: Buffer) -> bool:
+def has_valid_crc(event: Buffer) -> bool:
     """Return whether `event` ends with its correct CRC32."""
-    return len(event) >= HEADER_LENGTH + CHECKSUM_LENGTH and crc32(event) == CORRECT
+    return len(event) >= HEADER_LENGTH + CHECKSUM_LENGTH and crc32(event) == VALID_CRC
 
 
-def crc_if_correct(buf: Buffer, at: Ints, end: int, crc: int = 0, *, least: int = 0, before: int = EVENT_AT) -> int:
+def crc_assuming_valid(
+    buf: Buffer, at: Ints, end: int, crc: int = 0, *, min_skip: int = 0, prefix: int = EVENT_AT
+) -> int:
     """Return the CRC32 of ``buf[at[0]:end]``, continued from `crc`, assuming that each event's checksum is correct.
 
-    `at` has the ascending offsets of adjacent packets, each with `before` bytes followed by one whole event. Events in
-    packets of `least` bytes or more are not read. So this computes the CRC of verified events cheaply, or verifies them
-    against a known CRC. Raises ValueError if a packet is shorter than `before`, and RuntimeError without `combine`.
+    `at` has the ascending offsets of adjacent packets, each with `prefix` bytes followed by one whole event. Events in
+    packets of `min_skip` bytes or more are not read. So this computes the CRC of verified events cheaply, or verifies them
+    against a known CRC. Raises ValueError if a packet is shorter than `prefix`, and RuntimeError without `combine`.
     """
     if combine is None:
         raise RuntimeError("expected ISA-L, which can combine checksums: only zlib is installed")
     ends = np.append(at[1:], end)
     sizes = ends - at
-    if len(at) and int(sizes.min()) < before:
-        raise ValueError(f"expected packets of at least {before} bytes, found one of {int(sizes.min())}")
+    if len(at) and int(sizes.min()) < prefix:
+        raise ValueError(f"expected packets of at least {prefix} bytes, found one of {int(sizes.min())}")
     view = memoryview(buf)
     done = int(at[0]) if len(at) else end
-    known = np.flatnonzero(sizes >= least)
-    for start, stop in zip(at[known].tolist(), ends[known].tolist(), strict=True):
-        crc = combine(crc32(view[done : start + before], crc), CORRECT, stop - start - before)
+    skipped = np.flatnonzero(sizes >= min_skip)
+    for start, stop in zip(at[skipped].tolist(), ends[skipped].tolist(), strict=True):
+        crc = combine(crc32(view[done : start + prefix], crc), VALID_CRC, stop - start - prefix)
         done = stop
     return crc32(view[done:end], crc)
 
@@ -103,14 +105,14 @@ def crc_if_correct(buf: Buffer, at: Ints, end: int, crc: int = 0, *, least: int 
 class BlockVerifier:
     """A checksum verifier for a stream of blocks, in which an event may span blocks. Its only state is one CRC."""
 
-    __slots__ = ("_open",)
+    __slots__ = ("_partial_crc",)
 
     def __init__(self) -> None:
-        self._open: int | None = None
+        self._partial_crc: int | None = None
 
     def reset(self) -> None:
         """Discard the event that the last block left incomplete, after a disconnect."""
-        self._open = None
+        self._partial_crc = None
 
     def verify(self, buf: bytearray | memoryview, packets: Offsets) -> int | None:
         """Verify the events of `packets` in one pass. The packets must be adjacent in `buf` and carry CRC32s.
@@ -131,7 +133,7 @@ class BlockVerifier:
         view = memoryview(buf)
         whole = (packets < CONTINUATION) & (lengths != MAX_PACKET)
         if whole.all():
-            self._open = None
+            self._partial_crc = None
             return _verify_run(view, at, int(at[-1] + PACKET_HEADER + lengths[-1]))
         return self._verify_mixed(view, packets, at, lengths, whole)
 
@@ -148,20 +150,20 @@ class BlockVerifier:
         bounds = [0, *(int(e) for e in edges), len(packets)]
         for low, high in pairwise(bounds):
             if whole[low]:
-                self._open = None
-                wrong = _verify_run(view, at[low:high], int(at[high - 1] + PACKET_HEADER + lengths[high - 1]))
-                if wrong is not None:
-                    return wrong
+                self._partial_crc = None
+                corrupt_at = _verify_run(view, at[low:high], int(at[high - 1] + PACKET_HEADER + lengths[high - 1]))
+                if corrupt_at is not None:
+                    return corrupt_at
                 continue
             for i in range(low, high):
                 packet, length = int(at[i]), int(lengths[i])
                 continues = int(packets[i]) >= CONTINUATION
                 body = view[packet + (PACKET_HEADER if continues else EVENT_AT) : packet + PACKET_HEADER + length]
-                if continues and self._open is None:
+                if continues and self._partial_crc is None:
                     continue  # the start of the event was not seen, so it cannot be verified
-                crc = crc32(body, self._open if continues and self._open is not None else 0)
-                self._open = crc if length == MAX_PACKET else None
-                if self._open is None and crc != CORRECT:
+                crc = crc32(body, self._partial_crc if continues and self._partial_crc is not None else 0)
+                self._partial_crc = crc if length == MAX_PACKET else None
+                if self._partial_crc is None and crc != VALID_CRC:
                     return packet if continues else packet + EVENT_AT
         return None
 
@@ -176,13 +178,13 @@ def _verify_run(view: memoryview, at: npt.NDArray[np.int64], end: int) -> int | 
     rows[at] = _BRIDGE_ROW
     try:
         # Starting from the residue makes the first event's bridge work like all others.
-        right = crc32(view[int(at[0]) : end], CORRECT) == CORRECT
+        valid = crc32(view[int(at[0]) : end], VALID_CRC) == VALID_CRC
     finally:
         rows[at] = saved
-    if right:
+    if valid:
         return None
     ends = np.append(at[1:], end)
     for start, stop in zip(at, ends, strict=True):
-        if not is_correct(view[int(start) + EVENT_AT : int(stop)]):
+        if not has_valid_crc(view[int(start) + EVENT_AT : int(stop)]):
             return int(start) + EVENT_AT
     raise AssertionError("unreachable: correct events leave the residue in the register")

@@ -4,7 +4,7 @@ They are for the few events whose content matters (file headers, rotates, GTIDs,
 events go through `scan` and `transactions` instead.
 
 Each class represents one kind of event. `parse(event, checksum)` takes the whole event including its header, and
-whether it ends with a CRC32, which it does not verify (see `checksum.is_correct`). It raises BinlogError for another
+whether it ends with a CRC32, which it does not verify (see `checksum.has_valid_crc`). It raises BinlogError for another
 event type or an inconsistent length. All integers are little endian. Layouts: libs/mysql/binlog/event/*.h in MySQL's
 source documentation, and "Replication Protocol" in MariaDB's knowledge base; checked against events captured from
 MySQL 9.7.4 and MariaDB 10.11.19.
@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from struct import Struct
 from typing import Final
 
-from kingbus_node.binlog.checksum import is_correct
+from kingbus_node.binlog.checksum import has_valid_crc
 from kingbus_node.binlog.constants import (
     CHECKSUM_LENGTH,
     HEADER_LENGTH,
@@ -72,7 +72,7 @@ class EventHeader:
         return bool(self.flags & EventFlag.ARTIFICIAL)
 
 
-def _open(event: Buffer, checksum: bool, *types: EventType) -> tuple[EventHeader, _Body]:
+def _split_event(event: Buffer, checksum: bool, *types: EventType) -> tuple[EventHeader, _Body]:
     """Return the header and body of an event, which must be of one of `types`."""
     header = EventHeader.parse(event)
     if header.type not in types:
@@ -97,23 +97,23 @@ class _Body:
         self._name = name
 
     @property
-    def left(self) -> int:
+    def remaining(self) -> int:
         return len(self.view) - self.at
 
     def skip(self, count: int, what: str) -> int:
         """Skip `count` bytes, and return their offset."""
-        if count > self.left:
-            raise BinlogError(f"{self._name}: expected {count} bytes of {what}, found {self.left}", self.at)
+        if count > self.remaining:
+            raise BinlogError(f"{self._name}: expected {count} bytes of {what}, found {self.remaining}", self.at)
         start = self.at
         self.at += count
         return start
 
-    def take(self, count: int, what: str) -> bytes:
+    def read(self, count: int, what: str) -> bytes:
         start = self.skip(count, what)
         return bytes(self.view[start : self.at])
 
     def rest(self) -> bytes:
-        return self.take(self.left, "body")
+        return self.read(self.remaining, "body")
 
     def unpack(self, struct: Struct, what: str) -> tuple[int, ...]:
         """Read a struct whose fields are all integers."""
@@ -122,7 +122,7 @@ class _Body:
     def integer(self, struct: Struct, what: str) -> int:
         return self.unpack(struct, what)[0]
 
-    def packed(self, what: str) -> int:
+    def lenenc_int(self, what: str) -> int:
         """Read a length-encoded integer of the client protocol."""
         first = self.view[self.skip(1, what)]
         if first < 0xFB:
@@ -130,11 +130,13 @@ class _Body:
         width = {0xFC: 2, 0xFD: 3, 0xFE: 8}.get(first)
         if width is None:
             raise BinlogError(f"{self._name}: expected {what} as a length-encoded integer, found {first:#04x}", self.at)
-        return int.from_bytes(self.take(width, what), "little")
+        return int.from_bytes(self.read(width, what), "little")
 
     def finish(self) -> None:
-        if self.left:
-            raise BinlogError(f"{self._name}: expected the end of the event, found {self.left} more bytes", self.at)
+        if self.remaining:
+            raise BinlogError(
+                f"{self._name}: expected the end of the event, found {self.remaining} more bytes", self.at
+            )
 
 
 def _text(raw: bytes) -> str:
@@ -158,7 +160,7 @@ class FormatDescription:
     @classmethod
     def parse(cls, event: Buffer) -> FormatDescription:
         checksum = format_checksum(event)
-        header, body = _open(event, checksum is not ChecksumAlgorithm.UNDEFINED, EventType.FORMAT_DESCRIPTION)
+        header, body = _split_event(event, checksum is not ChecksumAlgorithm.UNDEFINED, EventType.FORMAT_DESCRIPTION)
         binlog_version, version, created, length = _FORMAT.unpack_from(body.view, body.skip(_FORMAT.size, "header"))
         if binlog_version != 4:
             raise BinlogError(f"expected binlog version 4 (MySQL 5.0 and later), found {binlog_version}", HEADER_LENGTH)
@@ -192,7 +194,7 @@ class Rotate:
 
     @classmethod
     def parse(cls, event: Buffer, checksum: bool) -> Rotate:
-        header, body = _open(event, checksum, EventType.ROTATE)
+        header, body = _split_event(event, checksum, EventType.ROTATE)
         position = body.integer(_U64, "position")
         name = _text(body.rest())
         if not name:
@@ -222,7 +224,7 @@ def commit_time(event: Buffer) -> float:
         return (int.from_bytes(event[_COMMIT_TIME], "little") & ~(1 << 55)) / 1e6  # bit 55: another timestamp follows
     if kind == EventType.GTID_TAGGED:
         whole = memoryview(event)[:size]
-        return Gtid.parse(whole, is_correct(whole)).immediate_commit_timestamp / 1e6
+        return Gtid.parse(whole, has_valid_crc(whole)).immediate_commit_timestamp / 1e6
     return 0.0
 
 
@@ -248,7 +250,7 @@ class Gtid:
 
     @classmethod
     def parse(cls, event: Buffer, checksum: bool) -> Gtid:
-        header, body = _open(event, checksum, EventType.GTID, EventType.ANONYMOUS_GTID, EventType.GTID_TAGGED)
+        header, body = _split_event(event, checksum, EventType.GTID, EventType.ANONYMOUS_GTID, EventType.GTID_TAGGED)
         if header.type == EventType.GTID_TAGGED:
             tagged = decode_tagged(body.view[HEADER_LENGTH:])
             return cls(
@@ -267,19 +269,19 @@ class Gtid:
         if not (number == 0 if header.type == EventType.ANONYMOUS_GTID else 1 <= number <= MAX_NUMBER):
             raise BinlogError(f"expected a GTID number in 1 .. 2**63 - 2, 0 if anonymous, found {number}", body.at - 8)
         committed = sequence = immediate = original = length = 0
-        if body.left >= _LOGICAL.size and body.view[body.at] == _LOGICAL_TIMESTAMP:
+        if body.remaining >= _LOGICAL.size and body.view[body.at] == _LOGICAL_TIMESTAMP:
             _, committed, sequence = body.unpack(_LOGICAL, "logical timestamps")
-            if body.left >= 7:
-                immediate = original = int.from_bytes(body.take(7, "commit timestamp"), "little")
+            if body.remaining >= 7:
+                immediate = original = int.from_bytes(body.read(7, "commit timestamp"), "little")
                 if immediate >> 55:
                     immediate &= (1 << 55) - 1
-                    original = int.from_bytes(body.take(7, "original commit timestamp"), "little")
-                if body.left:
-                    length = body.packed("transaction length")
+                    original = int.from_bytes(body.read(7, "original commit timestamp"), "little")
+                if body.remaining:
+                    length = body.lenenc_int("transaction length")
         return cls(header, uuid, number, "", flags, committed, sequence, immediate, original, length)
 
 
-def gtid_in(event: Buffer, checksum: bool) -> str | None:
+def gtid_text(event: Buffer, checksum: bool) -> str | None:
     """Return the GTID of either flavour's GTID event as text, or None if it is anonymous."""
     if event[4] == EventType.MARIADB_GTID:
         return str(MariadbGtidEvent.parse(event, checksum).gtid)
@@ -297,7 +299,7 @@ class PreviousGtids:
 
     @classmethod
     def parse(cls, event: Buffer, checksum: bool) -> PreviousGtids:
-        header, body = _open(event, checksum, EventType.PREVIOUS_GTIDS)
+        header, body = _split_event(event, checksum, EventType.PREVIOUS_GTIDS)
         return cls(header, GtidSet.decode(body.rest()))
 
 
@@ -312,7 +314,7 @@ class MariadbGtidEvent:
 
     @classmethod
     def parse(cls, event: Buffer, checksum: bool) -> MariadbGtidEvent:
-        header, body = _open(event, checksum, EventType.MARIADB_GTID)
+        header, body = _split_event(event, checksum, EventType.MARIADB_GTID)
         sequence, domain, flags = body.unpack(_MARIADB_GTID, "GTID")
         commit_id = body.integer(_U64, "commit id") if flags & MariadbGtidFlag.GROUP_COMMIT_ID else None
         return cls(header, MariadbGtid(domain, header.server_id, sequence), MariadbGtidFlag(flags), commit_id)
@@ -332,11 +334,11 @@ class GtidList:
 
     @classmethod
     def parse(cls, event: Buffer, checksum: bool) -> GtidList:
-        header, body = _open(event, checksum, EventType.GTID_LIST)
+        header, body = _split_event(event, checksum, EventType.GTID_LIST)
         count = body.integer(_U32, "number of GTIDs") & 0x0FFFFFFF
         body.at -= _U32.size
         # An empty list has two bytes of padding (captured), since the dummy event for old replicas needs six bytes.
-        return cls(header, MariadbState.decode(body.take(_U32.size + 16 * count, "GTIDs")))
+        return cls(header, MariadbState.decode(body.read(_U32.size + 16 * count, "GTIDs")))
 
 
 @dataclass(frozen=True, slots=True)
@@ -348,8 +350,8 @@ class BinlogCheckpoint:
 
     @classmethod
     def parse(cls, event: Buffer, checksum: bool) -> BinlogCheckpoint:
-        header, body = _open(event, checksum, EventType.BINLOG_CHECKPOINT)
-        return cls(header, _text(body.take(body.integer(_U32, "length of a name"), "file name")))
+        header, body = _split_event(event, checksum, EventType.BINLOG_CHECKPOINT)
+        return cls(header, _text(body.read(body.integer(_U32, "length of a name"), "file name")))
 
 
 @dataclass(frozen=True, slots=True)
@@ -366,18 +368,18 @@ class Query:
 
     @classmethod
     def parse(cls, event: Buffer, checksum: bool) -> Query:
-        header, body = _open(event, checksum, EventType.QUERY, EventType.QUERY_COMPRESSED)
+        header, body = _split_event(event, checksum, EventType.QUERY, EventType.QUERY_COMPRESSED)
         thread_id, seconds, schema, error, variables = body.unpack(_QUERY, "post-header")
-        status_variables = body.take(variables, "status variables")
-        name = _text(body.take(schema, "schema"))
+        status_variables = body.read(variables, "status variables")
+        name = _text(body.read(schema, "schema"))
         body.skip(1, "NUL after the schema")
         statement = body.rest()
         if header.type == EventType.QUERY_COMPRESSED:
-            statement = _expand(statement)
+            statement = _decompress(statement)
         return cls(header, thread_id, seconds, error, status_variables, name, statement)
 
 
-def _expand(packed: bytes) -> bytes:
+def _decompress(packed: bytes) -> bytes:
     """Decompress a MariaDB statement: 0x80 | width of the length, the full length (big endian), a zlib stream."""
     width = packed[0] & 7 if packed else 0
     if not packed or packed[0] >> 3 != 0x10 or not 1 <= width <= 4 or len(packed) < 1 + width:
@@ -403,7 +405,7 @@ class AnnotateRows:
 
     @classmethod
     def parse(cls, event: Buffer, checksum: bool) -> AnnotateRows:
-        header, body = _open(event, checksum, EventType.ANNOTATE_ROWS)
+        header, body = _split_event(event, checksum, EventType.ANNOTATE_ROWS)
         return cls(header, body.rest())
 
 
@@ -416,7 +418,7 @@ class Xid:
 
     @classmethod
     def parse(cls, event: Buffer, checksum: bool) -> Xid:
-        header, body = _open(event, checksum, EventType.XID)
+        header, body = _split_event(event, checksum, EventType.XID)
         xid = body.integer(_U64, "xid")
         body.finish()
         return cls(header, xid)
@@ -434,9 +436,9 @@ class XaPrepare:
 
     @classmethod
     def parse(cls, event: Buffer, checksum: bool) -> XaPrepare:
-        header, body = _open(event, checksum, EventType.XA_PREPARE)
+        header, body = _split_event(event, checksum, EventType.XA_PREPARE)
         one_phase, format_id, gtrid, bqual = body.unpack(_XID_DATA, "XA identifier")
-        identifier = cls(header, bool(one_phase), format_id, body.take(gtrid, "gtrid"), body.take(bqual, "bqual"))
+        identifier = cls(header, bool(one_phase), format_id, body.read(gtrid, "gtrid"), body.read(bqual, "bqual"))
         body.finish()
         return identifier
 
@@ -451,7 +453,7 @@ class Heartbeat:
 
     @classmethod
     def parse(cls, event: Buffer, checksum: bool) -> Heartbeat:
-        header, body = _open(event, checksum, EventType.HEARTBEAT, EventType.HEARTBEAT_V2)
+        header, body = _split_event(event, checksum, EventType.HEARTBEAT, EventType.HEARTBEAT_V2)
         if header.type == EventType.HEARTBEAT:
             return cls(header, _text(body.rest()), header.log_pos)
         name, position = "", header.log_pos
@@ -459,7 +461,7 @@ class Heartbeat:
             if field == 1:
                 name = _text(value.rest())
             elif field == 2:
-                position = value.packed("position")
+                position = value.lenenc_int("position")
                 value.finish()
             else:
                 raise BinlogError(f"HEARTBEAT_V2: expected field 1 or 2, found {field}", at)
@@ -471,10 +473,10 @@ def _fields(body: _Body) -> list[tuple[int, int, _Body]]:
     out: list[tuple[int, int, _Body]] = []
     while True:
         at = body.at
-        field = body.packed("field number")
+        field = body.lenenc_int("field number")
         if field == 0:
             return out
-        length = body.packed("field length")
+        length = body.lenenc_int("field length")
         start = body.skip(length, "field value")
         value = _Body(body.view[: body.at], "field")
         value.at = start
@@ -491,10 +493,10 @@ class Incident:
 
     @classmethod
     def parse(cls, event: Buffer, checksum: bool) -> Incident:
-        header, body = _open(event, checksum, EventType.INCIDENT)
+        header, body = _split_event(event, checksum, EventType.INCIDENT)
         code = body.integer(_U16, "incident number")
-        length = body.take(1, "length of a message")[0]
-        return cls(header, code, _text(body.take(length, "message")))
+        length = body.read(1, "length of a message")[0]
+        return cls(header, code, _text(body.read(length, "message")))
 
 
 @dataclass(frozen=True, slots=True)
@@ -508,12 +510,12 @@ class TransactionPayload:
 
     @classmethod
     def parse(cls, event: Buffer, checksum: bool) -> TransactionPayload:
-        header, body = _open(event, checksum, EventType.TRANSACTION_PAYLOAD)
+        header, body = _split_event(event, checksum, EventType.TRANSACTION_PAYLOAD)
         values: dict[int, int] = {}
         for field, _, value in _fields(body):
             if field in (1, 2, 3):
-                values[field] = value.packed("payload field")
-        size = values.get(1, body.left)
-        if size != body.left:
-            raise BinlogError(f"TRANSACTION_PAYLOAD: expected {size} bytes of payload, found {body.left}", body.at)
+                values[field] = value.lenenc_int("payload field")
+        size = values.get(1, body.remaining)
+        if size != body.remaining:
+            raise BinlogError(f"TRANSACTION_PAYLOAD: expected {size} bytes of payload, found {body.remaining}", body.at)
         return cls(header, values.get(2, 255), size, values.get(3, size))

@@ -17,7 +17,7 @@ from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.gtid import MAX_NUMBER, GtidSet, Source
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.binlog.scan import Bools, Events, Ints, gather
-from kingbus_node.binlog.tagged import TaggedIdentities
+from kingbus_node.binlog.tagged import TaggedGtidReader
 
 ANONYMOUS: Final = -1  # the `source` value of a group without a GTID
 
@@ -43,12 +43,12 @@ class MysqlGroups:
     def __len__(self) -> int:
         return len(self.index)
 
-    def held_by(self, executed: GtidSet) -> Bools:
+    def contained_in(self, executed: GtidSet) -> Bools:
         """Return for each group whether its GTID is in `executed`; False for anonymous groups."""
         out = np.zeros(len(self), dtype=np.bool_)
         for code, (uuid, tag) in enumerate(self.sources):
-            mine = self.source == code
-            out[mine] = executed.holds(uuid, tag, self.number[mine])
+            selected = self.source == code
+            out[selected] = executed.contains_each(uuid, tag, self.number[selected])
         return out
 
     def take(self, rows: Ints) -> MysqlGroups:
@@ -63,7 +63,7 @@ class MysqlGroups:
                 out.add_numbers(uuid, tag, numbers)
         return out
 
-    def after(self, earlier: MysqlGroups) -> MysqlGroups:
+    def prepend(self, earlier: MysqlGroups) -> MysqlGroups:
         """Return this table with the groups of `earlier` prepended, marked as belonging to an earlier block."""
         known = {source: code for code, source in enumerate(self.sources)}
         for source in earlier.sources:
@@ -109,7 +109,7 @@ class MariadbGroups:
         columns = (self.domain[last].tolist(), self.server[last].tolist(), self.sequence[last].tolist())
         return MariadbState(MariadbGtid(*gtid) for gtid in zip(*columns, strict=True))
 
-    def after(self, earlier: MariadbGroups) -> MariadbGroups:
+    def prepend(self, earlier: MariadbGroups) -> MariadbGroups:
         """Return this table with the groups of `earlier` prepended, marked as belonging to an earlier block."""
         return MariadbGroups(
             np.concatenate((np.full(len(earlier), -1, dtype=np.int64), self.index)),
@@ -131,20 +131,20 @@ def mysql_groups(buf: Buffer, events: Events, checksummed: Bools) -> MysqlGroups
     source = np.full(len(index), ANONYMOUS, dtype=np.int64)
     number = np.zeros(len(index), dtype=np.int64)
     known: dict[Source, int] = {}
-    fixed = (kinds != _TAGGED).nonzero()[0]
-    if len(fixed):
-        rows = index[fixed]
+    untagged = (kinds != _TAGGED).nonzero()[0]
+    if len(untagged):
+        rows = index[untagged]
         _check_size(events, checksummed, rows, _MYSQL_GTID.itemsize, "a GTID event")
         record = gather(buf, events.start[rows] + HEADER_LENGTH, _MYSQL_GTID)
-        assigned = kinds[fixed] == _ASSIGNED
-        _read_fixed(events.start[rows], fixed, record, assigned, source, number, known)
+        assigned = kinds[untagged] == _ASSIGNED
+        _read_untagged(events.start[rows], untagged, record, assigned, source, number, known)
     tagged = (kinds == _TAGGED).nonzero()[0]
     if len(tagged):
         rows = index[tagged]
         _check_size(events, checksummed, rows, 0, "a tagged GTID event")
         start = events.start[rows] + HEADER_LENGTH
         end = start - HEADER_LENGTH + events.size[rows] - CHECKSUM_LENGTH * checksummed[rows]
-        identities = TaggedIdentities()
+        identities = TaggedGtidReader()
         for row, low, high in zip(tagged.tolist(), start.tolist(), end.tolist(), strict=True):
             try:
                 key, number[row] = identities.read(bytes(buf[low:high]))
@@ -154,7 +154,7 @@ def mysql_groups(buf: Buffer, events: Events, checksummed: Bools) -> MysqlGroups
     return MysqlGroups(index, source, number, tuple(known))
 
 
-def _read_fixed(
+def _read_untagged(
     start: Ints,
     rows: Ints,
     record: npt.NDArray[np.void],
@@ -209,9 +209,9 @@ def _check_size(events: Events, checksummed: Bools, rows: Ints, body: int, what:
     """Raise BinlogError unless each event has at least `body` bytes between header and checksum."""
     if not len(rows):
         return
-    held = events.size[rows].astype(np.int64) - HEADER_LENGTH - CHECKSUM_LENGTH * checksummed[rows]
-    if (held < body).any():
-        i = int(np.argmax(held < body))
+    length = events.size[rows].astype(np.int64) - HEADER_LENGTH - CHECKSUM_LENGTH * checksummed[rows]
+    if (length < body).any():
+        i = int(np.argmax(length < body))
         raise BinlogError(
-            f"expected {what} with {body} bytes of body, found {int(held[i])}", int(events.start[rows[i]])
+            f"expected {what} with {body} bytes of body, found {int(length[i])}", int(events.start[rows[i]])
         )

@@ -343,10 +343,10 @@ class GtidSet:
         intervals = self._sources.get((uuid, tag))
         return intervals is not None and number in intervals
 
-    def holds(self, uuid: bytes, tag: str, numbers: npt.NDArray[np.int64]) -> npt.NDArray[np.bool_]:
+    def contains_each(self, uuid: bytes, tag: str, numbers: npt.NDArray[np.int64]) -> npt.NDArray[np.bool_]:
         """Return for each of a source's `numbers` whether that GTID is in the set."""
         intervals = self._sources.get((uuid, tag))
-        return np.zeros(len(numbers), dtype=np.bool_) if intervals is None else intervals.holds(numbers)
+        return np.zeros(len(numbers), dtype=np.bool_) if intervals is None else intervals.contains_each(numbers)
 
     def sources(self) -> Iterator[tuple[Source, Intervals]]:
         """Yield each source and its numbers, in printing order. The caller must not modify them."""

@@ -112,20 +112,20 @@ class Intervals:
             self._bounds = (self | other).bounds().tolist()
             self._array = None
 
-    def holds_range(self, start: int, end: int) -> bool:
+    def contains_range(self, start: int, end: int) -> bool:
         """Return whether all numbers of [start, end) are in the set."""
         if start >= end:
             return True
         at = bisect_right(self._bounds, start)
         return bool(at & 1) and self._bounds[at] >= end
 
-    def holds(self, numbers: npt.NDArray[np.int64]) -> _Bools:
+    def contains_each(self, numbers: npt.NDArray[np.int64]) -> _Bools:
         """Return for each number whether it is in the set."""
         return (np.searchsorted(self.bounds(), numbers, side="right") & 1).astype(np.bool_)
 
     def __ge__(self, other: Intervals) -> bool:
         """Return whether all numbers of `other` are in this set."""
-        return all(self.holds_range(start, end) for start, end in other)
+        return all(self.contains_range(start, end) for start, end in other)
 
     def __or__(self, other: Intervals) -> Intervals:
         return self._combine(other, np.logical_or)
@@ -150,7 +150,7 @@ class Intervals:
     def _combine(self, other: Intervals, operation: Callable[[_Bools, _Bools], _Bools]) -> Intervals:
         """Return the numbers x with operation(x in self, x in other). `operation(False, False)` must be False."""
         points = np.union1d(self.bounds(), other.bounds())
-        inside = operation(self.holds(points), other.holds(points))
+        inside = operation(self.contains_each(points), other.contains_each(points))
         # A point is a boundary of the result if membership changes there.
         changes = np.diff(inside, prepend=np.False_)
         return Intervals.from_sorted(points[changes].tolist())

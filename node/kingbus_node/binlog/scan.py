@@ -46,7 +46,7 @@ COMPLETE: Final = -1
 """Value of `Events.missing`: the block ends where an event ends."""
 
 _FORMAT_DESCRIPTION: Final = int(EventType.FORMAT_DESCRIPTION)
-_FORMAT_LEAST: Final = HEADER_LENGTH + 2 + 50 + 4 + 1 + 1 + CHECKSUM_LENGTH
+_MIN_FORMAT_SIZE: Final = HEADER_LENGTH + 2 + 50 + 4 + 1 + 1 + CHECKSUM_LENGTH
 _VERSION = re.compile(r"(\d{1,9})\.(\d{1,9})(?:\.(\d{1,9}))?")
 
 _STATUS_AND_HEADER = np.dtype(
@@ -172,25 +172,25 @@ class Events:
         lengths = packet_lengths(buf, packets)
         at = (packets & np.uint32(OFFSET_MASK)).astype(np.int64)
         first = (packets < CONTINUATION).nonzero()[0]
-        begins = at[first]
+        starts = at[first]
         short = lengths[first] < 1 + HEADER_LENGTH
         if short.any():
             i = int(np.argmax(short))
             found = max(int(lengths[first[i]]) - 1, 0)
-            raise BinlogError(f"expected an event of at least {HEADER_LENGTH} bytes, found {found}", int(begins[i]))
-        header = gather(buf, begins + PACKET_HEADER, _STATUS_AND_HEADER)
+            raise BinlogError(f"expected an event of at least {HEADER_LENGTH} bytes, found {found}", int(starts[i]))
+        header = gather(buf, starts + PACKET_HEADER, _STATUS_AND_HEADER)
         status = header["status"]
         if status.any():
             i = int(np.argmax(status != 0))
-            where = int(begins[i]) + PACKET_HEADER
+            where = int(starts[i]) + PACKET_HEADER
             raise BinlogError(f"expected status byte 0x00 before an event, found 0x{int(status[i]):02x}", where)
         kind = np.ascontiguousarray(header["type"])
         if not kind.all():
-            where = int(begins[int(np.argmax(kind == 0))]) + EVENT_AT
+            where = int(starts[int(np.argmax(kind == 0))]) + EVENT_AT
             raise BinlogError("expected a binlog event, found type 0", where)
         size = np.ascontiguousarray(header["size"])
         return cls(
-            start=begins + EVENT_AT,
+            start=starts + EVENT_AT,
             packet=first,
             type=kind,
             timestamp=np.ascontiguousarray(header["timestamp"]),
@@ -198,7 +198,7 @@ class Events:
             size=size,
             log_pos=np.ascontiguousarray(header["log_pos"]),
             flags=np.ascontiguousarray(header["flags"]),
-            missing=_check_sizes(begins, first, lengths, size, missing),
+            missing=_check_sizes(starts, first, lengths, size, missing),
         )
 
     def checksummed(self, buf: Buffer, algorithm: ChecksumAlgorithm) -> tuple[Bools, ChecksumAlgorithm]:
@@ -217,24 +217,24 @@ class Events:
 
 
 def _check_sizes(
-    begins: Ints, first: Ints, lengths: Ints, size: npt.NDArray[np.uint32], missing: int | None
+    starts: Ints, first: Ints, lengths: Ints, size: npt.NDArray[np.uint32], missing: int | None
 ) -> int | None:
     """Check the size fields against the packets, and return how many bytes of the last event are still missing."""
     if not len(lengths):
         return missing
-    goes_on = int(lengths[-1]) == MAX_PACKET
-    if len(first) == len(lengths) and not goes_on and missing in (COMPLETE, None):
+    continues = int(lengths[-1]) == MAX_PACKET
+    if len(first) == len(lengths) and not continues and missing in (COMPLETE, None):
         # The common case: each event is in one packet.
         wrong = size.astype(np.int64) + 1 != lengths
         if wrong.any():
             i = int(np.argmax(wrong))
-            raise _wrong_size(int(size[i]), int(lengths[i]) - 1, int(begins[i]) + EVENT_AT)
+            raise _wrong_size(int(size[i]), int(lengths[i]) - 1, int(starts[i]) + EVENT_AT)
         return COMPLETE
     total = np.concatenate(([0], np.cumsum(lengths)))
     leading = int(first[0]) if len(first) else len(lengths)
     if missing is not None:
         found = int(total[leading])
-        unfinished = goes_on and not len(first)
+        unfinished = continues and not len(first)
         if missing == COMPLETE and leading:
             raise BinlogError("expected the beginning of an event, found a packet that continues one")
         if missing != COMPLETE and (not leading or found > missing or (found < missing and not unfinished)):
@@ -242,21 +242,21 @@ def _check_sizes(
         if unfinished:
             return missing - found
     if not len(first):
-        return None if missing is None and goes_on else COMPLETE
+        return None if missing is None and continues else COMPLETE
     # The packets of an event run from its first to the one before the next event's.
-    held = np.diff(total[np.append(first, len(lengths))]) - 1
-    wanted = size.astype(np.int64)
-    wrong = held != wanted
-    if goes_on and held[-1] <= wanted[-1]:
+    actual = np.diff(total[np.append(first, len(lengths))]) - 1
+    declared = size.astype(np.int64)
+    wrong = actual != declared
+    if continues and actual[-1] <= declared[-1]:
         wrong[-1] = False
     if wrong.any():
         i = int(np.argmax(wrong))
-        raise _wrong_size(int(wanted[i]), int(held[i]), int(begins[i]) + EVENT_AT)
-    return int(wanted[-1] - held[-1]) if goes_on else COMPLETE
+        raise _wrong_size(int(declared[i]), int(actual[i]), int(starts[i]) + EVENT_AT)
+    return int(declared[-1] - actual[-1]) if continues else COMPLETE
 
 
-def _wrong_size(field: int, held: int, offset: int) -> BinlogError:
-    return BinlogError(f"expected an event of {held} bytes, as long as its packets, found size field {field}", offset)
+def _wrong_size(field: int, actual: int, offset: int) -> BinlogError:
+    return BinlogError(f"expected an event of {actual} bytes, as long as its packets, found size field {field}", offset)
 
 
 def format_checksum(event: Buffer) -> ChecksumAlgorithm:
@@ -266,8 +266,10 @@ def format_checksum(event: Buffer) -> ChecksumAlgorithm:
     Older servers are recognized by their version. Raises BinlogError if the version or the algorithm is invalid.
     """
     view = memoryview(event)
-    if len(view) < _FORMAT_LEAST:
-        raise BinlogError(f"expected a FORMAT_DESCRIPTION event of at least {_FORMAT_LEAST} bytes, found {len(view)}")
+    if len(view) < _MIN_FORMAT_SIZE:
+        raise BinlogError(
+            f"expected a FORMAT_DESCRIPTION event of at least {_MIN_FORMAT_SIZE} bytes, found {len(view)}"
+        )
     version = bytes(view[HEADER_LENGTH + 2 : HEADER_LENGTH + 52]).split(b"\0", 1)[0]
     if not has_checksums(version.decode("latin-1")):
         return ChecksumAlgorithm.UNDEFINED

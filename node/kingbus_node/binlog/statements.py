@@ -58,17 +58,21 @@ def statement_kinds(
     end = start + events.size[rows] - CHECKSUM_LENGTH * checksummed[rows]
     short = end - start < HEADER_LENGTH + QUERY_HEADER
     if short.any():
-        raise BinlogError("expected a QUERY event with its post-header, found a shorter one", _first(start, short))
+        raise BinlogError(
+            "expected a QUERY event with its post-header, found a shorter one", _first_offset(start, short)
+        )
     post = gather(buf, start + HEADER_LENGTH, _POST_HEADER)
     at = start + (HEADER_LENGTH + QUERY_HEADER + 1) + post["status"] + post["schema"]
     length = end - at
     if (length < 0).any():
-        raise BinlogError("expected a QUERY event with a statement, found a truncated one", _first(start, length < 0))
+        raise BinlogError(
+            "expected a QUERY event with a statement, found a truncated one", _first_offset(start, length < 0)
+        )
     plain = events.type[rows] == _QUERY
-    _exact(buf, out, at, plain & (length == 5), _FIVE, b"BEGIN", BEGIN if flavor is Flavor.MYSQL else STATEMENT)
-    _exact(buf, out, at, plain & (length == 6), _SIX, b"COMMIT", COMMIT)
+    _mark_equal(buf, out, at, plain & (length == 5), _FIVE, b"BEGIN", BEGIN if flavor is Flavor.MYSQL else STATEMENT)
+    _mark_equal(buf, out, at, plain & (length == 6), _SIX, b"COMMIT", COMMIT)
     if flavor is Flavor.MARIADB:
-        _exact(buf, out, at, plain & (length == 8), _EIGHT, b"ROLLBACK", COMMIT)
+        _mark_equal(buf, out, at, plain & (length == 8), _EIGHT, b"ROLLBACK", COMMIT)
         for i in np.flatnonzero(~plain & (length > 2)).tolist():
             out[i] = _compressed_kind(memoryview(buf)[int(at[i]) : int(end[i])])
         return out
@@ -130,7 +134,7 @@ def _compressed_kind(statement: memoryview) -> int:
     return COMMIT if text in (b"COMMIT", b"ROLLBACK") else STATEMENT
 
 
-def _exact(
+def _mark_equal(
     buf: Buffer,
     out: npt.NDArray[np.uint8],
     at: Ints,
@@ -146,5 +150,5 @@ def _exact(
     out[rows[gather(buf, at[rows], dtype)["text"] == text]] = kind
 
 
-def _first(start: Ints, wrong: Bools) -> int:
+def _first_offset(start: Ints, wrong: Bools) -> int:
     return int(start[int(np.argmax(wrong))])

@@ -75,7 +75,7 @@ def _decode(view: memoryview) -> tuple[TaggedGtid, dict[int, slice]]:
         raise BinlogError(f"expected a tagged GTID of {len(view)} bytes, found size field {size}", 1)
     required, at = read_varlen(view, at)
     numbers: dict[int, int] = {}
-    places: dict[int, slice] = {}
+    slices: dict[int, slice] = {}
     uuid: bytes | None = None
     tag = ""
     previous = -1
@@ -102,7 +102,7 @@ def _decode(view: memoryview) -> tuple[TaggedGtid, dict[int, slice]]:
         else:
             value, at = read_varlen(view, at)
             numbers[field] = (-(value >> 1) - 1 if value & 1 else value >> 1) if field in _SIGNED else value
-        places[field] = slice(where, at)
+        slices[field] = slice(where, at)
     number = numbers.get(_NUMBER, 0)
     if uuid is None or not 1 <= number <= MAX_NUMBER:
         raise BinlogError(f"expected a uuid and a number in 1 .. 2**63 - 2 in a tagged GTID, found number {number}", 0)
@@ -121,10 +121,10 @@ def _decode(view: memoryview) -> tuple[TaggedGtid, dict[int, slice]]:
         immediate_server_version=version_number,
         original_server_version=numbers.get(_ORIGINAL_VERSION, version_number),
     )
-    return gtid, places
+    return gtid, slices
 
 
-class TaggedIdentities:
+class TaggedGtidReader:
     """A fast reader of the UUID, tag and number of tagged GTIDs, which caches the bytes around the number.
 
     Most tagged GTIDs in a stream come from a few sources and differ only in their number. Comparing bytes reads them

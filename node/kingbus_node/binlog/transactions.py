@@ -34,7 +34,21 @@ from kingbus_node.binlog.scan import Bools, Events, Ints
 from kingbus_node.binlog.statements import BEGIN, COMMIT, STATEMENT, statement_kinds
 
 # Event classes. The first two never change the state.
-_OTHER, _PART, _ROWS, _STATEMENT, _BEGIN, _COMMIT, _XID, _PAYLOAD, _INCIDENT, _FILE, _GTID, _GROUP, _ALONE = range(13)
+(
+    _OTHER,
+    _CONTEXT,
+    _ROWS,
+    _STATEMENT,
+    _BEGIN,
+    _COMMIT,
+    _XID,
+    _PAYLOAD,
+    _INCIDENT,
+    _FILE,
+    _GTID,
+    _MARIADB_GTID,
+    _STANDALONE,
+) = range(13)
 
 # States: no transaction; after MySQL's GTID; waiting for an explicit end; after MariaDB's STANDALONE GTID.
 _NONE, _HEAD, _BODY, _SINGLE = range(4)
@@ -47,7 +61,7 @@ def _table() -> tuple[tuple[int, ...], ...]:
     actions = {
         #             NONE          HEAD      BODY      SINGLE
         _OTHER: (_STAY, _STAY, _STAY, _STAY),
-        _PART: (_MISPLACED, _STAY, _STAY, _STAY),
+        _CONTEXT: (_MISPLACED, _STAY, _STAY, _STAY),
         _ROWS: (_MISPLACED, _STAY, _STAY, _END),
         _STATEMENT: (_WHOLE, _END, _STAY, _END),
         _BEGIN: (_OPEN_BODY, _TO_BODY, _STAY, _END),
@@ -57,8 +71,8 @@ def _table() -> tuple[tuple[int, ...], ...]:
         _INCIDENT: (_STAY, _END, _END, _END),
         _FILE: (_STAY, _ABANDON, _ABANDON, _ABANDON),
         _GTID: (_OPEN_HEAD, _NESTED, _NESTED, _NESTED),
-        _GROUP: (_OPEN_BODY, _NESTED, _NESTED, _NESTED),
-        _ALONE: (_OPEN_SINGLE, _NESTED, _NESTED, _NESTED),
+        _MARIADB_GTID: (_OPEN_BODY, _NESTED, _NESTED, _NESTED),
+        _STANDALONE: (_OPEN_SINGLE, _NESTED, _NESTED, _NESTED),
     }
     return tuple(tuple(actions[kind][state] for kind in range(13)) for state in range(4))
 
@@ -67,7 +81,7 @@ _ACTIONS: Final = _table()
 
 _T = EventType
 _CLASSES: Final[dict[int, tuple[EventType, ...]]] = {
-    _PART: (
+    _CONTEXT: (
         _T.INTVAR, _T.RAND, _T.USER_VAR, _T.TABLE_MAP, _T.ANNOTATE_ROWS, _T.ROWS_QUERY, _T.VIEW_CHANGE,
         _T.APPEND_BLOCK, _T.DELETE_FILE, _T.BEGIN_LOAD_QUERY, _T.PARTIAL_ROW_DATA,
     ),
@@ -84,10 +98,10 @@ _CLASSES: Final[dict[int, tuple[EventType, ...]]] = {
     _INCIDENT: (_T.INCIDENT,),
     _FILE: (_T.FORMAT_DESCRIPTION, _T.START_V3, _T.ROTATE, _T.STOP),
     _GTID: (_T.GTID, _T.ANONYMOUS_GTID, _T.GTID_TAGGED),
-    _GROUP: (_T.MARIADB_GTID,),
+    _MARIADB_GTID: (_T.MARIADB_GTID,),
 }  # fmt: skip
 
-BODY_EVENTS: Final = frozenset(map(int, (*_CLASSES[_PART], *_CLASSES[_ROWS])))
+BODY_EVENTS: Final = frozenset(map(int, (*_CLASSES[_CONTEXT], *_CLASSES[_ROWS])))
 """Event types that belong inside a transaction and never end one, except MariaDB's STANDALONE group."""
 
 
@@ -167,13 +181,13 @@ class TransactionTracker:
         kinds = self._classify(buf, events, checksummed, groups)
         groups = _joined(self._carried, groups)
         walk = _Walk(self._state, -1 if self._state != _NONE else None)
-        rows_end_it = self._state == _SINGLE or bool((kinds == _ALONE).any())
-        significant = (kinds > (_PART if rows_end_it else _ROWS)).nonzero()[0]
+        rows_can_end = self._state == _SINGLE or bool((kinds == _STANDALONE).any())
+        significant = (kinds > (_CONTEXT if rows_can_end else _ROWS)).nonzero()[0]
         walk.run(significant.tolist(), kinds[significant].tolist(), events)
         starts = np.array(walk.starts, dtype=np.int64)
         ends = np.array(walk.ends, dtype=np.int64)
         inside = _inside(len(events), starts, ends, walk)
-        misplaced = ~inside & ((kinds == _PART) | (kinds == _ROWS))
+        misplaced = ~inside & ((kinds == _CONTEXT) | (kinds == _ROWS))
         if misplaced.any():
             raise _misplaced(events, int(np.argmax(misplaced)))
         self._state = walk.state
@@ -201,7 +215,7 @@ class TransactionTracker:
 
     def _classify(self, buf: Buffer, events: Events, checksummed: Bools, groups: Groups) -> npt.NDArray[np.uint8]:
         kinds = _CLASS_OF_TYPE[events.type]
-        foreign = kinds == (_GTID if self.flavor is Flavor.MARIADB else _GROUP)
+        foreign = kinds == (_GTID if self.flavor is Flavor.MARIADB else _MARIADB_GTID)
         if foreign.any():
             i = int(np.argmax(foreign))
             name = type_name(int(events.type[i]))
@@ -209,7 +223,7 @@ class TransactionTracker:
         queries = (kinds == _STATEMENT).nonzero()[0]
         kinds[queries] = _CLASS_OF_STATEMENT[statement_kinds(buf, events, queries, checksummed, self.flavor)]
         if isinstance(groups, MariadbGroups):
-            kinds[groups.index[groups.standalone]] = _ALONE
+            kinds[groups.index[groups.standalone]] = _STANDALONE
         return kinds
 
 
@@ -271,9 +285,9 @@ def _misplaced(events: Events, row: int) -> BinlogError:
 
 def _joined(carried: Groups | None, groups: Groups) -> Groups:
     if isinstance(carried, MysqlGroups) and isinstance(groups, MysqlGroups):
-        return groups.after(carried)
+        return groups.prepend(carried)
     if isinstance(carried, MariadbGroups) and isinstance(groups, MariadbGroups):
-        return groups.after(carried)
+        return groups.prepend(carried)
     return groups
 
 

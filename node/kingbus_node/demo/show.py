@@ -230,10 +230,10 @@ class _Demo:
         wanted = executed(self._source)
         self._view.event(f"GTIDs on source: {wanted}")
         for node in self._cluster.nodes:
-            held = self._held(node, wanted)
-            self._view.event(f"GTIDs on {node.name}: {held}")
-            if wanted != held:
-                found.append(f"{node.name} has {held or 'no GTIDs'}, but the source has executed {wanted}")
+            actual = self._held(node, wanted)
+            self._view.event(f"GTIDs on {node.name}: {actual}")
+            if wanted != actual:
+                found.append(f"{node.name} has {actual or 'no GTIDs'}, but the source has executed {wanted}")
         self._cluster.stop()
         self._view.event("all nodes shut down cleanly")
         return found

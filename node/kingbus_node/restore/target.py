@@ -22,7 +22,7 @@ from kingbus_node.archive.format import ObjectError, ObjectMetadata
 from kingbus_node.archive.verify import break_in, format_time, given_up_in, history_of, walk
 from kingbus_node.binlog.constants import GTID_EVENTS, ChecksumAlgorithm, EventType, Flavor
 from kingbus_node.binlog.errors import BinlogError
-from kingbus_node.binlog.event import Gtid, gtid_in
+from kingbus_node.binlog.event import Gtid, gtid_text
 from kingbus_node.binlog.executed import parse_single_gtid
 from kingbus_node.binlog.scan import Events, event_of
 from kingbus_node.binlog.transactions import TransactionTracker
@@ -313,7 +313,7 @@ class Finder:
             event = event_of(memoryview(entry.payload), int(entry.packets[int(events.packet[row])]))
             checksum = crc32(event[:-4]) == int.from_bytes(event[-4:], "little")  # the file's header may be unavailable
             logged = 0 if event[4] == EventType.MARIADB_GTID else Gtid.parse(event, checksum).immediate_commit_timestamp
-            gtid, timestamp = gtid_in(event, checksum) or "", self._commit_time(obj, last, logged)
+            gtid, timestamp = gtid_text(event, checksum) or "", self._commit_time(obj, last, logged)
             yield _Transaction(entry, row, following, last.index, checksum, gtid, *timestamp)
 
     def _commit_time(self, obj: ObjectMetadata, entry: Entry, logged: int) -> tuple[int, str]:

@@ -118,10 +118,10 @@ class Channel:
     def _apply_deadline(self) -> None:
         if self._deadline is None:
             return
-        left = self._deadline - time.monotonic()
-        if left <= 0:
+        remaining = self._deadline - time.monotonic()
+        if remaining <= 0:
             raise PeerTimeoutError("timeout waiting for the client")
-        self._socket.settimeout(left if self._timeout is None else min(left, self._timeout))
+        self._socket.settimeout(remaining if self._timeout is None else min(remaining, self._timeout))
 
     @property
     def tls_version(self) -> str:

@@ -258,8 +258,8 @@ class Worker:
 
     def _poll_timeout(self) -> int:
         """Return the poll timeout in milliseconds, short enough to wake up when the lease expires."""
-        left = self._lease()
-        return self._poll_ms if left < 0 else int(min(self._poll_ms, left * 1000 + 1))
+        remaining = self._lease()
+        return self._poll_ms if remaining < 0 else int(min(self._poll_ms, remaining * 1000 + 1))
 
     def _watch_contact(self) -> None:
         """Stop all dumps while the lease is expired. Repeating this catches dumps that were just starting."""

@@ -455,7 +455,7 @@ class Batcher:
         taken = self._plan.taken
         if isinstance(groups, MysqlGroups):
             assert isinstance(taken, GtidSet)
-            again = groups.held_by(taken)
+            again = groups.contained_in(taken)
             if again.any():
                 raise came_again(groups.take(again.nonzero()[0]).gtids())
             return

@@ -20,7 +20,7 @@ from typing import Final
 
 import numpy as np
 
-from kingbus_node.binlog.checksum import crc_if_correct
+from kingbus_node.binlog.checksum import crc_assuming_valid
 from kingbus_node.binlog.constants import MAX_PACKET
 from kingbus_node.binlog.scan import (
     CONTINUATION,
@@ -207,7 +207,7 @@ class Framer:
         at = packets.astype(np.int64)
         if int(np.diff(at, append=end).min()) <= self._before:
             return False
-        expected = crc_if_correct(self.buffer, at, end, before=self._before)
+        expected = crc_assuming_valid(self.buffer, at, end, prefix=self._before)
         return combine(expected, rest, self._fill - end) == crc
 
     def check_end(self) -> None:

@@ -13,7 +13,7 @@ from __future__ import annotations
 from struct import Struct
 from typing import Final, NamedTuple
 
-from kingbus_node.binlog.checksum import CORRECT
+from kingbus_node.binlog.checksum import VALID_CRC
 from kingbus_node.binlog.constants import (
     CHECKSUM_LENGTH,
     HEADER_LENGTH,
@@ -124,7 +124,7 @@ class ScalarParser:
             if end > len(data):
                 break
             event = data[at + event_at : end]
-            if checksums and crc32(event) != CORRECT:
+            if checksums and crc32(event) != VALID_CRC:
                 return None
             if state == _BETWEEN:
                 if not self._begins(kind, event, trailer):

@@ -26,7 +26,7 @@ from typing import Final, NamedTuple, TypeAlias
 import numpy as np
 import numpy.typing as npt
 
-from kingbus_node.binlog.checksum import crc_if_correct
+from kingbus_node.binlog.checksum import crc_assuming_valid
 from kingbus_node.binlog.constants import Buffer
 from kingbus_node.store.errors import InvalidEntryError
 from kingbus_node.util.crc import combine, crc32
@@ -296,7 +296,9 @@ def prepare(entry: Entry) -> Encoded:
         )
     crc = crc32(table, crc32(meta))
     if entry.sound and combine is not None:
-        crc = crc_if_correct(entry.payload, entry.packets.astype(np.int64), len(entry.payload), crc, least=_BIG_EVENT)
+        crc = crc_assuming_valid(
+            entry.payload, entry.packets.astype(np.int64), len(entry.payload), crc, min_skip=_BIG_EVENT
+        )
     else:
         crc = crc32(entry.payload, crc)
     header = Header(

@@ -15,7 +15,7 @@ from kingbus_node.binlog.build import (
     packetize,
     rotate_event,
 )
-from kingbus_node.binlog.checksum import is_correct
+from kingbus_node.binlog.checksum import has_valid_crc
 from kingbus_node.binlog.constants import MAX_PACKET, EventFlag, EventType
 from kingbus_node.binlog.event import FormatDescription, GtidList, Heartbeat, Rotate
 from kingbus_node.binlog.mariadb import MariadbState
@@ -57,7 +57,7 @@ def test_gtid_list() -> None:
     event = gtid_list_event(state, server_id=11, checksum=True, log_pos=613)
     parsed = GtidList.parse(event, True)
     assert (parsed.state, parsed.header.log_pos, parsed.header.flags) == (state, 613, EventFlag.ARTIFICIAL)
-    assert is_correct(event)
+    assert has_valid_crc(event)
 
 
 def test_an_empty_gtid_list_is_as_long_as_a_real_one() -> None:
@@ -84,7 +84,7 @@ def test_a_format_description_in_the_middle_of_a_file() -> None:
     event = fix_format_description(original, zero_log_pos=True, zero_create_timestamp=True)
     parsed = FormatDescription.parse(event)
     assert (parsed.header.log_pos, parsed.create_timestamp) == (0, 0)
-    assert is_correct(event)
+    assert has_valid_crc(event)
     differing = [i for i, (a, b) in enumerate(zip(event, original, strict=True)) if a != b]
     assert set(differing) <= {*range(13, 17), *range(71, 75), *range(len(event) - 4, len(event))}
 

@@ -12,10 +12,10 @@ from support.binlogs import captured, make
 
 from kingbus_node.binlog.checksum import (
     BRIDGE,
-    CORRECT,
+    VALID_CRC,
     BlockVerifier,
-    crc_if_correct,
-    is_correct,
+    crc_assuming_valid,
+    has_valid_crc,
     with_checksum,
 )
 from kingbus_node.binlog.constants import MAX_PACKET, ChecksumAlgorithm
@@ -31,18 +31,18 @@ def sized_events(sizes: list[int], seed: int) -> list[bytes]:
 
 @given(st.binary(max_size=200))
 def test_an_event_followed_by_its_own_crc_always_has_the_same_crc(data: bytes) -> None:
-    assert zlib.crc32(data + zlib.crc32(data).to_bytes(4, "little")) == CORRECT
+    assert zlib.crc32(data + zlib.crc32(data).to_bytes(4, "little")) == VALID_CRC
 
 
 def test_the_bridge_takes_the_register_back_to_its_start() -> None:
-    assert zlib.crc32(BRIDGE, CORRECT) == 0
+    assert zlib.crc32(BRIDGE, VALID_CRC) == 0
     assert len(BRIDGE) == 5
 
 
 @pytest.mark.parametrize("name", ["mysql-9.7.4-000001", "mysql-9.7.4-000009", "mariadb-10.11.19-000001"])
 def test_the_checksums_of_real_files_are_right(name: str) -> None:
     events = captured.events(name)
-    assert all(is_correct(event) for event in events)
+    assert all(has_valid_crc(event) for event in events)
     block = make.block(events)
     before = bytes(block.data)
     assert BlockVerifier().verify(block.data, block.packets) is None
@@ -51,7 +51,7 @@ def test_the_checksums_of_real_files_are_right(name: str) -> None:
 
 @pytest.mark.parametrize("name", ["mysql-9.7.4-000003", "mariadb-10.11.19-000003"])
 def test_a_format_description_has_a_right_checksum_even_if_it_says_that_events_have_none(name: str) -> None:
-    assert is_correct(captured.events(name)[0])
+    assert has_valid_crc(captured.events(name)[0])
 
 
 @given(SIZES, st.integers(0, 2**31))
@@ -140,9 +140,9 @@ def test_an_empty_block_is_right() -> None:
 
 
 def test_a_made_checksum_is_right() -> None:
-    assert is_correct(with_checksum(bytes(27)))
-    assert not is_correct(bytes(27))
-    assert not is_correct(b"\0\0\0\0")
+    assert has_valid_crc(with_checksum(bytes(27)))
+    assert not has_valid_crc(bytes(27))
+    assert not has_valid_crc(b"\0\0\0\0")
 
 
 def test_the_algorithm_numbers_are_those_of_the_servers() -> None:
@@ -154,7 +154,7 @@ def test_lengths_tell_the_sum_of_correct_events(sizes: list[int], seed: int, lea
     block = make.block(sized_events(sizes, seed))
     data, start = before + block.data, zlib.crc32(b"begun")
     at = block.packets.astype(np.int64) + len(before)
-    found = crc_if_correct(data, at, len(data), start, least=least)
+    found = crc_assuming_valid(data, at, len(data), start, min_skip=least)
     assert found == zlib.crc32(block.data, start)
 
 
@@ -166,9 +166,9 @@ def test_lengths_tell_another_sum_if_one_event_is_wrong(sizes: list[int], seed: 
     i = draw.draw(st.integers(0, len(events) - 1))
     wrong = int(at[i]) + 5 + draw.draw(st.integers(0, len(events[i]) - 1))
     block.data[wrong] ^= draw.draw(st.integers(1, 255))
-    assert crc_if_correct(block.data, at, len(block.data)) != zlib.crc32(block.data)
+    assert crc_assuming_valid(block.data, at, len(block.data)) != zlib.crc32(block.data)
 
 
 def test_a_packet_without_room_for_an_event_has_no_sum() -> None:
     with pytest.raises(ValueError, match="at least 5 bytes, found one of 4"):
-        crc_if_correct(b"\x01\0\0\0\0\0\0\0\0", np.array([0, 5]), 9)
+        crc_assuming_valid(b"\x01\0\0\0\0\0\0\0\0", np.array([0, 5]), 9)

@@ -142,7 +142,7 @@ def test_membership(members: set[Member], member: Member) -> None:
     gtids = made(members)
     uuid, tag, number = member
     assert gtids.has(parse_uuid(uuid), number, tag) == (member in members)
-    found = gtids.holds(parse_uuid(uuid), tag, np.arange(1, 32))
+    found = gtids.contains_each(parse_uuid(uuid), tag, np.arange(1, 32))
     assert found.tolist() == [(uuid, tag, n) in members for n in range(1, 32)]
     assert members_of(gtids.only(parse_uuid(uuid))) == {m for m in members if m[0] == uuid}
 

@@ -91,10 +91,10 @@ def test_algebra_is_that_of_sets(
 @given(PAIRS, PAIRS)
 def test_update_is_union_in_place(first: list[tuple[int, int]], second: list[tuple[int, int]]) -> None:
     intervals = Intervals(first)
-    assert intervals.holds(np.arange(70)).tolist() == [n in naive(first) for n in range(70)]
+    assert intervals.contains_each(np.arange(70)).tolist() == [n in naive(first) for n in range(70)]
     intervals.update(Intervals(second))
     assert numbers(intervals) == naive(first) | naive(second)
-    assert intervals.holds(np.arange(70)).tolist() == [n in naive(first) | naive(second) for n in range(70)]
+    assert intervals.contains_each(np.arange(70)).tolist() == [n in naive(first) | naive(second) for n in range(70)]
 
 
 @given(PAIRS, PAIRS)
@@ -107,7 +107,7 @@ def test_comparisons_are_those_of_sets(first: list[tuple[int, int]], second: lis
 def test_membership_of_numbers_and_ranges(pairs: list[tuple[int, int]], start: int, length: int) -> None:
     intervals = Intervals(pairs)
     assert (start in intervals) == (start in naive(pairs))
-    assert intervals.holds_range(start, start + length) == (set(range(start, start + length)) <= naive(pairs))
+    assert intervals.contains_range(start, start + length) == (set(range(start, start + length)) <= naive(pairs))
 
 
 @given(PAIRS)
@@ -124,4 +124,4 @@ def test_the_whole_range_of_mysql_fits() -> None:
     assert list(intervals) == [(1, 5), (6, 2**63 - 1)]
     assert intervals.last == 2**63 - 2
     assert (Intervals([(1, 2**63 - 1)]) - intervals) == Intervals([(5, 6)])
-    assert intervals.holds(np.array([4, 5, 2**63 - 2])).tolist() == [True, False, True]
+    assert intervals.contains_each(np.array([4, 5, 2**63 - 2])).tolist() == [True, False, True]

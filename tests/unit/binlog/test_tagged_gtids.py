@@ -9,7 +9,7 @@ from support.binlogs import make
 
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.gtid import MAX_NUMBER
-from kingbus_node.binlog.tagged import TaggedIdentities, decode_tagged, read_varlen
+from kingbus_node.binlog.tagged import TaggedGtidReader, decode_tagged, read_varlen
 
 
 def body(event: bytes) -> bytes:
@@ -113,7 +113,7 @@ NUMBERS = st.one_of(st.integers(1, 300), st.integers(1, MAX_NUMBER))
 def test_identities_are_read_alike_from_first_and_later_events_of_a_source(
     gtids: list[tuple[tuple[bytes, str], int]],
 ) -> None:
-    identities = TaggedIdentities()
+    identities = TaggedGtidReader()
     for (uuid, tag), number in gtids:
         data = body(make.Maker().tagged_gtid(number, tag, uuid))
         assert identities.read(data) == ((uuid, tag), number)
@@ -123,7 +123,7 @@ def test_identities_are_read_alike_from_first_and_later_events_of_a_source(
 def test_what_was_read_before_does_not_hide_damage_before_the_tag(
     gtids: list[tuple[tuple[bytes, str], int]], draw: st.DataObject
 ) -> None:
-    identities = TaggedIdentities()
+    identities = TaggedGtidReader()
     for (uuid, tag), number in gtids:
         data = bytearray(body(make.Maker().tagged_gtid(number, tag, uuid)))
         identities.read(bytes(data))

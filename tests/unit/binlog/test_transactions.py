@@ -275,10 +275,10 @@ def test_groups_are_compared_with_what_a_replica_has() -> None:
     assert groups.index.tolist() == [0, 2, 4, 6, 8]
     replica = GtidSet()
     replica.add(make.UUID, 5)
-    assert groups.held_by(replica).tolist() == [True, False, False, False, False]
+    assert groups.contained_in(replica).tolist() == [True, False, False, False, False]
     replica.add(make.UUID, 5, "red")
     replica.add(b"\xff" * 16, 5)
-    assert groups.held_by(replica).tolist() == [True, True, False, False, True]
+    assert groups.contained_in(replica).tolist() == [True, True, False, False, True]
 
 
 def test_mariadb_groups_have_domain_server_and_sequence() -> None:

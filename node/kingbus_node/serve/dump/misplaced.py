@@ -62,20 +62,20 @@ def _bytes_at(reader: LogReader, file: FileInfo, event_start: int, position: int
 
 def _unpacked(cursor: Cursor, file_id: int) -> Iterator[memoryview]:
     """Yield the bytes of a binlog file: its packets' payloads without headers and status bytes."""
-    left = 0
+    remaining = 0
     continued = False
     while (block := cursor.read(_BLOCK)) is not None and block.file_id == file_id:
         data = block.data
         at = 0
         while at < len(data):
-            if not left:
-                left = int.from_bytes(data[at : at + 3], "little")
+            if not remaining:
+                remaining = int.from_bytes(data[at : at + 3], "little")
                 at += PACKET_HEADER
                 status = 0 if continued else EVENT_AT - PACKET_HEADER
-                continued = left == MAX_PACKET
+                continued = remaining == MAX_PACKET
                 at += status
-                left -= status
-            taken = min(left, len(data) - at)
+                remaining -= status
+            taken = min(remaining, len(data) - at)
             yield data[at : at + taken]
             at += taken
-            left -= taken
+            remaining -= taken

@@ -87,7 +87,7 @@ class MysqlFilter:
         gtids = begins[rows]
         if self._held and gtids.any():
             groups = view.mysql_groups(rows[gtids], self._artificial.checksum)
-            found = groups.held_by(self._held)
+            found = groups.contained_in(self._held)
             if found.any():
                 skip[1:][gtids] = found
                 self._held -= groups.take(np.flatnonzero(found)).gtids()

@@ -32,7 +32,7 @@ class Selection:
     data: Bytes  # the same bytes, writable
     events: Offsets  # of the packets that begin an event
     packets: Offsets  # of the packets to send
-    begins: list[int]  # with `ends`: the byte ranges to send, ordered and not overlapping
+    starts: list[int]  # with `ends`: the byte ranges to send, ordered and not overlapping
     ends: list[int]
 
 
@@ -65,7 +65,7 @@ class Outgoing:
         """
         del acknowledge  # for semi-synchronous replication
         self.number(stored.data, stored.packets)
-        starts, ends = stored.begins, stored.ends
+        starts, ends = stored.starts, stored.ends
         ranges = map(stored.view.__getitem__, map(slice, starts, ends))
         if len(starts) >= _MANY and ends[-1] - starts[0] <= len(starts) * _SHORT:
             self._pending.append(b"".join(ranges))

@@ -54,15 +54,15 @@ class Lateness:
         if self._all_by is not None and seen >= self._all_by:
             raise late.error from None
         now = time.monotonic()
-        left = self._deadline - now
-        if left <= 0:
+        remaining = self._deadline - now
+        if remaining <= 0:
             if self._source is None:
                 raise late.error from None
             return None
         if self._source is None or self._all_by is not None:
-            return left
+            return remaining
         if now >= self._next_query:
-            self._all_by = self._source.source_catch_up_index(left)
+            self._all_by = self._source.source_catch_up_index(remaining)
             self._next_query = time.monotonic() + _QUERY_INTERVAL
             return 0
-        return min(left, self._next_query - now)
+        return min(remaining, self._next_query - now)

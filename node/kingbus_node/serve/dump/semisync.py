@@ -58,7 +58,7 @@ class SemiSyncOutgoing(Outgoing):
     def stored(self, stored: Selection, *, acknowledge: bool = False) -> None:
         firsts = stored.packets[np.isin(stored.packets, stored.events, assume_unique=True)]
         long = firsts[_lengths(stored.data, firsts) >= _LONG]
-        for start, end in zip(stored.begins, stored.ends, strict=True):
+        for start, end in zip(stored.starts, stored.ends, strict=True):
             at = start
             if self._left:
                 at = _next(firsts, start, end)

@@ -251,9 +251,9 @@ class _Stream:
             return
         deadline = time.monotonic() + _HEARING
         index = self._source.unlogged_gtids_index(_HEARING) or 0
-        while self._reader.visible_index < index and (left := deadline - time.monotonic()) > 0:
+        while self._reader.visible_index < index and (remaining := deadline - time.monotonic()) > 0:
             self._dump.wakeup.clear()
-            if self._reader.visible_index < index and not self._wait(left):
+            if self._reader.visible_index < index and not self._wait(remaining):
                 return
 
     def _show_life(self) -> None:
@@ -404,8 +404,8 @@ class _Stream:
         if not self._period:
             self._wait(None)
             return True
-        left = self._last_sent + self._period - time.monotonic()
-        if left > 0 and self._wait(left):
+        remaining = self._last_sent + self._period - time.monotonic()
+        if remaining > 0 and self._wait(remaining):
             return True
         self._heartbeat_if_due()
         return True
