@@ -106,13 +106,13 @@ def run(path: Path) -> int:
     logger.info("starting", extra={"node": config.node.name, "version": __version__, "pid": os.getpid()})
     for warning in warnings:
         logger.warning("%s", warning)
-    with catch_shutdown_signals() as ending, _crashes() as crashes:
-        while not ending.wait(0):
+    with catch_shutdown_signals() as stop_signal, _crashes() as crashes:
+        while not stop_signal.wait(0):
             node = Node(config)
             try:
                 node.start()
                 sd_notify("READY=1")
-                node.wait(ending, crashes)
+                node.wait(stop_signal, crashes)
             except ForgottenError as error:
                 logger.critical("%s", error)
                 node.stop()
@@ -412,9 +412,9 @@ class Node:
             return True
         return self._cluster.repairer.wait_repaired(entry, seconds)
 
-    def wait(self, ending: Ending, crashes: Sequence[str] = ()) -> None:
+    def wait(self, stop_signal: Ending, crashes: Sequence[str] = ()) -> None:
         """Wait for a stop signal. Raises ``FatalError`` if the node cannot continue or a thread has crashed."""
-        while not ending.wait(_WATCH_SECONDS):
+        while not stop_signal.wait(_WATCH_SECONDS):
             self._clear_old_log()
             if crashes:
                 raise FatalError(f"the thread {crashes[0]} crashed with an internal error; see the traceback above")

@@ -19,11 +19,11 @@ def sources() -> Path | None:
     """Return a cached directory with its files, or None if the history lacks its commit."""
     directory = cache_directory() / f"kingbus-{COMMIT[:12]}"
     if not directory.is_dir():
-        done = subprocess.run(["git", "-C", ROOT, "archive", COMMIT], capture_output=True, check=False)
-        if done.returncode:
+        result = subprocess.run(["git", "-C", ROOT, "archive", COMMIT], capture_output=True, check=False)
+        if result.returncode:
             return None
         new = directory.with_suffix(".new")
-        with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
+        with tarfile.open(fileobj=io.BytesIO(result.stdout)) as archive:
             archive.extractall(new, filter="data")
         new.rename(directory)
     return directory

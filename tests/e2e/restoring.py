@@ -99,8 +99,10 @@ def shell(script: str, stage: Stage, port: int, text: str = "") -> None:
         mysql() {{ shift 2; {client} --no-defaults -h 127.0.0.1 -P {port} -u root "$@"; }}
     """
     command = ["bash", "-ec", prelude + script]
-    done = subprocess.run(command, input=text, capture_output=True, text=True, timeout=240, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr + try_kubectl("logs", "orders-restore", "-n", stage.where)
+    result = subprocess.run(command, input=text, capture_output=True, text=True, timeout=240, check=False)
+    assert result.returncode == 0, (
+        result.stdout + result.stderr + try_kubectl("logs", "orders-restore", "-n", stage.where)
+    )
 
 
 def _without_registry(stage, volume, pod, server, client):

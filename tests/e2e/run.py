@@ -127,8 +127,8 @@ def test(arguments: Sequence[str]) -> int:
 
 def _there() -> bool:
     if _kind():
-        done = subprocess.run(["kind", "get", "clusters"], capture_output=True, text=True, check=True)
-        return KIND in done.stdout.split()
+        result = subprocess.run(["kind", "get", "clusters"], capture_output=True, text=True, check=True)
+        return KIND in result.stdout.split()
     return _local().running
 
 

@@ -52,12 +52,12 @@ class Refused(Exception):
 
 def kubectl(*arguments: str, text: str | None = None, timeout: float = 180.0) -> str:
     """Run kubectl and return its output. Raises `Refused`."""
-    done = subprocess.run(
+    result = subprocess.run(
         ["kubectl", *arguments], input=text, capture_output=True, text=True, timeout=timeout, check=False
     )
-    if done.returncode:
-        raise Refused(done.stderr.strip() or done.stdout.strip())
-    return done.stdout
+    if result.returncode:
+        raise Refused(result.stderr.strip() or result.stdout.strip())
+    return result.stdout
 
 
 def namespace(name: str) -> None:
@@ -93,20 +93,20 @@ class Release:
     def install(self, image: str) -> None:
         namespace(self.where)
         repository, _, tag = image.rpartition(":")
-        done = helm.run(
+        result = helm.run(
             "upgrade", "--install", self.name, CHART, "--namespace", self.where, "--wait", "--timeout", "115s",
             "--set", f"image.repository={repository}", "--set", f"image.tag={tag}", *self.options,
         )  # fmt: skip
-        assert done.returncode == 0, done.stderr + "\n" + self.story()
+        assert result.returncode == 0, result.stderr + "\n" + self.story()
 
     def test(self) -> str:
-        done = helm.run("test", self.name, "--namespace", self.where, "--timeout", "115s")
-        assert done.returncode == 0, done.stdout + done.stderr
-        return done.stdout
+        result = helm.run("test", self.name, "--namespace", self.where, "--timeout", "115s")
+        assert result.returncode == 0, result.stdout + result.stderr
+        return result.stdout
 
     def uninstall(self) -> None:
-        done = helm.run("uninstall", self.name, "--namespace", self.where, "--wait", "--timeout", "115s")
-        assert done.returncode == 0, done.stderr
+        result = helm.run("uninstall", self.name, "--namespace", self.where, "--wait", "--timeout", "115s")
+        assert result.returncode == 0, result.stderr
 
     def pods(self) -> list[Json]:
         return items("pods", self.where, "app.kubernetes.io/component=operator")

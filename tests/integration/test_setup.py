@@ -20,11 +20,11 @@ from support.tools import haproxy
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cli import main
-from kingbus_node.cli.setup.hosts import Common, known_hosts, write
+from kingbus_node.cli.setup.hosts import SharedSettings, known_hosts, write
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
-COMMON = Common(
+COMMON = SharedSettings(
     3306,
     {
         "raft": {"insecure": True},

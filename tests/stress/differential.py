@@ -69,20 +69,20 @@ _ELSEWHERE = "8a94f357-aab4-11df-86ab-c80aa9429562:1-100"
 class Binlog:
     """A server's binlog: the event positions in each file, and all MariaDB GTIDs."""
 
-    places: dict[str, list[int]] = field(default_factory=dict)
+    positions: dict[str, list[int]] = field(default_factory=dict)
     gtids: list[str] = field(default_factory=list)
 
     @classmethod
     def of(cls, port: int) -> Binlog:
         """Read them from a complete dump."""
-        out, places = cls(), [4]
+        out, positions = cls(), [4]
         capable = ["SET @master_binlog_checksum = 'CRC32'", "SET @mariadb_slave_capability = 4"]
         for packet in dump(port, file_command("", 4, NON_BLOCK | SEND_ANNOTATE_ROWS), capable).events:
             event = packet.payload
             if not _is_artificial(event):
-                places.append(places[-1] + len(event))
+                positions.append(positions[-1] + len(event))
             elif event[4] == EventType.ROTATE:
-                places = out.places[event[HEADER_LENGTH + 8 : -4].decode()] = [4]
+                positions = out.positions[event[HEADER_LENGTH + 8 : -4].decode()] = [4]
             if event[4] == EventType.MARIADB_GTID:
                 out.gtids.append(_gtid_of(event))
         return out
@@ -269,8 +269,8 @@ class Story:
         reset_binlogs(self._source)
         self._chain.node.command("POST", "/v1/source/switch", {"endpoints": [f"127.0.0.1:{self._source.port}"]})
         self._begin_two_files()
-        first = list(Binlog.of(self._source.port).places)[-3]
-        served = list(Binlog.of(self._chain.node.port).places)[-3]
+        first = list(Binlog.of(self._source.port).positions)[-3]
+        served = list(Binlog.of(self._chain.node.port).positions)[-3]
         self._source.sql(f"PURGE BINARY LOGS TO '{first}'")
         self._chain.node.command("POST", "/v1/binlogs/purge", {"to": served})
 
@@ -289,7 +289,7 @@ class Story:
             self._log("the source forgets a domain")
             wait_until(self._forgets, 60, "the source to forget domain 8")
             self._chain.node.command(
-                "POST", "/v1/binlogs/purge", {"to": list(Binlog.of(self._chain.node.port).places)[-1]}
+                "POST", "/v1/binlogs/purge", {"to": list(Binlog.of(self._chain.node.port).positions)[-1]}
             )
         self._chain.workload.small(5)
         wait_until(self._has_all, 60, "the node to have all that was logged", found=self._chain.node.executed)
@@ -321,7 +321,7 @@ class Story:
     def _any(self, binlog: Binlog) -> Iterator[Request]:
         by_gtid, by_position = self._by_gtid(binlog), mysql_by_position if self._mysql else mariadb_by_position
         while True:
-            yield next(by_gtid) if self._dice.random() < 0.7 else by_position(self._dice, binlog.places)
+            yield next(by_gtid) if self._dice.random() < 0.7 else by_position(self._dice, binlog.positions)
 
     def _by_gtid(self, binlog: Binlog) -> Iterator[Request]:
         if not self._mysql:
@@ -334,7 +334,7 @@ class Story:
 
     def _compare_new_files(self, requests: int) -> None:
         """Compare the last two files, which the new source began after the switch."""
-        theirs, ours = Binlog.of(self._source.port).places, Binlog.of(self._chain.node.port).places
+        theirs, ours = Binlog.of(self._source.port).positions, Binlog.of(self._chain.node.port).positions
         files = list(zip(list(theirs)[-2:], list(ours)[-2:], strict=True))
         make = mysql_by_position if self._mysql else mariadb_by_position
         for _ in range(requests):

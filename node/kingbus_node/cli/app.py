@@ -10,7 +10,7 @@ from typing import Final
 import click
 
 from kingbus_node import __version__
-from kingbus_node.cli.client import says_which_node
+from kingbus_node.cli.client import node_options
 from kingbus_node.cli.config_option import config_option
 from kingbus_node.cli.examples import add_examples
 from kingbus_node.cli.extras import needs_node_extra
@@ -36,7 +36,7 @@ _MODULES: Final = {
 """For each command that is not defined here, the module of this package that defines it."""
 
 
-class _Commands(click.Group):
+class _LazyGroup(click.Group):
     """A group that imports commands on demand. It escapes control characters in errors, which may quote a server."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
@@ -60,9 +60,9 @@ class _Commands(click.Group):
         except click.UsageError:
             raise  # it quotes only the user's own input
         except click.ClickException as error:
-            from kingbus_node.cli.output import visible
+            from kingbus_node.cli.output import printable
 
-            raise click.ClickException(visible(error.message, lines=True)) from error
+            raise click.ClickException(printable(error.message, lines=True)) from error
 
 
 def _keep_whole_summaries(command: click.Command) -> None:
@@ -73,9 +73,9 @@ def _keep_whole_summaries(command: click.Command) -> None:
             _keep_whole_summaries(subcommand)
 
 
-@click.group(cls=_Commands, context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 120})
+@click.group(cls=_LazyGroup, context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 120})
 @click.version_option(__version__, prog_name="kingbus")
-@says_which_node
+@node_options
 def main(**_node: object) -> None:
     """Run and administer Kingbus, a binlog server between one MySQL or MariaDB source and many replicas."""
     limit_blas_threads()

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import click
 
-from kingbus_node.cli.client import AdminClient, asks_a_node
+from kingbus_node.cli.client import AdminClient, with_client
 from kingbus_node.cli.config_option import config_option
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.output import Format, Report, field, output_option, seconds, show, size, text
@@ -21,7 +21,7 @@ def archive() -> None:
 
 @archive.command("status")
 @output_option
-@asks_a_node
+@with_client
 def status(client: AdminClient, form: Format) -> None:
     """Show the time range available for point-in-time recovery, and any archive errors."""
     show(client.get("/v1/archive"), form, _report)
@@ -48,10 +48,10 @@ def _earliest(archived: object) -> str:
         return "not known yet"
     cold = "; older objects are in cold storage" if field(archived, "cold") else ""
     age = seconds(max(0.0, time.time() - since))
-    return f"{_local(since)}, {age} ago ({text(field(archived, 'earliest_file'))}){cold}"
+    return f"{_local_time(since)}, {age} ago ({text(field(archived, 'earliest_file'))}){cold}"
 
 
-def _local(timestamp: float) -> str:
+def _local_time(timestamp: float) -> str:
     return time.strftime("%Y-%m-%d %H:%M:%S %Z", time.localtime(timestamp))
 
 
@@ -60,10 +60,10 @@ def recoverable(archived: object) -> str:
     if not isinstance(until, int | float):
         return "not known yet"
     ago = max(0.0, time.time() - until)
-    return f"up to {_local(until)}, {ago:.0f} s ago"
+    return f"up to {_local_time(until)}, {ago:.0f} s ago"
 
 
-def _of_a_bucket(command: Callable[..., None]) -> Callable[..., None]:
+def _bucket_options(command: Callable[..., None]) -> Callable[..., None]:
     command = click.option(
         "--archive", "name", metavar="NAME", help="The archive's name, if archive.url holds those of several clusters."
     )(command)
@@ -71,7 +71,7 @@ def _of_a_bucket(command: Callable[..., None]) -> Callable[..., None]:
 
 
 @archive.command("verify")
-@_of_a_bucket
+@_bucket_options
 @click.pass_context
 def verify(context: click.Context, path: Path, name: str | None) -> None:
     """Read the whole archive, and report what can be restored and what is missing or corrupt.

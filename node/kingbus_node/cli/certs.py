@@ -31,10 +31,10 @@ def certs(hosts: tuple[str, ...], directory: Path, form: Format) -> None:
     with needs_node_extra():
         from kingbus_node.cluster.transport.certificates import CertificatesError, make
     try:
-        end = make(directory, hosts)
+        expiry = make(directory, hosts)
     except (CertificatesError, OSError) as error:
         raise click.ClickException(str(error)) from error
     paths = {host: f"{directory / host}/" for host in hosts}
-    lines = [f"{made}  for {host}: ca.crt, tls.crt, tls.key" for host, made in paths.items()]
-    sentence = "\n".join([*lines, f"They are valid until {end:%Y-%m-%d}."])
-    print_result({"folders": paths, "good_until": f"{end:%Y-%m-%d}"}, form, sentence)
+    lines = [f"{path}  for {host}: ca.crt, tls.crt, tls.key" for host, path in paths.items()]
+    message = "\n".join([*lines, f"They are valid until {expiry:%Y-%m-%d}."])
+    print_result({"folders": paths, "good_until": f"{expiry:%Y-%m-%d}"}, form, message)

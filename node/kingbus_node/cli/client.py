@@ -29,7 +29,7 @@ DEFAULT_URL = "http://127.0.0.1:8080"
 
 COMMAND_TIMEOUT = 200.0  # timeout for commands, which may have to wait for a new member or a new source
 
-_CONNECT_SECONDS = 3.0  # connect timeout while there is another node left to try
+_CONNECT_TIMEOUT = 3.0  # connect timeout while there is another node left to try
 
 _TYPED = ParameterSource.COMMANDLINE
 
@@ -57,7 +57,7 @@ class AdminClient:
         self._token_file, self._ca_file = token_file, ca_file
         self._timeout = timeout
         self._unreachable: dict[str, Exception] = {}
-        self._cut_off: dict[str, str] = {}
+        self._stale_nodes: dict[str, str] = {}
         self.stale = ""
 
     @property
@@ -68,23 +68,23 @@ class AdminClient:
     def skipped(self) -> str:
         """The nodes that the last request skipped, with the reasons; empty if the first node responded."""
         errors = ", ".join(f"{url} ({error})" for url, error in self._unreachable.items())
-        others = (f"{url} may be out of date ({why})" for url, why in self._cut_off.items())
+        others = (f"{url} may be out of date ({why})" for url, why in self._stale_nodes.items())
         return "; ".join([*([f"no answer from {errors}"] if errors else []), *others])
 
-    def refuse_if_others_lead(self) -> None:
+    def refuse_if_cluster_exists(self) -> None:
         """Refuse to bootstrap on the first node if one of the other given nodes belongs to a working cluster."""
-        if len(self._urls) > 1 and self._works(self.url) is not None:
+        if len(self._urls) > 1 and self._leader_of(self.url) is not None:
             return  # it has a working cluster itself, and gives the right response
         for url in self._urls[1:]:
-            if leader := self._works(url):
+            if leader := self._leader_of(url):
                 raise click.ClickException(
                     f"{url} belongs to a working cluster, led by {leader}: add {self.url} to it with `kingbus members "
                     "add`. To bootstrap a separate cluster, give only that node in --admin"
                 )
 
-    def _works(self, url: str) -> str | None:
+    def _leader_of(self, url: str) -> str | None:
         """Return the leader of a node's cluster, or None if the node is unreachable, out of date or has no leader."""
-        node, status = AdminClient([url], self._token_file, self._ca_file, _CONNECT_SECONDS), None
+        node, status = AdminClient([url], self._token_file, self._ca_file, _CONNECT_TIMEOUT), None
         with contextlib.suppress(click.ClickException):
             status = node.get("/v1/status?local=true")
         leader = status.get("leader") if isinstance(status, dict) and not node.stale else None
@@ -156,16 +156,16 @@ class AdminClient:
             headers["Content-Type"] = "application/json"
         if self._token:
             headers["Authorization"] = authorization(self._token)
-        self._unreachable, self._cut_off, self.stale = {}, {}, ""
+        self._unreachable, self._stale_nodes, self.stale = {}, {}, ""
         timeout = self._timeout if seconds is None else seconds
         nodes = len(self._urls)
         for attempt in range(nodes + 1):  # the extra attempt falls back to a node that is out of date
             connected, last = False, attempt == nodes
             if last:
-                self._cut_off.pop(self._prefer(next(iter(self._cut_off))))
+                self._stale_nodes.pop(self._prefer(next(iter(self._stale_nodes))))
             with contextlib.ExitStack() as opened:
                 try:
-                    connection, base = self._connection(_CONNECT_SECONDS if attempt < nodes - 1 else self._timeout)
+                    connection, base = self._connection(_CONNECT_TIMEOUT if attempt < nodes - 1 else self._timeout)
                     opened.enter_context(contextlib.closing(connection))
                     connection.connect()
                     connected = True
@@ -174,21 +174,23 @@ class AdminClient:
                     response = opened.enter_context(connection.getresponse())
                 except (OSError, http.client.HTTPException) as error:
                     self._unreachable[self.url] = error
-                    nobody = last or (attempt == nodes - 1 and not self._cut_off)
-                    if nobody or (connected and method != "GET"):
+                    exhausted = last or (attempt == nodes - 1 and not self._stale_nodes)
+                    if exhausted or (connected and method != "GET"):
                         raise self._no_response() from error
                     self._urls.append(self._urls.pop(0))
                     continue
                 stale = response.headers.get(_STALE, "")
-                refused = method == "GET" or response.status == HTTPStatus.SERVICE_UNAVAILABLE
-                if stale and refused and nodes > 1 and not last:
-                    self._cut_off[self.url] = stale
+                can_resend = method == "GET" or response.status == HTTPStatus.SERVICE_UNAVAILABLE
+                if stale and can_resend and nodes > 1 and not last:
+                    self._stale_nodes[self.url] = stale
                     self._urls.append(self._urls.pop(0))
                     continue
                 self.stale = stale and f"{self.url} may be out of date: {stale}"
                 if response.status >= 300:
                     failure = NoResponseError if response.status >= 500 else click.ClickException
-                    why = self._unauthorized() if response.status == HTTPStatus.UNAUTHORIZED else _refusal(response)
+                    why = (
+                        self._unauthorized() if response.status == HTTPStatus.UNAUTHORIZED else _error_detail(response)
+                    )
                     raise failure(f"{self.url}: {why}")
                 yield response
                 return
@@ -243,11 +245,11 @@ class AdminClient:
                 f"{self.skipped}: expected the cluster's ca.crt as --ca-file or KINGBUS_ADMIN_CA_FILE, and an address "
                 "that the node's certificate names"
             )
-        more = "" if len(self._urls) > 1 else " To try another node of the cluster, use --admin URL"
-        return NoResponseError(f"{self.skipped}: is the node running, and is --admin its address?{more}")
+        hint = "" if len(self._urls) > 1 else " To try another node of the cluster, use --admin URL"
+        return NoResponseError(f"{self.skipped}: is the node running, and is --admin its address?{hint}")
 
 
-def _refusal(response: http.client.HTTPResponse) -> str:
+def _error_detail(response: http.client.HTTPResponse) -> str:
     """Return the message from the problem details, or else the HTTP status."""
     try:
         problem: object = json.loads(response.read())
@@ -257,7 +259,7 @@ def _refusal(response: http.client.HTTPResponse) -> str:
     return str(detail or f"HTTP {response.status} {response.reason}")
 
 
-def says_which_node(command: Callable[_P, _R]) -> Callable[_P, _R]:
+def node_options(command: Callable[_P, _R]) -> Callable[_P, _R]:
     """Add the options that select a node and authenticate to it."""
     for option in (
         click.option("--ca-file", envvar="KINGBUS_ADMIN_CA_FILE", type=click.Path(dir_okay=False, path_type=Path),
@@ -275,10 +277,10 @@ def says_which_node(command: Callable[_P, _R]) -> Callable[_P, _R]:
     return command
 
 
-def asks_a_node(command: Callable[_P, _R]) -> Callable[..., _R]:
+def with_client(command: Callable[_P, _R]) -> Callable[..., _R]:
     """Add the node options, which may also precede the command, and pass it an ``AdminClient`` as ``client``."""
 
-    @says_which_node
+    @node_options
     @click.pass_context
     @functools.wraps(command)
     def wrapped(context: click.Context, /, **options: object) -> _R:
@@ -286,8 +288,8 @@ def asks_a_node(command: Callable[_P, _R]) -> Callable[..., _R]:
         given: dict[str, object] = {}
         for name in ("url", "token_file", "ca_file"):
             value = options.pop(name)
-            here, before = context.get_parameter_source(name), root.get_parameter_source(name)
-            given[name] = root.params[name] if before is _TYPED and here is not _TYPED else value
+            own, parent = context.get_parameter_source(name), root.get_parameter_source(name)
+            given[name] = root.params[name] if parent is _TYPED and own is not _TYPED else value
         token_file, ca_file = given["token_file"], given["ca_file"]
         client = AdminClient(
             _urls(str(given["url"])),

@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 import click
 
-from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, asks_a_node
+from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, with_client
 from kingbus_node.cli.output import Format, Report, field, items, output_option, print_result, show, text
 from kingbus_node.util.addresses import RAFT_PORT, with_port
 
@@ -34,7 +34,7 @@ def member_row(member: object) -> list[str]:
 @click.option("--from-archive", is_flag=True, help="Bootstrap from the archive after all disks are lost.")
 @click.option("--archive", metavar="NAME", help="The archive's name, if archive.url holds those of several clusters.")
 @output_option
-@asks_a_node
+@with_client
 def init(
     client: AdminClient,
     form: Format,
@@ -62,7 +62,7 @@ def init(
     body: dict[str, object] = {"from_this_log": True} if force_new_cluster else {"voters": voters or 1}
     if from_archive:
         body |= {"from_archive": True, "archive": archive}
-    client.refuse_if_others_lead()
+    client.refuse_if_cluster_exists()
     client.use_first_node()
     path, shown = "/v1/init" + "?progress=true" * from_archive, ""
     while field(response := client.send("POST", path, body, COMMAND_TIMEOUT), "fetching"):
@@ -76,11 +76,11 @@ def init(
 
 
 def _bootstrap_report(response: object) -> Report:
-    made = Report()
-    made.pairs({"Cluster": text(field(response, "cluster_id")), "Incarnation": text(field(response, "disk"))})
+    report = Report()
+    report.pairs({"Cluster": text(field(response, "cluster_id")), "Incarnation": text(field(response, "disk"))})
     for warning in items(field(response, "warnings")):
-        made.pairs({"Warning": text(warning)})
-    return made
+        report.pairs({"Warning": text(warning)})
+    return report
 
 
 @click.group()
@@ -90,7 +90,7 @@ def members() -> None:
 
 @members.command("list")
 @output_option
-@asks_a_node
+@with_client
 def list_members(client: AdminClient, form: Format) -> None:
     """List the members of the cluster, as the leader sees them."""
     show(client.get("/v1/members"), form, _members)
@@ -112,7 +112,7 @@ def _members(response: object) -> Report:
 )
 @click.option("--priority", type=int, default=0, show_default=True, help="The highest priority is preferred as leader.")
 @output_option
-@asks_a_node
+@with_client
 def add_members(
     client: AdminClient, form: Format, addresses: Sequence[str], name: str, role: str, priority: int
 ) -> None:
@@ -142,7 +142,7 @@ def add_members(
 
 @members.command("remove")
 @click.argument("name")
-@asks_a_node
+@with_client
 def remove_member(client: AdminClient, name: str) -> None:
     """Remove a member from the cluster, by NAME or address. A leader transfers leadership first."""
     client.send("DELETE", f"/v1/members/{quote(name, safe='')}", seconds=COMMAND_TIMEOUT)
@@ -155,7 +155,7 @@ def leader() -> None:
 
 @leader.command("show")
 @output_option
-@asks_a_node
+@with_client
 def show_leader(client: AdminClient, form: Format) -> None:
     """Show the cluster's leader and the current term."""
     status = client.get("/v1/status?local=true")
@@ -183,14 +183,14 @@ def _leader(response: object) -> Report:
 @leader.command("transfer")
 @click.argument("node", required=False)
 @output_option
-@asks_a_node
+@with_client
 def transfer(client: AdminClient, form: Format, node: str | None) -> None:
     """Transfer leadership to NODE, or to the best follower. Replicas stay connected."""
     response = client.send("POST", "/v1/leader/transfer", {"to": node}, COMMAND_TIMEOUT)
-    leads = text(field(response, "leader"))
-    print_result(response, form, f"{leads} is the leader")
+    elected = text(field(response, "leader"))
+    print_result(response, form, f"{elected} is the leader")
     priorities = {text(field(member, "name")): field(member, "priority") for member in items(client.get("/v1/members"))}
-    higher = [name for name, priority in priorities.items() if _number(priority) > _number(priorities.get(leads))]
+    higher = [name for name, priority in priorities.items() if _number(priority) > _number(priorities.get(elected))]
     if higher:
         click.echo(f"leadership will soon return to {', '.join(higher)}, with a higher raft.priority", err=True)
 

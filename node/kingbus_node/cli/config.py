@@ -9,7 +9,7 @@ import click
 
 from kingbus_node.cli.config_option import config_option
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.output import Format, Report, field, items, output_option, show, text, visible
+from kingbus_node.cli.output import Format, Report, field, items, output_option, printable, show, text
 
 
 @click.group()
@@ -40,21 +40,24 @@ def check(path: Path, form: Format) -> None:
         raise click.ClickException(str(error)) from error
     finally:
         for warning in warnings:
-            click.echo(f"Warning: {visible(warning)}", err=True)
+            click.echo(f"Warning: {printable(warning)}", err=True)
     show({"settings": effective_settings(loaded), "users": files.users, "warnings": warnings}, form, _report)
 
 
 def _report(response: object) -> Report:
-    made = Report()
-    made.pairs(dict(_flatten(field(response, "settings"))))
-    made.table(
+    report = Report()
+    report.pairs(dict(_flatten(field(response, "settings"))))
+    report.table(
         ("user", "has password", "require tls", "privileges", "query as"),
         [
-            [_shown(field(user, key)) for key in ("user", "has_password", "require_tls", "privileges", "query_as")]
+            [
+                _format_value(field(user, key))
+                for key in ("user", "has_password", "require_tls", "privileges", "query_as")
+            ]
             for user in items(field(response, "users"))
         ],
     )
-    return made
+    return report
 
 
 def _flatten(value: object, name: str = "") -> Iterator[tuple[str, str]]:
@@ -62,8 +65,8 @@ def _flatten(value: object, name: str = "") -> Iterator[tuple[str, str]]:
         for key, inner in value.items():
             yield from _flatten(inner, f"{name}.{key}" if name else key)
     else:
-        yield name, _shown(value)
+        yield name, _format_value(value)
 
 
-def _shown(value: object) -> str:
+def _format_value(value: object) -> str:
     return text(", ".join(value) or None if isinstance(value, list) else value)

@@ -125,8 +125,8 @@ def _check_tls(config: Config, findings: Findings) -> None:
             with findings.checking(f"{name}.tls.ca: expected CA certificates in {ca}, in PEM", OSError):
                 pem.client_context(ca)
     for name, cert in ({"raft": raft.cert} | {name: tls.cert for name, tls in others.items()}).items():
-        if cert is not None and (end := first_end([cert])) is not None and end < time.time():
-            when = datetime.fromtimestamp(end, UTC)
+        if cert is not None and (expiry := first_end([cert])) is not None and expiry < time.time():
+            when = datetime.fromtimestamp(expiry, UTC)
             findings.warnings.append(f"{name}.tls.cert: {cert} expired on {when:%Y-%m-%d}. Replace it")
 
 

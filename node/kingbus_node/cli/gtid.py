@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import click
 
-from kingbus_node.cli.client import AdminClient, asks_a_node
+from kingbus_node.cli.client import AdminClient, with_client
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.output import Format, field, output_option, print_result, text, visible
+from kingbus_node.cli.output import Format, field, output_option, print_result, printable, text
 
 
 @click.group()
@@ -22,13 +22,13 @@ def _print_set(client: AdminClient, form: Format, name: str) -> None:
     if client.stale:
         click.echo(client.stale, err=True)
     print_result(
-        response, form, visible(str(response[name] or "").replace("\n", ""))
+        response, form, printable(str(response[name] or "").replace("\n", ""))
     )  # one line, for use in other commands
 
 
 @gtid.command("executed")
 @output_option
-@asks_a_node
+@with_client
 def executed(client: AdminClient, form: Format) -> None:
     """Print the node's executed GTID set: all transactions in its log, including purged ones."""
     _print_set(client, form, "executed")
@@ -36,7 +36,7 @@ def executed(client: AdminClient, form: Format) -> None:
 
 @gtid.command("purged")
 @output_option
-@asks_a_node
+@with_client
 def purged(client: AdminClient, form: Format) -> None:
     """Print the node's purged GTID set: executed transactions that are in no binlog file."""
     _print_set(client, form, "purged")

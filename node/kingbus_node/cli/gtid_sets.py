@@ -10,7 +10,7 @@ from kingbus_node.util.gtid_text import normalize_gtids
 
 def subtract(a: str, b: str) -> str:
     """Return `a` minus `b`; for MariaDB, the GTIDs of `a` that are ahead of `b`. Raises ValueError."""
-    left, right = _parsed(a), _parsed(b)
+    left, right = _parse(a), _parse(b)
     if isinstance(left, GtidSet) and isinstance(right, GtidSet):
         return str(left - right)
     state, other = _as_state(left, a), _as_state(right, b)
@@ -19,14 +19,14 @@ def subtract(a: str, b: str) -> str:
 
 def contains(a: str, b: str) -> bool:
     """Return whether `a` contains all of `b`. Raises ValueError."""
-    left, right = _parsed(a), _parsed(b)
+    left, right = _parse(a), _parse(b)
     if isinstance(left, GtidSet) and isinstance(right, GtidSet):
         return left >= right
     state, other = _as_state(left, a), _as_state(right, b)
     return all(_reaches(state, gtid) for gtid in other.position().values())
 
 
-def _parsed(text: str) -> GtidSet | MariadbState:
+def _parse(text: str) -> GtidSet | MariadbState:
     """Parse a set of either flavor, also with the escaped newlines of ``mysql -N``. An empty set is MySQL's."""
     text = normalize_gtids(text)
     try:

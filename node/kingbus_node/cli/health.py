@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from kingbus_node.admin.findings import Finding, findings_of, merge, shorten, summarize
-from kingbus_node.cli.output import field, text, visible
+from kingbus_node.cli.output import field, printable, text
 
 _FIRST_LINE: Final = 110
 """The longest first line of an error. A prefix such as ``Unknown:`` keeps it within 120 characters."""
@@ -32,12 +32,12 @@ class Health:
             healthy = self.state == "healthy"
             self.state, self.text = ("degraded", skipped) if healthy else (self.state, f"{skipped}; {self.text}")
         findings = merge(findings)
-        summary = shorten(visible(summarize(findings) if findings else self.text))  # escaping lengthens it
+        summary = shorten(printable(summarize(findings) if findings else self.text))  # escaping lengthens it
         self.headline = f"{self.state.capitalize()}: {summary}"
-        self.details = [line for finding in findings if (line := visible(str(finding))) != summary]
+        self.details = [line for finding in findings if (line := printable(str(finding))) != summary]
         self._printed = "; ".join(map(str, findings))
 
-    def once(self, reasons: Iterable[object]) -> str:
+    def join_unprinted(self, reasons: Iterable[object]) -> str:
         """Join `reasons` for a row below the health, and refer back to those that have been printed."""
         shown = []
         for reason in map(str, reasons):
@@ -49,7 +49,7 @@ class Health:
                 self._printed += f"; {reason}"
             if new != reason or new not in shown:
                 shown.append("see above")
-        return visible("; ".join(dict.fromkeys(shown)), lines=True)
+        return printable("; ".join(dict.fromkeys(shown)), lines=True)
 
     def _was_printed(self, clauses: str) -> bool:
         """Return whether `clauses` were printed as whole clauses, not just as a part of one."""
@@ -58,7 +58,7 @@ class Health:
 
 def break_first_line(message: str) -> str:
     """Escape an error message, and break an overlong first line, preferably at the end of a clause."""
-    message = visible(message, lines=True)
+    message = printable(message, lines=True)
     if len(message.partition("\n")[0]) <= _FIRST_LINE:
         return message
     start = message[: _FIRST_LINE + 1]

@@ -37,18 +37,18 @@ commands:
   binlogs, gtid, members    these and other node commands work as in `kingbus`; see COMMAND --help
 """
 
-_HERE: Final = "this command does not apply to a BinlogCluster; run `kingbus {}` locally"
-_SPEC: Final = "the operator would revert this change. Change the BinlogCluster instead: `kubectl edit blc`"
-ELSEWHERE: Final[Mapping[str, str]] = {
-    **{command: _HERE.format(command) for command in ("certs", "completion", "demo", "node", "setup")},
+_RUN_LOCALLY: Final = "this command does not apply to a BinlogCluster; run `kingbus {}` locally"
+_EDIT_SPEC: Final = "the operator would revert this change. Change the BinlogCluster instead: `kubectl edit blc`"
+UNSUPPORTED: Final[Mapping[str, str]] = {
+    **{command: _RUN_LOCALLY.format(command) for command in ("certs", "completion", "demo", "node", "setup")},
     "init": "the operator bootstraps clusters. If it needs help, `kubectl get blc` shows the command to run",
-    "members add": _SPEC,
-    "members remove": _SPEC,
-    "source set": _SPEC,
+    "members add": _EDIT_SPEC,
+    "members remove": _EDIT_SPEC,
+    "source set": _EDIT_SPEC,
 }
 """Commands that do not apply to a BinlogCluster, each with its alternative."""
 
-_SWITCHES: Final = ("--force", "--accept-purged", "--reset-log")
+_SWITCH_FLAGS: Final = ("--force", "--accept-purged", "--reset-log")
 
 _CREDENTIALS: Final = 'cat "$KINGBUS_ADMIN_TOKEN_FILE" "$KINGBUS_ADMIN_CA_FILE"'
 """A shell command that prints the admin token and the CA certificate in a pod."""
@@ -57,7 +57,7 @@ _CREDENTIALS: Final = 'cat "$KINGBUS_ADMIN_TOKEN_FILE" "$KINGBUS_ADMIN_CA_FILE"'
 class _Cluster(NamedTuple):
     name: str
     any_pod: str  # a target for which kubectl picks a pod, preferring a ready one
-    before: Mapping[str, object]  # original values of the spec fields that a source switch changes
+    original: Mapping[str, object]  # original values of the spec fields that a source switch changes
     selector: str
     pods: Sequence[str]
     leader: str | None
@@ -76,7 +76,7 @@ def main() -> NoReturn:
 
 def parser() -> argparse.ArgumentParser:
     """Build the parser of the plugin's and kubectl's options, in any position. Others go to the command."""
-    made = argparse.ArgumentParser(
+    result = argparse.ArgumentParser(
         "kubectl kingbus",
         usage="kubectl kingbus COMMAND [OPTIONS]",
         description="Inspect and administer a BinlogCluster.",
@@ -85,12 +85,12 @@ def parser() -> argparse.ArgumentParser:
         add_help=False,
         allow_abbrev=False,
     )
-    made.add_argument("-c", "--cluster", metavar="NAME", help="the BinlogCluster to use, if there are several")
-    made.add_argument("--pod", help="the pod to use, or `leader`")
-    made.add_argument("-n", "--namespace", help="passed to kubectl")
+    result.add_argument("-c", "--cluster", metavar="NAME", help="the BinlogCluster to use, if there are several")
+    result.add_argument("--pod", help="the pod to use, or `leader`")
+    result.add_argument("-n", "--namespace", help="passed to kubectl")
     for name in ("--context", "--kubeconfig", "--as"):
-        made.add_argument(name, help="passed to kubectl")
-    return made
+        result.add_argument(name, help="passed to kubectl")
+    return result
 
 
 def _run(arguments: Sequence[str]) -> int:
@@ -102,14 +102,14 @@ def _run(arguments: Sequence[str]) -> int:
         return _kingbus(words)  # prints a usage error, or the version
     command = " ".join(words[:2])
     for name in (words[0], command):
-        if name in ELSEWHERE:
-            _fail(f"kubectl kingbus {name}: {ELSEWHERE[name]}")
+        if name in UNSUPPORTED:
+            _fail(f"kubectl kingbus {name}: {UNSUPPORTED[name]}")
     if words[0] != "logs" and not {"-h", "--help"}.isdisjoint(words):
         return _kingbus(words)
     if shutil.which("kubectl") is None:
         _fail("expected kubectl in PATH: install it, since the plugin uses it to reach the pods")
-    handed_on = {name: value for name, value in vars(options).items() if value and name not in ("cluster", "pod")}
-    kubectl = ["kubectl", *(f"--{name}={value}" for name, value in handed_on.items())]
+    forwarded = {name: value for name, value in vars(options).items() if value and name not in ("cluster", "pod")}
+    kubectl = ["kubectl", *(f"--{name}={value}" for name, value in forwarded.items())]
 
     health = ""
     if options.pod not in (None, "leader") and command != "source switch":
@@ -185,26 +185,26 @@ def _port(output: IO[str]) -> str:
 
 
 def _find(kubectl: Sequence[str], name: str | None) -> _Cluster:
-    done = subprocess.run([*kubectl, "get", "binlogclusters", "-o", "json"], stdout=subprocess.PIPE, check=False)
-    if done.returncode:
-        sys.exit(done.returncode)  # kubectl has printed the error
-    there = {item["metadata"]["name"]: item for item in json.loads(done.stdout)["items"]}
-    if not there:
+    result = subprocess.run([*kubectl, "get", "binlogclusters", "-o", "json"], stdout=subprocess.PIPE, check=False)
+    if result.returncode:
+        sys.exit(result.returncode)  # kubectl has printed the error
+    clusters = {item["metadata"]["name"]: item for item in json.loads(result.stdout)["items"]}
+    if not clusters:
         _fail("there is no BinlogCluster in this namespace. `kubectl get blc -A` lists those in all namespaces")
-    if name is None and len(there) > 1:
-        _fail(f"there are several BinlogClusters. Choose with -c and one of: {', '.join(there)}")
-    if name is not None and name not in there:
-        _fail(f"there is no BinlogCluster {name} here. Expected one of: {', '.join(there)}")
-    name = name or next(iter(there))
-    spec, status = there[name]["spec"], there[name].get("status", {})
+    if name is None and len(clusters) > 1:
+        _fail(f"there are several BinlogClusters. Choose with -c and one of: {', '.join(clusters)}")
+    if name is not None and name not in clusters:
+        _fail(f"there is no BinlogCluster {name} here. Expected one of: {', '.join(clusters)}")
+    name = name or next(iter(clusters))
+    spec, status = clusters[name]["spec"], clusters[name].get("status", {})
     summary = status.get("verdict", "It has no status yet: check that the operator is running.")
-    health = "".join(sign if sign.isprintable() else " " for sign in summary)  # it may quote a server
+    health = "".join(char if char.isprintable() else " " for char in summary)  # it may quote a server
     if not status.get("members"):
         _fail(f"{name} has no pods. {health}")
     return _Cluster(
         name=name,
         any_pod=f"statefulset/{name}",
-        before={"paused": spec.get("paused"), "source": {"endpoints": spec["source"]["endpoints"]}},
+        original={"paused": spec.get("paused"), "source": {"endpoints": spec["source"]["endpoints"]}},
         selector=status["selector"],
         pods=[member["pod"] for member in status["members"]],
         leader=status.get("leader"),
@@ -220,9 +220,9 @@ def _switch(kubectl: Sequence[str], cluster: _Cluster, words: Sequence[str]) -> 
     endpoints = [word.rpartition(":") for word in arguments if not word.startswith("-")]
     if not all(host and port.isdigit() for host, _, port in endpoints) or not endpoints:
         _fail("expected kubectl kingbus source switch HOST:PORT")
-    if unknown := {word for word in arguments if word.startswith("-")}.difference(_SWITCHES, ["--begin-anew"]):
+    if unknown := {word for word in arguments if word.startswith("-")}.difference(_SWITCH_FLAGS, ["--begin-anew"]):
         _fail(
-            f"unsupported option {', '.join(unknown)}: expected {', '.join(_SWITCHES)}. Put other settings in "
+            f"unsupported option {', '.join(unknown)}: expected {', '.join(_SWITCH_FLAGS)}. Put other settings in "
             "spec.source of the BinlogCluster"
         )
 
@@ -233,7 +233,7 @@ def _switch(kubectl: Sequence[str], cluster: _Cluster, words: Sequence[str]) -> 
     named = [{"host": host.strip("[]"), "port": int(port)} for host, _, port in endpoints]
     if code := change({"paused": True, "source": {"endpoints": named}}):
         return code
-    after = cluster.before
+    after = cluster.original
     try:
         code = _run_on_pod(kubectl, cluster.any_pod, words, cluster.health)
         if code == 0:
@@ -262,8 +262,8 @@ def complete() -> None:
     """Run the script ``kubectl_complete-kingbus``, which kubectl calls to complete the last word."""
     *before, last = sys.argv[1:] or [""]
     _, words = parser().parse_known_args(before)
-    commands = {name: command for name, command in _commands().items() if name not in ELSEWHERE}
-    ours = click.Group("kingbus", {**commands, "logs": click.Command("logs", help="Print the pods' logs.")})
-    for item in ShellComplete(ours, {}, "kingbus", "").get_completions(words, last):
+    commands = {name: command for name, command in _commands().items() if name not in UNSUPPORTED}
+    group = click.Group("kingbus", {**commands, "logs": click.Command("logs", help="Print the pods' logs.")})
+    for item in ShellComplete(group, {}, "kingbus", "").get_completions(words, last):
         sys.stdout.write(f"{item.value}\t{item.help or ''}\n")
     sys.stdout.write(":4\n")  # no file name completion

@@ -36,23 +36,23 @@ _STYLES: Mapping[str, str] = {
 }  # fmt: skip
 
 
-_LEAST = ("admin", "priority", "closed", "version", "user", "server id", "size", "node", "host", "position")
+_DROP_ORDER = ("admin", "priority", "closed", "version", "user", "server id", "size", "node", "host", "position")
 """The columns to drop on a narrow terminal, in this order. After them, columns are dropped from the right."""
 _GAP = 2
 _AFTER_COMMA = re.compile(r",(?=\S)")
-_DIRECTIONS = (0x61C, 0x200E, 0x200F, *range(0x2028, 0x202F), *range(0x2066, 0x206A))
+_BIDI_CONTROLS = (0x61C, 0x200E, 0x200F, *range(0x2028, 0x202F), *range(0x2066, 0x206A))
 """Bidirectional controls and Unicode line separators, with which one name could pose as another."""
 _CONTROLS: Mapping[int, str] = {
     **{code: f"\\x{code:02x}" for code in (*range(0x20), *range(0x7F, 0xA0))},
-    **{code: f"\\u{code:04x}" for code in _DIRECTIONS},
+    **{code: f"\\u{code:04x}" for code in _BIDI_CONTROLS},
 }
 _CONTROLS_BUT_LINES: Mapping[int, str] = {code: shown for code, shown in _CONTROLS.items() if code != ord("\n")}
 _CONTROLS_IN_JSON: Mapping[int, str] = {
-    code: f"\\u{code:04x}" for code in (*range(0x7F, 0xA0), *_DIRECTIONS)
+    code: f"\\u{code:04x}" for code in (*range(0x7F, 0xA0), *_BIDI_CONTROLS)
 }  # json escapes the others
 
 
-def visible(value: str, *, lines: bool = False) -> str:
+def printable(value: str, *, lines: bool = False) -> str:
     """Escape control characters, with which a server could move the cursor or forge a row. `lines` keeps newlines."""
     return value.translate(_CONTROLS_BUT_LINES if lines else _CONTROLS)
 
@@ -62,7 +62,7 @@ def as_json(value: object, *, indent: int | None = None) -> str:
     return json.dumps(value, indent=indent, ensure_ascii=False).translate(_CONTROLS_IN_JSON)
 
 
-class _Fitting:
+class _FittedTable:
     def __init__(self, columns: Sequence[str], rows: Sequence[Sequence[str]], narrow: Sequence[Sequence[str]]) -> None:
         self._columns, self._rows, self._narrow = columns, rows, narrow
 
@@ -70,26 +70,26 @@ class _Fitting:
         rows = self._rows
         if self._narrow and self._width(self._columns, rows) > options.max_width:
             rows = self._narrow
-        shown, gone = list(self._columns), list[str]()
-        least = [name for name in _LEAST if name in shown]
-        for name in (*least, *(name for name in self._columns[:0:-1] if name not in least)):
+        shown, dropped = list(self._columns), list[str]()
+        droppable = [name for name in _DROP_ORDER if name in shown]
+        for name in (*droppable, *(name for name in self._columns[:0:-1] if name not in droppable)):
             if self._width(shown, rows) <= options.max_width:
                 break
             shown.remove(name)
-            gone.append(name.upper())
+            dropped.append(name.upper())
         table = Table(box=None, pad_edge=False, padding=(0, _GAP, 0, 0), header_style="bold")
         for name in shown:
             table.add_column(name.upper(), overflow="fold")
         for row in rows:
             table.add_row(*(_styled(row[self._columns.index(name)]) for name in shown))
         yield table
-        if gone:
-            yield Text(f"({', '.join(gone)}: in a wider terminal, or with -o json)", style="dim")
+        if dropped:
+            yield Text(f"({', '.join(dropped)}: in a wider terminal, or with -o json)", style="dim")
 
     def _width(self, shown: Sequence[str], rows: Sequence[Sequence[str]]) -> int:
-        places = [self._columns.index(name) for name in shown]
-        widths = (max(cell_len(row[at]) for row in (self._columns, *rows)) for at in places)
-        return sum(widths) + _GAP * (len(places) - 1)
+        positions = [self._columns.index(name) for name in shown]
+        widths = (max(cell_len(row[at]) for row in (self._columns, *rows)) for at in positions)
+        return sum(widths) + _GAP * (len(positions) - 1)
 
 
 class Report:
@@ -100,7 +100,7 @@ class Report:
 
     def pairs(self, values: Mapping[str, str]) -> Report:
         """Add one ``name  value`` line for each item."""
-        values = {name: visible(value, lines=True) for name, value in values.items()}
+        values = {name: printable(value, lines=True) for name, value in values.items()}
         grid = Table.grid(padding=(0, 2))
         grid.add_column(style="bold")
         grid.add_column(overflow="fold")
@@ -113,8 +113,10 @@ class Report:
         self, columns: Sequence[str], rows: Sequence[Sequence[str]], *, narrow: Sequence[Sequence[str]] = ()
     ) -> Report:
         """Add a table. `narrow` has the same rows in a shorter form, for narrow terminals."""
-        rows, narrow = ([[visible(value) for value in row] for row in rowset] for rowset in (rows, narrow))
-        self._parts.append((_Fitting(columns, rows, narrow), _aligned([[column.upper() for column in columns], *rows])))
+        rows, narrow = ([[printable(value) for value in row] for row in rowset] for rowset in (rows, narrow))
+        self._parts.append(
+            (_FittedTable(columns, rows, narrow), _aligned([[column.upper() for column in columns], *rows]))
+        )
         return self
 
     @property
@@ -134,7 +136,7 @@ def show(response: object, form: Format, report: Callable[[object], Report]) -> 
         import yaml
 
         printed = yaml.safe_dump(response, sort_keys=False, allow_unicode=True)
-        if visible(printed, lines=True) != printed:  # YAML leaves some control characters unescaped
+        if printable(printed, lines=True) != printed:  # YAML leaves some control characters unescaped
             printed = yaml.safe_dump(response, sort_keys=False)
         click.echo(printed, nl=False)
     else:
@@ -145,10 +147,10 @@ def show(response: object, form: Format, report: Callable[[object], Report]) -> 
             click.echo(report(response).plain)
 
 
-def print_result(response: object, form: Format, sentence: str) -> None:
-    """Print `sentence` for the table format, or else `response`. The caller must escape `sentence` with `visible`."""
+def print_result(response: object, form: Format, message: str) -> None:
+    """Print `message` for the table format, or else `response`. The caller must escape `message` with `printable`."""
     if form == "table":
-        click.echo(sentence)
+        click.echo(message)
     else:
         show(response, form, lambda _: Report())
 
@@ -174,10 +176,10 @@ def items(value: object) -> list[object]:
 
 
 def text(value: object) -> str:
-    """Format a JSON value, escaped with `visible`. An unknown or empty value becomes ``-``."""
+    """Format a JSON value, escaped with `printable`. An unknown or empty value becomes ``-``."""
     if value is None or value == "":
         return "-"
-    return ("yes" if value else "no") if isinstance(value, bool) else visible(str(value), lines=True)
+    return ("yes" if value else "no") if isinstance(value, bool) else printable(str(value), lines=True)
 
 
 def size(value: object) -> str:

@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 import click
 
-from kingbus_node.cli.client import AdminClient, asks_a_node
+from kingbus_node.cli.client import AdminClient, with_client
 from kingbus_node.cli.output import Format, Report, field, items, output_option, seconds, show, size, text
 
 REPLICA_COLUMNS = ("replica", "server id", "host", "user", "version", "sent up to", "not sent", "send lag", "node")
@@ -18,24 +18,24 @@ _ALL_COLUMNS = ("replica", "server id", "host", "user", "sent up to", "not sent"
 def replica_row(replica: object) -> list[str]:
     """Format a replica of ``GET /v1/status`` as a row of ``REPLICA_COLUMNS``."""
     return [
-        *_who(replica),
+        *_identity_cells(replica),
         text(field(replica, "version")),
-        *_place(replica),
+        *_position_cells(replica),
         seconds(field(replica, "lag_seconds")),
         text(field(replica, "node")),
     ]
 
 
-def _who(replica: object) -> list[str]:
+def _identity_cells(replica: object) -> list[str]:
     host = text(field(replica, "host")).rpartition(":")[0].strip("[]")  # drop the client's ephemeral port
     return [text(field(replica, "id")), text(field(replica, "server_id")), host, text(field(replica, "user"))]
 
 
-def _place(replica: object) -> list[str]:
-    file, lacks = field(replica, "file"), field(replica, "lag_bytes")
+def _position_cells(replica: object) -> list[str]:
+    file, lag = field(replica, "file"), field(replica, "lag_bytes")
     if file is None:
         return ["-", "-"]
-    return [f"{text(file)}:{text(field(replica, 'position'))}", "purged" if lacks is None else size(lacks)]
+    return [f"{text(file)}:{text(field(replica, 'position'))}", "purged" if lag is None else size(lag)]
 
 
 @click.group()
@@ -46,7 +46,7 @@ def replicas() -> None:
 @replicas.command("list")
 @click.option("--all", "show_all", is_flag=True, help="Include replicas that disconnected in the last 30 days.")
 @output_option
-@asks_a_node
+@with_client
 def list_replicas(client: AdminClient, form: Format, show_all: bool) -> None:
     """List the replicas of all nodes, with the binlog position that each has been sent.
 
@@ -65,36 +65,36 @@ def _replicas(response: object) -> Report:
     return add_connected(Report(), items(response))
 
 
-def add_connected(made: Report, replicas: Sequence[object]) -> Report:
-    made.table(REPLICA_COLUMNS, [replica_row(replica) for replica in replicas])
-    alone = {text(field(r, "id")): text(field(r, "only_there")) for r in replicas if field(r, "only_there")}
-    if alone:
-        made.pairs({f"Errant transactions on {replica}:": gtids for replica, gtids in alone.items()})
-    return made
+def add_connected(report: Report, replicas: Sequence[object]) -> Report:
+    report.table(REPLICA_COLUMNS, [replica_row(replica) for replica in replicas])
+    errant = {text(field(r, "id")): text(field(r, "only_there")) for r in replicas if field(r, "only_there")}
+    if errant:
+        report.pairs({f"Errant transactions on {replica}:": gtids for replica, gtids in errant.items()})
+    return report
 
 
 def _all(response: object) -> Report:
     return add_replicas(Report(), items(response))
 
 
-def add_replicas(made: Report, replicas: Sequence[object]) -> Report:
+def add_replicas(report: Report, replicas: Sequence[object]) -> Report:
     """Add a table of replicas that may be disconnected, and the errors of those that were refused."""
-    made.table(_ALL_COLUMNS, [_remembered_row(replica) for replica in replicas])
+    report.table(_ALL_COLUMNS, [_history_row(replica) for replica in replicas])
     refused = {text(field(r, "id")): text(field(r, "error")) for r in replicas if field(r, "error")}
     if refused:
-        made.pairs({f"{replica} was refused:": why for replica, why in refused.items()})
-    return made
+        report.pairs({f"{replica} was refused:": why for replica, why in refused.items()})
+    return report
 
 
-def _remembered_row(replica: object) -> Sequence[str]:
-    left = field(replica, "last_seen")
-    seen = f"{seconds(max(0.0, time.time() - left))} ago" if isinstance(left, int) else "connected"
-    return [*_who(replica), *_place(replica), seen, text(field(replica, "node"))]
+def _history_row(replica: object) -> Sequence[str]:
+    last_seen = field(replica, "last_seen")
+    seen = f"{seconds(max(0.0, time.time() - last_seen))} ago" if isinstance(last_seen, int) else "connected"
+    return [*_identity_cells(replica), *_position_cells(replica), seen, text(field(replica, "node"))]
 
 
 @replicas.command("kill")
 @click.argument("replica")
-@asks_a_node
+@with_client
 def kill_replica(client: AdminClient, replica: str) -> None:
     """Disconnect a replica. REPLICA is its ID in `kingbus replicas list`. A running replica reconnects."""
     client.send("DELETE", f"/v1/replicas/{quote(replica, safe='')}")
@@ -102,7 +102,7 @@ def kill_replica(client: AdminClient, replica: str) -> None:
 
 @replicas.command("forget")
 @click.argument("replica")
-@asks_a_node
+@with_client
 def forget_replica(client: AdminClient, replica: str) -> None:
     """Forget a disconnected replica that will not return. REPLICA is its ID in `kingbus replicas list --all`.
 

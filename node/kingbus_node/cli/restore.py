@@ -83,13 +83,13 @@ def restore(
         raise click.UsageError("expected a GTID")
     if sql is not None and os.path.lexists(sql):
         raise click.UsageError(f"{sql} already exists: --sql needs the name of a new file")
-    wanted = None if until is None else parse_time(until, "--until")
-    if wanted is not None:
-        local = datetime.fromtimestamp(wanted).astimezone()
+    until_time = None if until is None else parse_time(until, "--until")
+    if until_time is not None:
+        local = datetime.fromtimestamp(until_time).astimezone()
         in_utc = f" ({local.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC)" if local.utcoffset() else ""
         click.echo(f"Target time: {local.isoformat(' ')}{in_utc}", err=True)
-    end = Until(
-        timestamp=None if wanted is None else round(wanted * 1_000_000),
+    target = Until(
+        timestamp=None if until_time is None else round(until_time * 1_000_000),
         gtid=until_gtid or before_gtid or "",
         before=before_gtid is not None,
     )
@@ -99,22 +99,22 @@ def restore(
         if config.archive.url is None:
             raise click.ClickException(f"{path} does not set archive.url")
         with (
-            catch_shutdown_signals() as ending,
-            tempfile.TemporaryDirectory(prefix="kingbus-restore-", dir=cache_dir) as place,
+            catch_shutdown_signals() as stop_signal,
+            tempfile.TemporaryDirectory(prefix="kingbus-restore-", dir=cache_dir) as temp,
         ):
             click.echo(f"Searching for the stop position in {config.archive.url} …", err=True)
             recovery = Restore(
-                open_archive(config.archive, archive), Path(place) / "binlogs", config.archive.cache, end
+                open_archive(config.archive, archive), Path(temp) / "binlogs", config.archive.cache, target
             )
             with ExitStack() as stack:
                 stack.callback(recovery.close)
-                statements = start_serving(recovery, config.serve, address, Path(place), once=sql is not None)
+                statements = start_serving(recovery, config.serve, address, Path(temp), once=sql is not None)
                 if recovery.end is None:
-                    reaches = f"The archive ends at {recovery.reaches()}, and all of it is served."
-                    if wanted is not None:
-                        reaches += " Later commits, if any, are not archived yet: see kingbus archive status."
-                        statements += f"  SELECT '{reaches}' AS 'Note';\n"  # for a user who sees only the SQL client
-                    click.echo(reaches, err=True)
+                    note = f"The archive ends at {recovery.reaches()}, and all of it is served."
+                    if until_time is not None:
+                        note += " Later commits, if any, are not archived yet: see kingbus archive status."
+                        statements += f"  SELECT '{note}' AS 'Note';\n"  # for a user who sees only the SQL client
+                    click.echo(note, err=True)
                 if recovery.cold is not None:
                     click.echo(
                         f"The backup must contain {recovery.state.purged}. For an older one, start again after this: "
@@ -128,9 +128,9 @@ def restore(
                     statements = f"  {recovery.state.flavor} < {sql}\n"
                 click.echo(f"The restore ends at {recovery.state.executed}. Load the backup, then run on the server:\n")
                 click.echo(f"{statements}\nPress Ctrl-C when all servers have finished.")
-                followed = _Followed(recovery)
-                while not ending.wait(_POLL_INTERVAL):
-                    followed.poll()
+                reporter = _ProgressReporter(recovery)
+                while not stop_signal.wait(_POLL_INTERVAL):
+                    reporter.poll()
     except (ConfigError, StoreError, UsersError, TlsError, OSError, ValueError) as error:
         if isinstance(error, OSError) and error.errno in (errno.EADDRINUSE, errno.EADDRNOTAVAIL):
             raise click.ClickException(f"cannot listen on {listen}: {error.strerror}. Change --listen") from error
@@ -145,7 +145,7 @@ def _publish(path: Path, text: str) -> None:
         path.hardlink_to(file.name)
 
 
-class _Followed:
+class _ProgressReporter:
     """A reporter that prints each restoring server's progress, and any errors."""
 
     def __init__(self, recovery: Restore) -> None:
@@ -156,14 +156,14 @@ class _Followed:
     def poll(self) -> None:
         self._print("the archive", self._restore.last_error)
         for replica in self._restore.readers():
-            self._print(f"{replica.host} (server_id {replica.server_id})", self._of(replica), replica.identity)
+            self._print(f"{replica.host} (server_id {replica.server_id})", self._describe(replica), replica.identity)
 
-    def _print(self, name: str, now: str, identity: str = "") -> None:
-        if now and self._printed.get(name + identity) != now:
-            self._printed[name + identity] = now
-            click.echo(f"{time.strftime('%H:%M:%S')} {name}: {now}")
+    def _print(self, name: str, text: str, identity: str = "") -> None:
+        if text and self._printed.get(name + identity) != text:
+            self._printed[name + identity] = text
+            click.echo(f"{time.strftime('%H:%M:%S')} {name}: {text}")
 
-    def _of(self, replica: ReplicaReport) -> str:
+    def _describe(self, replica: ReplicaReport) -> str:
         if replica.last_seen:
             return f"disconnected{f': {replica.error}' if replica.error else ''}"
         if replica.index >= self._restore.last:

@@ -9,7 +9,7 @@ from typing import ParamSpec, TypeVar
 
 import click
 
-from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, asks_a_node
+from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, with_client
 from kingbus_node.cli.output import Format, Report, field, items, output_option, seconds, show, text
 
 _P = ParamSpec("_P")
@@ -18,7 +18,7 @@ _R = TypeVar("_R")
 TLS_MODES = ("disabled", "preferred", "required", "verify-ca", "verify-identity")
 
 
-def _settings(command: Callable[_P, _R]) -> Callable[..., _R]:
+def _settings_options(command: Callable[_P, _R]) -> Callable[..., _R]:
     """Add the options that ``set`` and ``switch`` share. The command receives the given ones as ``changes``."""
     options = [
         click.option("--user", help="The replication user. Its password is in each node's source.password_file."),
@@ -52,7 +52,7 @@ def _settings(command: Callable[_P, _R]) -> Callable[..., _R]:
         semi_sync: bool | None,
         compression: str | None,
         start: str | None,
-        **more: object,
+        **others: object,
     ) -> _R:
         retry = {"initial": retry_initial, "max": retry_max}
         given: dict[str, object] = {
@@ -66,12 +66,12 @@ def _settings(command: Callable[_P, _R]) -> Callable[..., _R]:
             "retry": {name: value for name, value in retry.items() if value is not None} or None,
         }
         changes = {name: value for name, value in given.items() if value is not None}
-        return command(*arguments, changes=changes, **more)  # type: ignore[arg-type]
+        return command(*arguments, changes=changes, **others)  # type: ignore[arg-type]
 
-    made: Callable[..., _R] = wrapped
+    result: Callable[..., _R] = wrapped
     for option in reversed(options):
-        made = option(made)
-    return made
+        result = option(result)
+    return result
 
 
 @click.group()
@@ -81,7 +81,7 @@ def source() -> None:
 
 @source.command("show")
 @output_option
-@asks_a_node
+@with_client
 def show_source(client: AdminClient, form: Format) -> None:
     """Show the source's settings and replication status."""
     show(client.get("/v1/source"), form, report)
@@ -91,9 +91,9 @@ def show_source(client: AdminClient, form: Format) -> None:
 @click.option(
     "--endpoint", "endpoints", multiple=True, metavar="HOST:PORT", help="The source's address. Repeat it for fallbacks."
 )
-@_settings
+@_settings_options
 @output_option
-@asks_a_node
+@with_client
 def set_source(client: AdminClient, form: Format, endpoints: tuple[str, ...], changes: dict[str, object]) -> None:
     """Change source settings for the whole cluster. Omitted settings stay as they are.
 
@@ -121,9 +121,9 @@ def set_source(client: AdminClient, form: Format, endpoints: tuple[str, ...], ch
     "server. Replicas without transactions from that server continue by GTID.",
 )
 @click.option("--begin-anew", is_flag=True, hidden=True)  # the former name of --reset-log
-@_settings
+@_settings_options
 @output_option
-@asks_a_node
+@with_client
 def switch_source(
     client: AdminClient,
     form: Format,
@@ -147,7 +147,7 @@ def switch_source(
 
 
 @source.command("stop")
-@asks_a_node
+@with_client
 def stop_source(client: AdminClient) -> None:
     """Stop replication from the source until `kingbus source start`.
 
@@ -157,7 +157,7 @@ def stop_source(client: AdminClient) -> None:
 
 
 @source.command("start")
-@asks_a_node
+@with_client
 def start_source(client: AdminClient) -> None:
     """Resume replication from the source after `kingbus source stop`."""
     client.send("POST", "/v1/source/start", seconds=COMMAND_TIMEOUT)
@@ -165,7 +165,7 @@ def start_source(client: AdminClient) -> None:
 
 @source.command("primary")
 @output_option
-@asks_a_node
+@with_client
 def show_primary(client: AdminClient, form: Format) -> None:
     """Show the server that takes writes, whether it is protected, and the candidates for promotion."""
     show(client.get("/v1/source/primary"), form, report_primary)
@@ -181,7 +181,7 @@ def show_primary(client: AdminClient, form: Format) -> None:
     help="Promote even if the source failed while unprotected. Commits that clients saw succeed may be lost.",
 )
 @output_option
-@asks_a_node
+@with_client
 def promote_source(
     client: AdminClient, form: Format, server: str | None, dry_run: bool, print_sql: bool, accept_loss: bool
 ) -> None:
@@ -212,7 +212,7 @@ def promote_source(
 
 @source.command("rejoin")
 @click.argument("server", metavar="HOST:PORT")
-@asks_a_node
+@with_client
 def rejoin_source(client: AdminClient, server: str) -> None:
     """Make a former source a replica of the cluster. If it has errant transactions, refuse and list them."""
     client.send("POST", "/v1/source/readmit", {"server": server}, COMMAND_TIMEOUT)
@@ -230,12 +230,12 @@ _ACCESS = {"closed": "fenced", "readable": "read-only", "open": "writable"}
 
 def report_primary(response: object) -> Report:
     """Format the response of ``GET /v1/source/primary``."""
-    made = Report()
+    result = Report()
     reasons = [text(reason) for reason in items(field(response, "protected", "reasons"))]
-    is_open = field(response, "open")
-    access = "state unknown" if is_open is None else "writable" if is_open else "not writable"
+    writable = field(response, "open")
+    access = "state unknown" if writable is None else "writable" if writable else "not writable"
     state = text(field(response, "protected", "state"))
-    made.pairs(
+    result.pairs(
         {
             "Source": f"{text(field(response, 'server'))}, {access}",
             "Protected": _PROTECTED.get(state, state),
@@ -244,7 +244,7 @@ def report_primary(response: object) -> Report:
             **{f"Warning {number}": text(item) for number, item in enumerate(items(field(response, "warnings")), 1)},
         }
     )
-    made.table(
+    result.table(
         ("candidate", "promotable", "access", "reason"),
         [
             [
@@ -256,13 +256,13 @@ def report_primary(response: object) -> Report:
             for item in items(field(response, "candidates"))
         ],
     )
-    return made
+    return result
 
 
 def report_promotion(response: object) -> Report:
     """Format the response of ``POST /v1/source/promote``."""
-    made = Report()
-    made.table(
+    result = Report()
+    result.table(
         ("step", "seconds"),
         [
             [text(field(step, "text")), "-" if took is None else f"{took:.3f}"]
@@ -270,25 +270,25 @@ def report_promotion(response: object) -> Report:
             for took in [field(step, "seconds")]
         ],
     )
-    closed = field(response, "closed_seconds")
-    made.pairs(
+    paused = field(response, "closed_seconds")
+    result.pairs(
         {
             "Source": f"{text(field(response, 'to'))}, previously {text(field(response, 'former'))}",
-            **({"Writes paused": f"for {closed:.3f} s"} if isinstance(closed, float) else {}),
+            **({"Writes paused": f"for {paused:.3f} s"} if isinstance(paused, float) else {}),
             **{f"Warning {number}": text(item) for number, item in enumerate(items(field(response, "warnings")), 1)},
         }
     )
-    return made
+    return result
 
 
 def report(response: object) -> Report:
     """Format the response of ``GET /v1/source``."""
-    made = Report()
+    result = Report()
     settings, status = field(response, "settings"), field(response, "status")
     version = field(status, "version")
     semi_sync = "allowed" if field(settings, "semi_sync") else "disabled"
     allowed = ", ".join(text(item) for item in items(field(settings, "compression")))
-    made.pairs(
+    result.pairs(
         {
             "Endpoints": ", ".join(text(endpoint) for endpoint in items(field(settings, "endpoints"))),
             "State": text(field(status, "state")),
@@ -310,5 +310,5 @@ def report(response: object) -> Report:
         }
     )
     for warning in items(field(response, "warnings")):
-        made.pairs({"Warning": text(warning)})
-    return made
+        result.pairs({"Warning": text(warning)})
+    return result

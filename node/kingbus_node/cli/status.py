@@ -14,7 +14,7 @@ from rich.live import Live
 from rich.text import Text
 
 from kingbus_node.cli.archive import recoverable
-from kingbus_node.cli.client import AdminClient, NoResponseError, asks_a_node
+from kingbus_node.cli.client import AdminClient, NoResponseError, with_client
 from kingbus_node.cli.cluster import MEMBER_COLUMNS, member_row
 from kingbus_node.cli.health import Health, break_first_line
 from kingbus_node.cli.output import (
@@ -58,7 +58,7 @@ def _interval(given: str) -> float:
     show_default=True,
     help="The time between refreshes with --watch.",
 )
-@asks_a_node
+@with_client
 def status(client: AdminClient, form: Format, watch: bool, check: bool, interval: float) -> None:
     """Show the cluster's health, members, source, GTID sets and connected replicas."""
     if check:
@@ -123,27 +123,27 @@ def _view(client: AdminClient) -> RenderableType:
 
 def report(response: object) -> Report:
     """Format the response of ``GET /v1/status``."""
-    made = Report()
+    result = Report()
     source, storage, suspended, copying, waiting = (
         field(response, name) for name in ("source", "storage", "suspended", "copying", "waiting_for")
     )
     overruled = "; ".join(text(sentence) for sentence in items(field(response, "overruled")))
     health, segments = Health(field(response, "verdict")), field(storage, "segments")
-    made.pairs(
+    result.pairs(
         {
             "Cluster": health.headline,
             **{f"Problem {number}": line for number, line in enumerate(health.details, 1)},
             "Node": "{}, {} in term {}".format(*(text(field(response, name)) for name in ("node", "role", "term"))),
             "Leader": text(field(response, "leader")),
             "Ready": _ready(response, health),
-            **({"Waiting": health.once([waiting])} if waiting else {}),
-            **({"Cannot lead": health.once(str(suspended).split(": ", 1))} if suspended else {}),
+            **({"Waiting": health.join_unprinted([waiting])} if waiting else {}),
+            **({"Cannot lead": health.join_unprinted(str(suspended).split(": ", 1))} if suspended else {}),
             **({"Copying": _copying(copying)} if copying else {}),
             "Log": "{} of {} entries committed, last entry from term {}".format(
                 *(text(field(response, name)) for name in ("commit_index", "last_index", "last_term"))
             ),
             "Source": _source(source),
-            "Error": health.once([error]) if (error := field(source, "error")) else "-",
+            "Error": health.join_unprinted([error]) if (error := field(source, "error")) else "-",
             **{f"Warning {number}": text(item) for number, item in enumerate(items(field(source, "warnings")), 1)},
             **_protected(field(response, "protected"), health),
             **({"Archive": recoverable(archived)} if (archived := field(response, "archive")) else {}),
@@ -158,24 +158,27 @@ def report(response: object) -> Report:
         }
     )
     members = items(field(response, "members"))
-    made.table((*MEMBER_COLUMNS, "version"), [[*member_row(item), text(field(item, "version"))] for item in members])
+    result.table((*MEMBER_COLUMNS, "version"), [[*member_row(item), text(field(item, "version"))] for item in members])
     replicas = items(field(response, "replicas"))
-    here = [replica for replica in replicas if field(replica, "connected") is not False]
-    add_connected(made, here)
+    connected = [replica for replica in replicas if field(replica, "connected") is not False]
+    add_connected(result, connected)
     unreachable = [text(name) for name in items(field(response, "silent"))]
     no_response = (
         {"No response": f"{', '.join(unreachable)}: replicas connected there are not shown"} if unreachable else {}
     )
-    if missing := _missing([replica for replica in replicas if field(replica, "connected") is False]) | no_response:
-        made.pairs(missing)
-    return made
+    if (
+        missing := _disconnected([replica for replica in replicas if field(replica, "connected") is False])
+        | no_response
+    ):
+        result.pairs(missing)
+    return result
 
 
 def _protected(protected: object, health: Health) -> dict[str, str]:
     state = field(protected, "state")
     if state in (None, "off"):
         return {}
-    reasons = health.once(items(field(protected, "reasons")))
+    reasons = health.join_unprinted(items(field(protected, "reasons")))
     return {"Protected": "yes" if state == "protected" else f"no: {reasons}"}
 
 
@@ -184,7 +187,7 @@ def _queries(connections: object) -> dict[str, str]:
     return {"Pass-through": f"{count} of {limit} connections from this node to the source"} if count else {}
 
 
-def _missing(replicas: Sequence[object]) -> dict[str, str]:
+def _disconnected(replicas: Sequence[object]) -> dict[str, str]:
     """Summarize the disconnected replicas. A refused one stays stopped until an administrator restarts it."""
     if not replicas:
         return {}
@@ -195,7 +198,7 @@ def _missing(replicas: Sequence[object]) -> dict[str, str]:
 
 
 def _ready(response: object, health: Health) -> str:
-    reasons = health.once(items(field(response, "reasons")))
+    reasons = health.join_unprinted(items(field(response, "reasons")))
     return text(field(response, "ready")) + (f" ({reasons})" if reasons else "")
 
 

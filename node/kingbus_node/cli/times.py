@@ -54,7 +54,7 @@ _ZONE_HOURS: Final = {
 """Abbreviations that have one meaning. CST, IST, PST and others count only where they name this machine's zone."""
 
 
-class _UnclearError(Exception):
+class _AmbiguousError(Exception):
     """The time could mean several things, or probably not what its author meant. The message says what to write."""
 
 
@@ -67,7 +67,7 @@ def parse_time(given: str, option: str, after: float | None = None) -> float:
     text = " ".join(given.split())
     try:
         return max(0.0, _parse(text, after))
-    except _UnclearError as error:
+    except _AmbiguousError as error:
         raise click.BadParameter(f"{text!r}: {error}", param_hint=option) from None
     except (ValueError, OverflowError, OSError) as error:
         raise click.BadParameter(f"{text!r}: {_EXPECTED}", param_hint=option) from error
@@ -81,7 +81,7 @@ def _parse(text: str, after: float | None) -> float:
     age = re.sub(r"^an? ", "1 ", text.lower().removesuffix(" ago"))
     if _AGE.fullmatch(age):
         if units.is_bare_m(age):  # `purge --before 1m` for a month would purge nearly everything
-            raise _UnclearError(f"minutes or months? Say {age}in, or 30d")
+            raise _AmbiguousError(f"minutes or months? Say {age}in, or 30d")
         with contextlib.suppress(units.UnitError):
             return time.time() - units.parse_duration(age)
     found = _date_and_time(text, after)
@@ -92,7 +92,7 @@ def _local_timestamp(found: datetime, *, may_be_future: bool) -> float:
     seconds = _timestamp(found)
     if seconds > time.time() and not may_be_future:
         zone = found.astimezone().tzname()
-        raise _UnclearError(
+        raise _AmbiguousError(
             f"this is in the future in this machine's time zone ({zone}): expected a time that has passed, or one with "
             f"a zone. Kingbus prints times in UTC; for such a time write '{found.isoformat(' ')} UTC'"
         )
@@ -103,9 +103,9 @@ def _timestamp(found: datetime) -> float:
     """Refuse a time in the hour that is repeated when daylight saving time ends."""
     first, second = found.replace(fold=0), found.replace(fold=1)
     if first.timestamp() < second.timestamp():
-        earlier, other = ((each if each.tzinfo else each.astimezone()).isoformat(" ") for each in (first, second))
-        raise _UnclearError(
-            f"this time occurred twice because the clocks were set back. Write '{earlier}' or '{other}'"
+        earlier, later = ((each if each.tzinfo else each.astimezone()).isoformat(" ") for each in (first, second))
+        raise _AmbiguousError(
+            f"this time occurred twice because the clocks were set back. Write '{earlier}' or '{later}'"
         )
     return first.timestamp()
 
@@ -152,7 +152,7 @@ def _zone(match: re.Match[str], near: datetime) -> tzinfo | None:
         local = datetime.fromtimestamp(near.replace(fold=fold).timestamp(), UTC).astimezone()
         if local.tzname() == name.upper():
             return local.tzinfo
-    raise _UnclearError(f"the time zone {name} is unknown or ambiguous. Write UTC, -08:00 or America/Los_Angeles")
+    raise _AmbiguousError(f"the time zone {name} is unknown or ambiguous. Write UTC, -08:00 or America/Los_Angeles")
 
 
 def _recent(day: str, clock: time_of_day, zone: tzinfo | None, after: float | None) -> datetime:
@@ -178,7 +178,7 @@ def _date(text: str) -> date:
         weekday = _index(words.pop(0), _WEEKDAYS)
     found = _calendar_date(" ".join(words))
     if weekday is not None and weekday != found.weekday():
-        raise _UnclearError(f"{found} is a {_WEEKDAYS[found.weekday()].title()}. Correct the date or the weekday")
+        raise _AmbiguousError(f"{found} is a {_WEEKDAYS[found.weekday()].title()}. Correct the date or the weekday")
     return found
 
 
@@ -192,7 +192,7 @@ def _calendar_date(text: str) -> date:
         found = date(int(match[3]), low, high)
         if low != high <= 12:
             swapped = date(found.year, high, low)
-            raise _UnclearError(f"day and month could be in either order. Write the date as {found} or {swapped}")
+            raise _AmbiguousError(f"day and month could be in either order. Write the date as {found} or {swapped}")
         return found
     words = re.split(r"[-/. ]+", re.sub(r"(?<=\d)(st|nd|rd|th)\b", "", text))
     if len(words) == 3 and re.fullmatch(r"\d{4}", words[2]) and (words[0].isalpha() or words[1].isalpha()):

@@ -6,7 +6,7 @@ import click
 from rich.console import Console
 from rich.progress import BarColumn, DownloadColumn, Progress, TimeRemainingColumn, TransferSpeedColumn
 
-from kingbus_node.cli.client import AdminClient, asks_a_node
+from kingbus_node.cli.client import AdminClient, with_client
 from kingbus_node.cli.output import Format, Report, field, items, output_option, show, size, text
 
 _LINE_SECONDS = 600.0  # timeout per progress line, which is sent every 32 MiB
@@ -17,7 +17,7 @@ _LINE_SECONDS = 600.0  # timeout per progress line, which is sent every 32 MiB
     "--repair", is_flag=True, help="Replace corrupt segments with copies from another node, and verify again."
 )
 @output_option
-@asks_a_node
+@with_client
 @click.pass_context
 def verify(context: click.Context, client: AdminClient, form: Format, repair: bool) -> None:
     """Check one node's whole log for corruption, while the node keeps serving.
@@ -26,19 +26,19 @@ def verify(context: click.Context, client: AdminClient, form: Format, repair: bo
     between GTIDs, which the source may have too. It exits with 1 if any corruption remains.
     """
     client.use_first_node()
-    report = _read(client)
+    report = _run_verify(client)
     corrupt = sorted({text(field(corruption, "file")) for corruption in items(field(report, "damages"))})
     if repair and corrupt:
         for segment in corrupt:
             response = client.send("POST", "/v1/verify/mend", {"segment": segment}, _LINE_SECONDS)
             click.echo(f"{segment}: fetched from {text(field(response, 'source'))}", err=True)
-        report = _read(client)
+        report = _run_verify(client)
     show(report, form, _report)
     if items(field(report, "damages")):
         context.exit(1)
 
 
-def _read(client: AdminClient) -> object:
+def _run_verify(client: AdminClient) -> object:
     """Run a verification on the node with a progress bar, and return its report."""
     report: object = None
     console = Console(stderr=True)
@@ -58,9 +58,9 @@ def _read(client: AdminClient) -> object:
 
 
 def _report(response: object) -> Report:
-    made = Report()
+    result = Report()
     corruptions = items(field(response, "damages"))
-    made.pairs(
+    result.pairs(
         {
             "Read": f"{size(field(response, 'bytes'))} in {text(field(response, 'segments'))} segments",
             "Entries": text(field(response, "entries")),
@@ -71,5 +71,5 @@ def _report(response: object) -> Report:
     )
     if corruptions:
         names = ("file", "offset", "entry", "problem")
-        made.table(names, [[text(field(corruption, name)) for name in names] for corruption in corruptions])
-    return made
+        result.table(names, [[text(field(corruption, name)) for name in names] for corruption in corruptions])
+    return result

@@ -172,12 +172,12 @@ class Cluster:
             return self._advice_if_new() or self._roster.waiting_for()
         if not self.awaited_voters:
             return None
-        now = (
+        text = (
             f"waiting for {self.awaited_voters} voters (now {len(self._raft.configuration.voters)}) to read the source"
         )
         if self._options.own_cluster is not None:
-            return now
-        return f"{now}: run `kingbus members add`, or `kingbus init --voters 1` to start with fewer"
+            return text
+        return f"{text}: run `kingbus members add`, or `kingbus init --voters 1` to start with fewer"
 
     @property
     def is_new(self) -> bool:

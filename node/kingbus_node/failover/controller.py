@@ -406,5 +406,5 @@ class Failover:
 
 
 def _result(target: str, former: str, progress: Progress) -> Promoted:
-    closed = None if progress.closed is None or progress.opened is None else round(progress.opened - progress.closed, 3)
-    return Promoted(target, former, progress.steps, closed, progress.warnings)
+    paused = None if progress.closed is None or progress.opened is None else round(progress.opened - progress.closed, 3)
+    return Promoted(target, former, progress.steps, paused, progress.warnings)

@@ -129,10 +129,10 @@ def statements(restore: Restore, host: str, port: int, user: str, password: str)
         both["too_old"] = _PURGED if restore.cold is None else _COLD.format(name=restore.cold.name.replace("'", "''"))
         return _MYSQL.format(**both, **sets, ids=",".join(ids), uuids=uuids)
     ids |= {str(gtid.server) for gtid in end}
-    gone = list(restore.deleted_domains())
-    unnamed = {last.domain for last, _ in gone}
+    dropped = list(restore.deleted_domains())
+    unnamed = {last.domain for last, _ in dropped}
     deleted = ""
-    for last, before in gone:
+    for last, before in dropped:
         named = (gtid for gtid in before.position().values() if gtid.domain not in unnamed)
         deleted += _DELETED.format(last=last, beyond=_beyond(before), at=_at(named))
     deleted += "".join(_UNNAMED.format(domain=domain, beyond=_beyond(then)) for domain, then in restore.domains())

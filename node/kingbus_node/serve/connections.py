@@ -230,16 +230,18 @@ class ConnectionTable:
 
     def recall(self, replicas: Iterable[ReplicaReport]) -> None:
         """Merge records from a file or another node, except for replicas that are connected or were seen later."""
-        here = {report.identity for report in self.reports()}
+        connected = {report.identity for report in self.reports()}
         for report in replicas:
             known = self._left.get(report.identity)
-            if report.identity not in here and (known is None or known.last_seen < report.last_seen):
+            if report.identity not in connected and (known is None or known.last_seen < report.last_seen):
                 self.remember(report)
 
     def disconnected(self, *, forgotten: bool = False) -> list[ReplicaReport]:
         """Return the disconnected replicas, most recent last."""
-        here, since = {report.identity for report in self.reports()}, time.time() - _FORGOTTEN
-        left = (report for report in self._left.values() if report.identity not in here and report.last_seen > since)
+        connected, since = {report.identity for report in self.reports()}, time.time() - _FORGOTTEN
+        left = (
+            report for report in self._left.values() if report.identity not in connected and report.last_seen > since
+        )
         return [report for report in left if forgotten or not report.forgotten]
 
     def forget(self, identity: str) -> bool:

@@ -75,10 +75,10 @@ class RememberedFile:
         polls, known = 0, set[str]()
         while not self._stopping.wait(_POLL_INTERVAL):
             polls += 1
-            here = {report.identity for report in self._replicas.replicas()}
-            if polls % _WRITE == 0 or not here <= known:
+            connected = {report.identity for report in self._replicas.replicas()}
+            if polls % _WRITE == 0 or not connected <= known:
                 self._write()
-            known = here
+            known = connected
             if polls % _POLLS_PER_SYNC == 0:
                 self.sync_from_peers()
         self._write()

@@ -185,8 +185,8 @@ def _nested(annotation: object) -> type[BaseModel] | None:
 
 
 def _rule(rule: Rule) -> Json:
-    made: Json = {"rule": rule.rule, "message": rule.message}
-    return made | ({"fieldPath": f".{rule.field}"} if rule.field else {})
+    result: Json = {"rule": rule.rule, "message": rule.message}
+    return result | ({"fieldPath": f".{rule.field}"} if rule.field else {})
 
 
 def text() -> str:

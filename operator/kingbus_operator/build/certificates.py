@@ -77,8 +77,8 @@ def renewed(existing: Certificates | None, common_name: str, names: Sequence[str
         step = _with_leaf(step, names, now)
     elif _issued(step.leaf, step.authority.certificate) and _known(step.leaf.certificate, now):
         step = replace(step, previous=())  # their certificates are no longer in use
-    made = _dump(step)
-    return existing if existing is not None and made == existing else made
+    result = _dump(step)
+    return existing if existing is not None and result == existing else result
 
 
 def _new_authority(existing: Certificates | None, common_name: str, now: datetime) -> _Held:

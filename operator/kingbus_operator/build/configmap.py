@@ -154,18 +154,18 @@ def _archive(inputs: Inputs) -> Json:
         return {}
     # The cache must fit next to the retained log and the minimum free space.
     cache = min(_MOST_CACHE, max(_LEAST_CACHE, quantity(inputs.cluster.spec.storage.size) / 10))
-    made: Json = {"url": archive.url, "interval": archive.interval, "cache": int(cache)}
+    result: Json = {"url": archive.url, "interval": archive.interval, "cache": int(cache)}
     if archive.endpoint is not None:
-        made["endpoint"] = archive.endpoint
+        result["endpoint"] = archive.endpoint
     if archive.region is not None:
-        made["region"] = archive.region
+        result["region"] = archive.region
     if archive.tls is not None:
-        made["tls"] = {"ca": f"{CONFIG_DIR}/archive-tls/ca.crt"}
+        result["tls"] = {"ca": f"{CONFIG_DIR}/archive-tls/ca.crt"}
     if archive.credentials_secret_ref is not None:
-        made["credentials_file"] = f"{CONFIG_DIR}/archive/credentials"
+        result["credentials_file"] = f"{CONFIG_DIR}/archive/credentials"
     if archive.encryption is not None:
-        made["encryption"] = {"key_file": f"{CONFIG_DIR}/archive-keys/keys"}
-    return {"archive": made}
+        result["encryption"] = {"key_file": f"{CONFIG_DIR}/archive-keys/keys"}
+    return {"archive": result}
 
 
 def _source(inputs: Inputs) -> Json:

@@ -48,11 +48,11 @@ def prometheus_rule(inputs: Inputs) -> Json:
 
 def _selectable(inputs: Inputs, kind: str, spec: Json) -> Json:
     """Build an object with the labels of ``spec.monitoring``, by which a Prometheus selects it."""
-    made = manifest(inputs, f"{GROUP}/v1", kind, inputs.cluster.name, spec=spec)
-    metadata = made["metadata"]
+    result = manifest(inputs, f"{GROUP}/v1", kind, inputs.cluster.name, spec=spec)
+    metadata = result["metadata"]
     assert isinstance(metadata, dict)
     metadata["labels"] = {**(inputs.cluster.spec.monitoring.labels or {}), **metadata["labels"]}
-    return made
+    return result
 
 
 @cache

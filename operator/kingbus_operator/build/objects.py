@@ -16,7 +16,7 @@ from kingbus_operator.build.statefulset import statefulset
 
 def objects(inputs: Inputs) -> list[Json]:
     """Build all manifests, leaving out optional kinds that the API server lacks."""
-    made = [
+    result = [
         service_account(inputs),
         role(inputs),
         role_binding(inputs),
@@ -32,10 +32,10 @@ def objects(inputs: Inputs) -> list[Json]:
     ]
     spec = inputs.cluster.spec
     if spec.access.tls.issuer_ref is not None and "Certificate" in inputs.optional_kinds:
-        made.append(certmanager.certificate(inputs))
-    made += [configmap(inputs), statefulset(inputs)]
+        result.append(certmanager.certificate(inputs))
+    result += [configmap(inputs), statefulset(inputs)]
     if spec.monitoring.pod_monitor and "PodMonitor" in inputs.optional_kinds:
-        made.append(monitoring.pod_monitor(inputs))
+        result.append(monitoring.pod_monitor(inputs))
     if spec.monitoring.prometheus_rule and "PrometheusRule" in inputs.optional_kinds:
-        made.append(monitoring.prometheus_rule(inputs))
-    return made
+        result.append(monitoring.prometheus_rule(inputs))
+    return result

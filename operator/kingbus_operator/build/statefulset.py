@@ -105,9 +105,9 @@ def pod_template(inputs: Inputs) -> Json:
         "labels": {**given, CLUSTER_LABEL: OWN},
         "annotations": {**annotations, TEMPLATE_ANNOTATION: version, RELEASE_ANNOTATION: inputs.image},
     }
-    made = beside({"metadata": metadata, "spec": _pod(inputs)}, extra)
-    assert isinstance(made, dict)
-    return made
+    result = beside({"metadata": metadata, "spec": _pod(inputs)}, extra)
+    assert isinstance(result, dict)
+    return result
 
 
 def _spec_digest(inputs: Inputs) -> str:

@@ -289,9 +289,9 @@ def cluster_directory() -> Path:
 
 
 def _run(*command: str) -> None:
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    if done.returncode:
-        raise NodeFailed(f"{' '.join(command)}: {done.stderr.strip()}")
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    if result.returncode:
+        raise NodeFailed(f"{' '.join(command)}: {result.stderr.strip()}")
 
 
 def _log(text: str) -> None:

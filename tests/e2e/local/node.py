@@ -153,18 +153,18 @@ class Node:
 
     def make_cgroups(self) -> None:
         for root in _hierarchies():
-            made = root
+            path = root
             for part in Path(self.cgroup).parts:
-                _delegate(made)
-                made = made / part
-                made.mkdir(exist_ok=True)
+                _delegate(path)
+                path = path / part
+                path.mkdir(exist_ok=True)
                 # On a busy machine, weigh it like the dozens of processes that it holds.
                 for file, value in (("cpu.shares", "10240"), ("cpu.weight", "1000")):
-                    if (made / file).exists():
-                        (made / file).write_text(value)
+                    if (path / file).exists():
+                        (path / file).write_text(value)
                 for file in ("cpuset.cpus", "cpuset.mems"):  # empty by default in cgroup v1
-                    if (made / file).exists() and not (made / file).read_text().strip():
-                        (made / file).write_text((made.parent / file).read_text())
+                    if (path / file).exists() and not (path / file).read_text().strip():
+                        (path / file).write_text((path.parent / file).read_text())
 
     def remove_cgroups(self) -> None:
         def gone() -> bool:
@@ -190,12 +190,12 @@ class Node:
 
     def run(self, *command: str | Path, text: str | None = None) -> str:
         """Run a program in the node and return its output. Raises NodeFailed."""
-        done = subprocess.run(
+        result = subprocess.run(
             self.command(*command), input=text, capture_output=True, text=True, env=self.environment(), check=False
         )
-        if done.returncode:
-            raise NodeFailed(f"{self.name}: {' '.join(map(str, command))}: {done.stderr.strip()}")
-        return done.stdout
+        if result.returncode:
+            raise NodeFailed(f"{self.name}: {' '.join(map(str, command))}: {result.stderr.strip()}")
+        return result.stdout
 
     def start(self, name: str, *command: str | Path) -> None:
         """Start a program, which runs until the node is killed or `end` is called."""

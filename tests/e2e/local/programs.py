@@ -145,9 +145,11 @@ def _build(module: Path, target: Path) -> None:
 def _go(module: Path, *arguments: str) -> None:
     environment = {**os.environ, "CGO_ENABLED": "0", "GOFLAGS": "-buildvcs=false -mod=mod", "GOWORK": "off"}
     command = [golang.ensure(), *arguments]
-    done = subprocess.run(command, cwd=module, env=environment, capture_output=True, text=True, check=False)
-    if done.returncode != 0:
-        raise ToolMissing(f"`go {' '.join(arguments)}` exited with {done.returncode}: {done.stderr.strip()[-3000:]}")
+    result = subprocess.run(command, cwd=module, env=environment, capture_output=True, text=True, check=False)
+    if result.returncode != 0:
+        raise ToolMissing(
+            f"`go {' '.join(arguments)}` exited with {result.returncode}: {result.stderr.strip()[-3000:]}"
+        )
 
 
 def _log(text: str) -> None:

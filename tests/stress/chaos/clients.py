@@ -144,14 +144,14 @@ class Arrivals:
     def waits(self, record: list[Transaction]) -> list[float]:
         """Return an upper bound of the seconds from COMMIT to the replica, for each acknowledged transaction."""
         waits = []
-        places = dict.fromkeys(self._seen, 0)
+        positions = dict.fromkeys(self._seen, 0)
         for transaction in record:
             row = transaction.rows[0]
             seen = self._seen[row.client]
-            while places[row.client] < len(seen) and seen[places[row.client]][0] < row.number:
-                places[row.client] += 1
-            if transaction.outcome is Outcome.COMMITTED and places[row.client] < len(seen):
-                waits.append(seen[places[row.client]][1] - transaction.sent)
+            while positions[row.client] < len(seen) and seen[positions[row.client]][0] < row.number:
+                positions[row.client] += 1
+            if transaction.outcome is Outcome.COMMITTED and positions[row.client] < len(seen):
+                waits.append(seen[positions[row.client]][1] - transaction.sent)
         return waits
 
 

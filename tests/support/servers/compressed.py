@@ -44,9 +44,9 @@ class CompressedClient:
         self.sock.sendall(len(payload).to_bytes(3, "little") + bytes((sequence,)) + payload)
 
     def _plain_packet(self) -> bytes:
-        return self._exactly(int.from_bytes(self._exactly(4)[:3], "little"))
+        return self._read_exactly(int.from_bytes(self._read_exactly(4)[:3], "little"))
 
-    def _exactly(self, size: int) -> bytes:
+    def _read_exactly(self, size: int) -> bytes:
         data = bytearray()
         while len(data) < size:
             piece = self.sock.recv(size - len(data))

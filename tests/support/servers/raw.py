@@ -144,11 +144,11 @@ def read_packet(sock: Socket) -> Packet | None:
     sequences: list[int] = []
     parts: list[bytes] = []
     while True:
-        header = _exactly(sock, 4)
+        header = _read_exactly(sock, 4)
         if header is None:
             return None
         size = int.from_bytes(header[:3], "little")
-        part = _exactly(sock, size)
+        part = _read_exactly(sock, size)
         if part is None:
             return None
         sequences.append(header[3])
@@ -157,7 +157,7 @@ def read_packet(sock: Socket) -> Packet | None:
             return Packet(tuple(sequences), b"".join(parts))
 
 
-def _exactly(sock: Socket, size: int) -> bytes | None:
+def _read_exactly(sock: Socket, size: int) -> bytes | None:
     buffer = memoryview(bytearray(size))
     done = 0
     while done < size:

@@ -50,11 +50,11 @@ def sort_gtid_list(event: bytes) -> bytes:
     return event[:body] + b"".join(ordered)
 
 
-def _position(random: Random, places: Places) -> tuple[str, int]:
-    name = random.choice(list(places))
+def _position(random: Random, positions: Places) -> tuple[str, int]:
+    name = random.choice(list(positions))
     if random.random() < 0.9:
-        return name, random.choice(places[name])
-    return name, random.choice([0, 1, 3, places[name][-1] + 1, 1 << 31])
+        return name, random.choice(positions[name])
+    return name, random.choice([0, 1, 3, positions[name][-1] + 1, 1 << 31])
 
 
 def _checksum(random: Random) -> Variables:
@@ -79,17 +79,17 @@ def _random_subset(random: Random, everything: GtidSet, purged: GtidSet) -> Gtid
     return out
 
 
-def mysql_by_gtid(random: Random, everything: GtidSet, purged: GtidSet, places: Places) -> Request:
+def mysql_by_gtid(random: Random, everything: GtidSet, purged: GtidSet, positions: Places) -> Request:
     """Return a COM_BINLOG_DUMP_GTID, sometimes with a file and position. `everything` is the executed set."""
-    name, position = _position(random, places) if random.random() < 0.2 else ("", 4)
+    name, position = _position(random, positions) if random.random() < 0.2 else ("", 4)
     held = _random_subset(random, everything, purged)
     command = gtid_command(held.encode(), random.choice([1, 3, 5, 7]), name, position)
     return Request(command, _checksum(random) or {"source_binlog_checksum": b"CRC32"})
 
 
-def mysql_by_position(random: Random, places: Places) -> Request:
+def mysql_by_position(random: Random, positions: Places) -> Request:
     """Return a COM_BINLOG_DUMP."""
-    name, position = _position(random, places)
+    name, position = _position(random, positions)
     return Request(file_command(name, position), _checksum(random))
 
 
@@ -120,9 +120,9 @@ def mariadb_by_gtid(random: Random, gtids: Sequence[str]) -> Request:
     return Request(file_command("stale", 4711, random.choice([1, 3])), variables)
 
 
-def mariadb_by_position(random: Random, places: Places) -> Request:
+def mariadb_by_position(random: Random, positions: Places) -> Request:
     """Return a COM_BINLOG_DUMP with a random replica capability level."""
-    name, position = _position(random, places)
+    name, position = _position(random, positions)
     variables: Variables = {}
     if random.random() < 0.9:
         variables["master_binlog_checksum"] = random.choice([b"CRC32", b"NONE"])

@@ -17,7 +17,7 @@ from unit.admin.fakes import FakeNode, FakeOrders
 from unit.admin.servers import serving
 
 from kingbus_node.cli import main
-from kingbus_node.cli.kubectl import ELSEWHERE, parser
+from kingbus_node.cli.kubectl import UNSUPPORTED, parser
 from kingbus_node.config.schema import AdminTls
 from kingbus_node.util.errors import CommandRejected
 
@@ -195,8 +195,8 @@ def commands(command: click.Command, path: str = "") -> Iterator[tuple[str, clic
 
 def test_options_and_refusals_fit_the_command_line() -> None:
     there = dict(commands(main))
-    assert ELSEWHERE.keys() <= there.keys()
+    assert UNSUPPORTED.keys() <= there.keys()
     ours = {name for action in parser()._actions for name in action.option_strings}
     for path, command in there.items():
-        if path not in ELSEWHERE:
+        if path not in UNSUPPORTED:
             assert ours.isdisjoint(name for one in command.params for name in one.opts), path

@@ -229,19 +229,19 @@ class World:
         """Reconcile once and assert the invariants. With `steps`, the operator is killed after that many actions."""
         seen = self.observed()
         new_id = f"cluster-{next(self._numbers)}"
-        made = plan(replace(self.wanted, new_cluster_id=new_id), seen)
+        result = plan(replace(self.wanted, new_cluster_id=new_id), seen)
         disruptive = [
-            a for a in made.actions if isinstance(a, RemoveMember | TransferLeadership | RestartPod | ReplaceVolume)
+            a for a in result.actions if isinstance(a, RemoveMember | TransferLeadership | RestartPod | ReplaceVolume)
         ]
         assert len(disruptive) <= 1, disruptive
         view = quorum(seen)
-        for action in made.actions[:steps]:
+        for action in result.actions[:steps]:
             self.history.append(action)
             with contextlib.suppress(RefusedError):
                 self._carry_out(action, view.leader if view is not None else None)
         if steps is None:
             self.written = own_cluster(seen)
-        return made
+        return result
 
     def _carry_out(self, action: Action, leader: str | None) -> None:
         match action:
@@ -472,20 +472,20 @@ class World:
 
     def turn(self) -> Plan:
         """Step the operator, the controller, the nodes and the kubelets once."""
-        made = self.operate()
+        result = self.operate()
         self.controller()
         self.rafts.go_on()
         for ordinal in list(self.pods):
             self.kubelet(ordinal)
         self.rafts.go_on()
-        return made
+        return result
 
     def settle(self, rounds: int = 200) -> None:
         """Step everything until the operator has nothing left to do."""
         quiet = 0
         for _ in range(rounds):
-            made = self.turn()
-            quiet = quiet + 1 if not made.actions and made.progress is None else 0
+            result = self.turn()
+            quiet = quiet + 1 if not result.actions and result.progress is None else 0
             if quiet == 3:
                 return
         raise AssertionError(f"not settled: {plan(self.wanted, self.observed())}")

@@ -11,7 +11,7 @@ from urllib.parse import quote
 import click
 
 from kingbus_node.cli.binlogs.find import find
-from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, asks_a_node
+from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.output import (
     Format,
@@ -42,7 +42,7 @@ binlogs.add_command(find)
 
 @binlogs.command("list")
 @output_option
-@asks_a_node
+@with_client
 def list_binlogs(client: AdminClient, form: Format) -> None:
     """List the binlog files, oldest first, with their committed sizes, time ranges and GTIDs.
 
@@ -52,9 +52,9 @@ def list_binlogs(client: AdminClient, form: Format) -> None:
     """
     response = client.get("/v1/binlogs")
     show(response, form, _binlogs)
-    if unread := sum(bool(field(file, "archived")) and field(file, "last_time") is None for file in items(response)):
+    if unknown := sum(bool(field(file, "archived")) and field(file, "last_time") is None for file in items(response)):
         click.echo(
-            f"Archived files whose times and GTIDs are not known yet: {unread}. The node reads them in the background; "
+            f"Archived files whose times and GTIDs are not known yet: {unknown}. The node reads them in the background; "
             "run this again. If they stay unknown, run `kingbus archive verify`.",
             err=True,
         )
@@ -62,20 +62,20 @@ def list_binlogs(client: AdminClient, form: Format) -> None:
 
 def _binlogs(response: object) -> Report:
     files = items(response)
-    theirs = [field(file, "source_name") for file in files]
-    moved = any(theirs) and theirs != [field(file, "name") for file in files]
+    source_names = [field(file, "source_name") for file in files]
+    switched = any(source_names) and source_names != [field(file, "name") for file in files]
     archived = any(field(file, "archived") for file in files)
     rows = [
         [
             *(text(field(file, name)) for name in ("name", "size", "closed")),
             *(utc(field(file, name)) for name in ("first_time", "last_time")),
             *(["archive" if field(file, "archived") else "disk"] if archived else []),
-            *([text(field(file, "source_name"))] if moved else []),
+            *([text(field(file, "source_name"))] if switched else []),
             "?" if field(file, "gtids") is None else text(field(file, "gtids")),
         ]
         for file in files
     ]
-    columns = ("file", "size", "closed", "from", "to", *["where"] * archived, *["at the source"] * moved, "gtids")
+    columns = ("file", "size", "closed", "from", "to", *["where"] * archived, *["at the source"] * switched, "gtids")
     narrow = [[*row[:-1], _UUID.sub(r"\1…", row[-1])] for row in rows]
     return Report().table(columns, rows, narrow=narrow)
 
@@ -91,7 +91,7 @@ def _binlogs(response: object) -> Report:
     "-o", "--output", "form", type=click.Choice(["table", "json"]), default="table", show_default=True,
     help="The output format; json prints one object per line.",
 )  # fmt: skip
-@asks_a_node
+@with_client
 def events(client: AdminClient, form: str, file: str, start: int, limit: int | None, rows: bool) -> None:
     """Decode and print the events of the binlog file FILE."""
     with needs_node_extra():
@@ -121,7 +121,7 @@ def events(client: AdminClient, form: str, file: str, start: int, limit: int | N
 )
 @click.option("--yes", is_flag=True, help="Skip the confirmation prompt. Without a terminal there is no prompt.")
 @output_option
-@asks_a_node
+@with_client
 def purge(
     client: AdminClient, form: Format, to: str | None, before: str | None, dry_run: bool, keep_archived: bool, yes: bool
 ) -> None:
@@ -135,14 +135,14 @@ def purge(
     """
     if (to is None) == (before is None):
         raise click.UsageError("give one of --to and --before")
-    body: dict[str, object] = {"to": to, "before": None if before is None else _time(before)}
-    asks = not yes and _can_prompt()
+    body: dict[str, object] = {"to": to, "before": None if before is None else _parse_before(before)}
+    prompts = not yes and _can_prompt()
     if before is not None:
         click.echo(f"Files that ended before {utc(body['before'])}:", err=True)  # reveals a wrong time zone
     if keep_archived:
         show(_free_disk(client, {**body, "dry_run": dry_run}), form, partial(_freed, dry_run=dry_run))
         return
-    if dry_run or asks:
+    if dry_run or prompts:
         plan = client.send("POST", "/v1/binlogs/purge", {**body, "dry_run": True}, COMMAND_TIMEOUT)
         if dry_run or not field(plan, "files"):
             show(plan, form, _plan)
@@ -150,10 +150,10 @@ def purge(
         click.echo(_plan(plan).plain, err=True)
         click.confirm("Purge them?", abort=True, err=True)
         body = {"to": field(plan, "oldest")}  # only what was confirmed, even if a replica has disconnected since
-    done = client.send("POST", "/v1/binlogs/purge", body, COMMAND_TIMEOUT)
-    show(done, form, _purged)
-    if not asks and (field(done, "cut_off") or field(done, "silent")):
-        click.echo(_cut_off(Report(), done).plain, err=True)
+    result = client.send("POST", "/v1/binlogs/purge", body, COMMAND_TIMEOUT)
+    show(result, form, _purged)
+    if not prompts and (field(result, "cut_off") or field(result, "silent")):
+        click.echo(_add_affected(Report(), result).plain, err=True)
 
 
 def _free_disk(client: AdminClient, body: dict[str, object]) -> object:
@@ -197,7 +197,7 @@ def _can_prompt() -> bool:
 
 def _plan(response: object) -> Report:
     names, bytes_ = [text(name) for name in items(field(response, "names"))], size(field(response, "bytes"))
-    made = Report().pairs(
+    report = Report().pairs(
         {
             "Files to purge": f"{len(names)}, {names[0]} to {names[-1]}, {bytes_}" if names else "none",
             "Kept for replicas": text(field(response, "held")),
@@ -205,19 +205,19 @@ def _plan(response: object) -> Report:
             **_archive_note(response, done=False),
         }
     )
-    return _cut_off(made, response)
+    return _add_affected(report, response)
 
 
-def _cut_off(made: Report, response: object) -> Report:
-    lost, unreachable = items(field(response, "cut_off")), [text(name) for name in items(field(response, "silent"))]
-    if lost:
-        made.pairs({"Cut off": "these disconnected replicas will get error 1236 if they reconnect:"})
-        add_replicas(made, lost)
+def _add_affected(report: Report, response: object) -> Report:
+    affected, unreachable = items(field(response, "cut_off")), [text(name) for name in items(field(response, "silent"))]
+    if affected:
+        report.pairs({"Cut off": "these disconnected replicas will get error 1236 if they reconnect:"})
+        add_replicas(report, affected)
     else:
-        made.pairs({"Cut off": "no known replica"})
+        report.pairs({"Cut off": "no known replica"})
     if unreachable:
-        made.pairs({"No response": f"{', '.join(unreachable)}: replicas known only to these nodes are not shown"})
-    return made
+        report.pairs({"No response": f"{', '.join(unreachable)}: replicas known only to these nodes are not shown"})
+    return report
 
 
 def _purged(response: object) -> Report:
@@ -232,7 +232,7 @@ def _purged(response: object) -> Report:
     )
 
 
-def _time(given: str) -> float:
+def _parse_before(given: str) -> float:
     before = parse_time(given, "--before")
     if before > time.time():
         raise click.BadParameter(f"{given}: expected a time that has passed", param_hint="--before")
@@ -247,7 +247,7 @@ def _time(given: str) -> float:
 )
 @click.option("--overwrite", is_flag=True, help="Replace existing files.")
 @output_option
-@asks_a_node
+@with_client
 def export(
     client: AdminClient, form: Format, files: tuple[str, ...], every: bool, target: str, overwrite: bool
 ) -> None:

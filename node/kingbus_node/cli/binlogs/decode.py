@@ -28,7 +28,7 @@ from pymysqlreplication.packet import BinLogPacketWrapper
 from kingbus_node.binlog.constants import FIRST_POSITION, HEADER_LENGTH, ChecksumAlgorithm, EventType, Flavor
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import FormatDescription
-from kingbus_node.cli.output import visible
+from kingbus_node.cli.output import printable
 from kingbus_node.serve.sql.logevents import describe, name_of
 from kingbus_node.store.entry import Json
 
@@ -73,13 +73,13 @@ class DecodedEvent:
     rows: list[Json] = field(default_factory=list)
 
     def line(self) -> str:
-        info = visible(self.info.replace("\n", " ").replace("\t", " "))
+        info = printable(self.info.replace("\n", " ").replace("\t", " "))
         rows = f" [{len(self.rows)} row{'' if len(self.rows) == 1 else 's'}]" if self.rows else ""
         columns = f"{self.position:>10}  {self._time():<20}  {self.type:<24}  {self.server_id:>10}  {self.end:>10}"
         return f"{columns}  {info}{rows}".rstrip()
 
     def as_json(self, *, rows: bool) -> dict[str, Json]:
-        shown: dict[str, Json] = {
+        fields: dict[str, Json] = {
             "position": self.position,
             "end": self.end,
             "timestamp": self.timestamp,
@@ -89,7 +89,7 @@ class DecodedEvent:
             "flags": self.flags,
             "info": self.info,
         }
-        return shown | ({"rows": self.rows} if rows else {})
+        return fields | ({"rows": self.rows} if rows else {})
 
     def _time(self) -> str:
         moment = datetime.datetime.fromtimestamp(self.timestamp, datetime.UTC)
@@ -98,19 +98,19 @@ class DecodedEvent:
 
 def events(read: Read, start: int = FIRST_POSITION) -> Iterator[DecodedEvent]:
     """Decode the binlog file that `read` returns. `start` is the position of the event after the file's header."""
-    if _exactly(read, len(_MAGIC)) != _MAGIC:
+    if _read_exactly(read, len(_MAGIC)) != _MAGIC:
         raise click.ClickException("expected a binlog file, found something else: is --admin a Kingbus node?")
     decoder = _Decoder()
     position = FIRST_POSITION
-    while header := _exactly(read, HEADER_LENGTH, may_end=True):
+    while header := _read_exactly(read, HEADER_LENGTH, may_end=True):
         size = _HEADER.unpack(header)[3]
         if size < HEADER_LENGTH:
             raise click.ClickException(f"the event at {position} has an invalid size of {size}: the file is corrupt")
         if size > MAX_DECODED:
-            _pass_over(read, size - HEADER_LENGTH)
+            _skip(read, size - HEADER_LENGTH)
             event = header
         else:
-            event = header + _exactly(read, size - HEADER_LENGTH)
+            event = header + _read_exactly(read, size - HEADER_LENGTH)
         decoded = decoder.decode(event, position)
         if position != FIRST_POSITION or start == FIRST_POSITION:
             yield decoded
@@ -158,17 +158,17 @@ class _Decoder:
             info = f"({size} bytes, not decoded)"
         else:
             try:
-                self._learn(kind, event)
+                self._read_format(kind, event)
                 info = describe(kind, event, self._checksum)
                 if kind == EventType.TABLE_MAP:
-                    self._library(event)
+                    self._parse(event)
                 elif kind in _ROWS:
                     info, rows = self._rows(event, info)
             except BinlogError as error:
                 info = f"({error})"
         return DecodedEvent(end - size, timestamp, name_of(kind), server_id, size, end, flags, info, rows)
 
-    def _learn(self, kind: int, event: bytes) -> None:
+    def _read_format(self, kind: int, event: bytes) -> None:
         if kind != EventType.FORMAT_DESCRIPTION:
             return
         found = FormatDescription.parse(event)
@@ -179,7 +179,7 @@ class _Decoder:
         self._connection = _Connection(found.flavor)
         self._tables = {}
 
-    def _library(self, event: bytes) -> object:
+    def _parse(self, event: bytes) -> object:
         wrapper = BinLogPacketWrapper(
             MysqlPacket(b"\0" + event, "utf8mb4"),
             self._tables,
@@ -199,7 +199,7 @@ class _Decoder:
 
     def _rows(self, event: bytes, info: str) -> tuple[str, list[Json]]:
         try:
-            found = self._library(event)
+            found = self._parse(event)
             if found is None:
                 return f"{info} (its Table_map event is before the first event shown)", []
             table = f"{getattr(found, 'schema', '?')}.{getattr(found, 'table', '?')}"
@@ -212,9 +212,9 @@ class _Decoder:
 def _row(row: object) -> Json:
     """Return ``values``, or an update's ``before_values`` and ``after_values``, keyed by column name or @number."""
     if not isinstance(row, Mapping):
-        return _plain(row)
+        return _to_json(row)
     names = ("values", "before_values", "after_values")
-    return {name: {_column(key): _plain(value) for key, value in row[name].items()} for name in names if name in row}
+    return {name: {_column(key): _to_json(value) for key, value in row[name].items()} for name in names if name in row}
 
 
 def _column(name: object) -> str:
@@ -223,7 +223,7 @@ def _column(name: object) -> str:
     return f"@{int(unnamed[1]) + 1}" if unnamed else _text(name)
 
 
-def _plain(value: object) -> Json:
+def _to_json(value: object) -> Json:
     """Convert a value to JSON. Binary data becomes base64, and other types such as decimals become strings."""
     if value is None or isinstance(value, bool | int | float | str):
         return value
@@ -233,9 +233,9 @@ def _plain(value: object) -> Json:
         except UnicodeDecodeError:
             return "base64:" + base64.b64encode(value).decode()
     if isinstance(value, Mapping):
-        return {_text(key): _plain(inner) for key, inner in value.items()}
+        return {_text(key): _to_json(inner) for key, inner in value.items()}
     if isinstance(value, list | tuple | set | frozenset):
-        return [_plain(inner) for inner in value]
+        return [_to_json(inner) for inner in value]
     return str(value)
 
 
@@ -243,7 +243,7 @@ def _text(key: object) -> str:
     return key.decode("utf-8", "replace") if isinstance(key, bytes) else str(key)
 
 
-def _exactly(read: Read, count: int, *, may_end: bool = False) -> bytes:
+def _read_exactly(read: Read, count: int, *, may_end: bool = False) -> bytes:
     """Read exactly `count` bytes. With `may_end`, return b"" at the end of the file."""
     parts: list[bytes] = []
     missing = count
@@ -258,6 +258,6 @@ def _exactly(read: Read, count: int, *, may_end: bool = False) -> bytes:
     return b"".join(parts)
 
 
-def _pass_over(read: Read, count: int) -> None:
+def _skip(read: Read, count: int) -> None:
     while count:
-        count -= len(_exactly(read, min(count, _CHUNK)))
+        count -= len(_read_exactly(read, min(count, _CHUNK)))

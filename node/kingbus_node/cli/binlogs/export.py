@@ -12,7 +12,7 @@ from rich.console import Console
 from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeRemainingColumn, TransferSpeedColumn
 
 from kingbus_node.cli.client import AdminClient
-from kingbus_node.cli.output import visible
+from kingbus_node.cli.output import printable
 
 _CHUNK: Final = 1 << 20
 
@@ -30,11 +30,11 @@ def to_directory(client: AdminClient, sizes: Mapping[str, int], dest: str, path_
     try:
         target.mkdir(parents=True, exist_ok=True)
         with _progress() as progress:
-            whole = progress.add_task("export", total=sum(sizes.values()))
+            task = progress.add_task("export", total=sum(sizes.values()))
             copied = 0
             for name in sizes:
-                progress.update(whole, description=visible(name))
-                copied += _copy(client, path_of(name), target / name, lambda n: progress.advance(whole, n))
+                progress.update(task, description=printable(name))
+                copied += _copy(client, path_of(name), target / name, lambda n: progress.advance(task, n))
     except OSError as error:
         raise click.ClickException(f"cannot write to {target}: {error}") from error
     return copied
@@ -43,13 +43,13 @@ def to_directory(client: AdminClient, sizes: Mapping[str, int], dest: str, path_
 def to_stream(client: AdminClient, sizes: Mapping[str, int], out: BinaryIO, path_of: PathOf) -> None:
     """Write the files to `out` one after another. Each starts with its magic number, so a reader can split them."""
     with _progress() as progress:
-        whole = progress.add_task("export", total=sum(sizes.values()))
+        task = progress.add_task("export", total=sum(sizes.values()))
         for name in sizes:
-            progress.update(whole, description=visible(name))
+            progress.update(task, description=printable(name))
             with client.stream(path_of(name)) as read:
                 while chunk := read(_CHUNK):
                     out.write(chunk)
-                    progress.advance(whole, len(chunk))
+                    progress.advance(task, len(chunk))
     out.flush()
 
 

@@ -8,8 +8,8 @@ from urllib.parse import quote, urlsplit
 
 import click
 
-from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, asks_a_node
-from kingbus_node.cli.output import Format, Report, field, output_option, show, text, utc, visible
+from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, with_client
+from kingbus_node.cli.output import Format, Report, field, output_option, printable, show, text, utc
 from kingbus_node.cli.times import parse_time
 
 _FIELDS = ("file", "position", "gtid", "time")
@@ -27,7 +27,7 @@ _FIELDS = ("file", "position", "gtid", "time")
 )  # fmt: skip
 @click.option("--gtid", metavar="GTID", help="Find the transaction with this GTID.")
 @output_option
-@asks_a_node
+@with_client
 def find(client: AdminClient, form: Format, when: str | None, until: str | None, gtid: str | None) -> None:
     """Find a transaction's binlog file and position, and print the mysqlbinlog command that shows its rows.
 
@@ -64,10 +64,10 @@ def find(client: AdminClient, form: Format, when: str | None, until: str | None,
 
     show({name: field(response, name) for name in _FIELDS}, form, report)
     if form == "table":
-        click.echo(f"\n{visible(_reading(response, urlsplit(client.url).hostname or '', end))}")
+        click.echo(f"\n{printable(_mysqlbinlog_command(response, urlsplit(client.url).hostname or '', end))}")
 
 
-def _reading(found: object, host: str, end: int | None) -> str:
+def _mysqlbinlog_command(found: object, host: str, end: int | None) -> str:
     """Return the shell command that prints the rows from the found position on."""
     mariadb, plain = field(found, "mariadb") is True, field(found, "tls") is not True
     stop = [] if end is None else [f"--stop-datetime={datetime.datetime.fromtimestamp(end)}"]  # in this machine's zone

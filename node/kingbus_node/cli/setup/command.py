@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING
 import click
 
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.output import visible
+from kingbus_node.cli.output import printable
 from kingbus_node.util.addresses import MYSQL_PORT
 
 if TYPE_CHECKING:
-    from kingbus_node.cli.setup.hosts import Common
+    from kingbus_node.cli.setup.hosts import SharedSettings
 
 _INSTALL = """\
 id kingbus >/dev/null 2>&1 || useradd --system --home-dir /var/lib/kingbus --shell /usr/sbin/nologin kingbus
@@ -23,13 +23,13 @@ chmod -R u=rwX,g=rX,o= /etc/kingbus
 mv /etc/kingbus/kingbus.service /etc/systemd/system
 systemctl daemon-reload
 systemctl enable --now kingbus"""
-_HERE = """\
+_INSTALL_LOCAL = """\
 sudo mkdir -p /etc/kingbus
 sudo cp -r {directory}/{first}/. /etc/kingbus
 sudo sh -c '
 {install}'
 """
-_ELSEWHERE = """\
+_INSTALL_REMOTE = """\
 for host in {hosts}; do
 ssh -n root@$host mkdir -p /etc/kingbus
 scp -r {directory}/$host/* root@$host:/etc/kingbus
@@ -89,36 +89,36 @@ def setup(
     if not hosts:
         answer = click.prompt("Hosts of the nodes (one or three), by names or addresses that all of them can reach")
         hosts = tuple(answer.replace(",", " ").split())
-    again = set(hosts) <= set(known)
-    if len(set(hosts)) < len(hosts) or (set(hosts) & set(known) and not again):
+    reinstall = set(hosts) <= set(known)
+    if len(set(hosts)) < len(hosts) or (set(hosts) & set(known) and not reinstall):
         more = f"; {directory} has files for {', '.join(known)}" if known else ""
         raise click.ClickException(f"expected each host once{more}")
     if not known and len(hosts) in (0, 2):
         raise click.ClickException("expected one host or three: with two, the loss of either would stop the cluster")
     try:
-        if again:
-            common, local = parts.common_of(directory / known[0]), []
+        if reinstall:
+            shared, local = parts.read_shared(directory / known[0]), []
         elif known:
-            common = parts.common_of(directory / known[0])
-            local = parts.resolve_hosts(hosts, common.port, known)
-            if common.source_is_here and set(hosts) - set(local):
+            shared = parts.read_shared(directory / known[0])
+            local = parts.resolve_hosts(hosts, shared.port, known)
+            if shared.source_is_loopback and set(hosts) - set(local):
                 raise click.ClickException(
                     "the source has a loopback address, which nodes on other machines cannot reach. Switch to an "
                     "address that all can reach with `kingbus source switch HOST:PORT`, and put it into "
                     f"{directory / known[0]}/kingbus.yaml"
                 )
-            parts.check_all_reach([*known, *hosts])
+            parts.check_reachable([*known, *hosts])
         else:
             local = parts.resolve_hosts(hosts, port)
-            parts.check_all_reach(hosts)
-            common = _prompt_for_source(source, user, password_file, port, elsewhere=bool(set(hosts) - set(local)))
-        if not again:
-            parts.write(directory, hosts, common)
+            parts.check_reachable(hosts)
+            shared = _prompt_for_source(source, user, password_file, port, has_remote=bool(set(hosts) - set(local)))
+        if not reinstall:
+            parts.write(directory, hosts, shared)
     except (parts.SetupError, SourceError, CertificatesError, ConfigError, ValueError, OSError) as error:
         raise click.ClickException(str(error)) from error
 
     first = (known or hosts)[0]
-    if again:
+    if reinstall:
         click.echo(f"{directory} already has files for {', '.join(hosts)}: they set up the same node on a new machine.")
     click.echo(f"Keep {directory} private: it contains passwords, and the cluster's CA in {directory}/certs.")
     click.echo(f"Replicas log in as {parts.REPLICAS_USER}; the password is in {directory}/{first}/repl.password.")
@@ -128,14 +128,14 @@ def setup(
             "the cluster here, start the nodes like this:"
         )
         for host in local:
-            own = shlex.quote(str(directory / host))
-            click.echo(f"  KINGBUS_NODE__DATA_DIR={own}/data kingbus node --config {own}/kingbus.yaml &")
+            home = shlex.quote(str(directory / host))
+            click.echo(f"  KINGBUS_NODE__DATA_DIR={home}/data kingbus node --config {home}/kingbus.yaml &")
     click.echo("Install Kingbus in /opt/kingbus on each host, then start the nodes:\n")
-    alone = not known and local == list(hosts) and len(hosts) == 1
-    commands = (_HERE if alone else _ELSEWHERE) + _CLIENT_ENV
+    single_host = not known and local == list(hosts) and len(hosts) == 1
+    commands = (_INSTALL_LOCAL if single_host else _INSTALL_REMOTE) + _CLIENT_ENV
     commands += "" if known else "kingbus init --voters {count}\n"
-    joining = [str(Address(host, common.raft_port)) for host in (hosts if known else hosts[1:]) if not again]
-    ports = {host: parts.common_of(directory / host).admin_port for host in (*known, *hosts)}
+    joining = [str(Address(host, shared.raft_port)) for host in (hosts if known else hosts[1:]) if not reinstall]
+    ports = {host: parts.read_shared(directory / host).admin_port for host in (*known, *hosts)}
     commands += f"kingbus members add {' '.join(joining)}\n" if joining else ""
     script = commands.format(
         hosts=" ".join(hosts),
@@ -149,19 +149,19 @@ def setup(
 
 
 def _prompt_for_source(
-    source: str | None, user: str | None, password_file: Path | None, port: int, *, elsewhere: bool
-) -> Common:
-    """Prompt for the missing source settings until they work. `elsewhere`: some nodes are on other machines."""
+    source: str | None, user: str | None, password_file: Path | None, port: int, *, has_remote: bool
+) -> SharedSettings:
+    """Prompt for the missing source settings until they work. `has_remote`: some nodes are on other machines."""
     from kingbus_node.cli.setup import hosts as parts
     from kingbus_node.source.errors import SourceError
     from kingbus_node.util.addresses import Address
 
     address, account = source, user
-    for left in (2, 1, 0):
+    for retries in (2, 1, 0):
         try:
             address = source or click.prompt("Source, as HOST:PORT", default=address)
             endpoint = Address.parse(address, MYSQL_PORT)
-            if endpoint.is_loopback and elsewhere:
+            if endpoint.is_loopback and has_remote:
                 raise parts.SetupError(
                     f"{endpoint} is a loopback address: expected an address that all nodes can reach"
                 )
@@ -170,11 +170,11 @@ def _prompt_for_source(
                 file = password_file or Path(private) / "password"
                 if password_file is None:
                     file.write_text(click.prompt("Password", hide_input=True), encoding="utf-8")
-                version, common = parts.probe_source(endpoint, account, file, port)
-            click.echo(visible(f"Kingbus can replicate from {endpoint}. It is {version}."))
-            return common
+                version, shared = parts.probe_source(endpoint, account, file, port)
+            click.echo(printable(f"Kingbus can replicate from {endpoint}. It is {version}."))
+            return shared
         except (parts.SetupError, SourceError, ValueError) as error:
-            if not left or (source and user and password_file):
+            if not retries or (source and user and password_file):
                 raise
-            click.echo(visible(f"{error}\nTry again; Enter keeps the previous answer.", lines=True), err=True)
+            click.echo(printable(f"{error}\nTry again; Enter keeps the previous answer.", lines=True), err=True)
     raise AssertionError

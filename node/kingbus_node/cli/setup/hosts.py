@@ -41,7 +41,7 @@ _CONFIGURATION = "kingbus.yaml"
 _CERTIFICATES = "certs"
 _PEER = "peer"
 _TLS = {"ca": f"{_PEER}/ca.crt", "cert": f"{_PEER}/tls.crt", "key": f"{_PEER}/tls.key"}
-_KEY_OF_MYSQL = "SHOW STATUS LIKE 'Caching_sha2_password_rsa_public_key'"
+_PUBLIC_KEY_QUERY = "SHOW STATUS LIKE 'Caching_sha2_password_rsa_public_key'"
 _HEARTBEAT = 30.0  # required by `introduce`, though no dump is started
 
 
@@ -50,7 +50,7 @@ class SetupError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Common:
+class SharedSettings:
     """The ports, `settings` (by section) and `files` (by path, including secrets) that all nodes share."""
 
     port: int
@@ -60,12 +60,12 @@ class Common:
     admin_port: int = ADMIN_PORT
 
     @property
-    def source_is_here(self) -> bool:
+    def source_is_loopback(self) -> bool:
         """Whether the source has a loopback address, so that only nodes on its machine can reach it."""
         return any(endpoint.is_loopback for endpoint in parse(self.settings, Path(), {}).source.endpoints)
 
 
-def probe_source(endpoint: Address, user: str, password: Path, port: int) -> tuple[str, Common]:
+def probe_source(endpoint: Address, user: str, password: Path, port: int) -> tuple[str, SharedSettings]:
     """Check that a cluster can replicate from `endpoint`. Return the server's description and the shared settings.
 
     The server's public key is trusted on first use, as `mysql` does, and is pinned from then on. Raises SourceError.
@@ -73,12 +73,12 @@ def probe_source(endpoint: Address, user: str, password: Path, port: int) -> tup
     settings = SourceSettings(endpoints=(endpoint,), user=user, password_file=password, get_public_key=True)
     connection = SourceConnection.open(endpoint, settings, Wakeup())
     try:
-        taken = _taken(connection)
+        taken = _used_server_ids(connection)
         ids = (number for number in itertools.count(100) if number not in taken)
         settings = settings.model_copy(update={"server_id": next(ids)})
         info = introduce(connection, settings, Replica(settings.server_id, str(uuid.uuid4())), _HEARTBEAT, None)
         connection.query("SHOW BINARY LOGS")  # checks the REPLICATION CLIENT privilege
-        keys = connection.query(_KEY_OF_MYSQL) if info.flavor is Flavor.MYSQL else ()
+        keys = connection.query(_PUBLIC_KEY_QUERY) if info.flavor is Flavor.MYSQL else ()
     except Refused as error:
         if error.code is None:
             raise
@@ -100,17 +100,17 @@ def probe_source(endpoint: Address, user: str, password: Path, port: int) -> tup
         source["public_key_file"] = "source.pem"
         written["source.pem"] = keys[0][1].encode()
     description = "; ".join((f"{info.flavor} {info.version}", *info.warnings))
-    common: dict[str, Mapping[str, object]] = {
+    shared: dict[str, Mapping[str, object]] = {
         "node": {"data_dir": "/var/lib/kingbus"},
         "raft": {"tls": _TLS},
         "serve": {"server_id": next(ids)},
         "admin": {"token_file": "token", "tls": dict(_TLS)},
         "source": source | {"server_id": settings.server_id},
     }
-    return description, Common(port, common, written)
+    return description, SharedSettings(port, shared, written)
 
 
-def _taken(connection: SourceConnection) -> set[int]:
+def _used_server_ids(connection: SourceConnection) -> set[int]:
     """Return the server IDs of the source and, if the account may list them, of its replicas."""
     ids = {int(connection.query("SELECT @@GLOBAL.server_id")[0][0] or 0)}
     for statement in ("SHOW REPLICAS", "SHOW SLAVE HOSTS"):
@@ -138,10 +138,10 @@ def resolve_hosts(hosts: Sequence[str], port: int, known: Sequence[str] = ()) ->
                 f"{found[address]} and {host} are the same machine ({address}): expected one for each node"
             )
         found[address] = host
-        if _is_free(address):
+        if _can_bind(address):
             local.append(host)
             for number in (port, RAFT_PORT, ADMIN_PORT):
-                if not _is_free(_listens_at(host), number):
+                if not _can_bind(_listen_host(host), number):
                     raise SetupError(
                         f"{host} is this machine, and its port {number} is already in use: expected {port} "
                         f"(--port), {RAFT_PORT} and {ADMIN_PORT} to be free"
@@ -153,25 +153,25 @@ def _address(host: str) -> str:
     return str(socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)[0][4][0])
 
 
-def _is_free(address: str, port: int = 0) -> bool:
+def _can_bind(address: str, port: int = 0) -> bool:
     """Return whether the address can be bound, ignoring privileges; with port 0, whether it is this machine's."""
-    with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_STREAM) as tried:
-        tried.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_STREAM) as sock:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
-            tried.bind((address, port))
+            sock.bind((address, port))
         except OSError as error:
             return error.errno == errno.EACCES
     return True
 
 
-def check_all_reach(hosts: Sequence[str]) -> None:
+def check_reachable(hosts: Sequence[str]) -> None:
     """Raise SetupError if some hosts have loopback addresses and others do not."""
-    near = [host for host in hosts if Address(host, 0).is_loopback]
-    if near and len(near) < len(hosts):
-        raise SetupError(f"{', '.join(near)} is a loopback address: expected an address that all nodes can reach")
+    loopback = [host for host in hosts if Address(host, 0).is_loopback]
+    if loopback and len(loopback) < len(hosts):
+        raise SetupError(f"{', '.join(loopback)} is a loopback address: expected an address that all nodes can reach")
 
 
-def _listens_at(host: str) -> str:
+def _listen_host(host: str) -> str:
     """Return the listen address: a loopback host itself, so that nodes can share a machine, or else the wildcard."""
     if Address(host, 0).is_loopback:
         return host
@@ -184,7 +184,7 @@ def known_hosts(directory: Path) -> list[str]:
     return sorted(path.parent.name for path in directory.glob(f"*/{_CONFIGURATION}"))
 
 
-def common_of(home: Path) -> Common:
+def read_shared(home: Path) -> SharedSettings:
     file = home / _CONFIGURATION
     document = read_document(file)
     config = parse(document, home, {}, where=str(file))
@@ -194,33 +194,33 @@ def common_of(home: Path) -> Common:
     written = {str(path): (home / path).read_bytes() for path in others if path.parts[0] not in (_PEER, _CONFIGURATION)}
     settings = {section: values or {} for section, values in document.items()}
     raft_port = RAFT_PORT if config.raft.listen is None else config.raft.listen.port
-    return Common(config.serve.listen.port, settings, written, raft_port, config.admin.listen.port)
+    return SharedSettings(config.serve.listen.port, settings, written, raft_port, config.admin.listen.port)
 
 
-def write(directory: Path, hosts: Sequence[str], common: Common) -> None:
+def write(directory: Path, hosts: Sequence[str], shared: SharedSettings) -> None:
     """Write the directories of all new hosts, or of none. Raises CertificatesError, ConfigError or OSError."""
     taken = {_name(host) for host in known_hosts(directory)}
     documents = {}
     for host in hosts:
         name = host if _name(host) in taken else _name(host)
         taken.add(name)
-        documents[host] = _configuration(host, name, common)
+        documents[host] = _configuration(host, name, shared)
         parse(documents[host], directory / host, {})  # validate before writing anything
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     (directory / ".gitignore").write_text("*\n")  # keeps the secrets out of a surrounding Git repository
-    with tempfile.TemporaryDirectory(dir=directory) as unfinished:
+    with tempfile.TemporaryDirectory(dir=directory) as staging:
         for host, document in documents.items():
-            home = Path(unfinished) / host
+            home = Path(staging) / host
             home.mkdir(mode=0o700)
             certificates.make(directory / _CERTIFICATES, [host])
             (directory / _CERTIFICATES / host).rename(home / _PEER)
             text = yaml.safe_dump(document, sort_keys=False, default_flow_style=None, width=1000)
-            for file, content in {**common.files, _CONFIGURATION: text.encode()}.items():
+            for file, content in {**shared.files, _CONFIGURATION: text.encode()}.items():
                 (home / file).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
                 with os.fdopen(os.open(home / file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as new:
                     new.write(content)
         for host in hosts:
-            (Path(unfinished) / host).rename(directory / host)
+            (Path(staging) / host).rename(directory / host)
 
 
 def _name(host: str) -> str:
@@ -230,13 +230,16 @@ def _name(host: str) -> str:
         return host.partition(".")[0]
 
 
-def _configuration(host: str, name: str, common: Common) -> dict[str, object]:
-    here = _listens_at(host)
+def _configuration(host: str, name: str, shared: SharedSettings) -> dict[str, object]:
+    listen = _listen_host(host)
     own: dict[str, dict[str, object]] = {
         "node": {"name": name},
-        "raft": {"listen": str(Address(here, common.raft_port)), "advertise": str(Address(host, common.raft_port))},
-        "serve": {"listen": str(Address(here, common.port))},
-        "admin": {"listen": str(Address(here, common.admin_port))},
+        "raft": {"listen": str(Address(listen, shared.raft_port)), "advertise": str(Address(host, shared.raft_port))},
+        "serve": {"listen": str(Address(listen, shared.port))},
+        "admin": {"listen": str(Address(listen, shared.admin_port))},
     }
-    mine = {section: own.get(section, {}) for section in common.settings}
-    return {section: {**mine[section], **settings, **mine[section]} for section, settings in common.settings.items()}
+    overrides = {section: own.get(section, {}) for section in shared.settings}
+    return {
+        section: {**overrides[section], **settings, **overrides[section]}
+        for section, settings in shared.settings.items()
+    }

@@ -111,10 +111,10 @@ def secure(
 
 def receive(connection: socket.socket, deadline: float) -> Hello | Refusal:
     """Read the peer's greeting. Raises OSError, ProtocolError or EmptyConnectionError."""
-    preamble = _exactly(connection, hello.PREAMBLE_SIZE, deadline)
+    preamble = _read_exactly(connection, hello.PREAMBLE_SIZE, deadline)
     if not preamble:
         raise EmptyConnectionError("the peer closed the connection without sending anything")
-    return hello.decode(preamble, _exactly(connection, hello.body_length(preamble), deadline))
+    return hello.decode(preamble, _read_exactly(connection, hello.body_length(preamble), deadline))
 
 
 def receive_hello(connection: socket.socket, deadline: float) -> Hello:
@@ -149,7 +149,7 @@ def check(local: Hello, remote: Hello) -> None:
         )
 
 
-def _exactly(connection: socket.socket, size: int, deadline: float) -> bytes:
+def _read_exactly(connection: socket.socket, size: int, deadline: float) -> bytes:
     """Read `size` bytes, or fewer if the peer closes the connection."""
     data = b""
     while len(data) < size:
