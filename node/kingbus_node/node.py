@@ -197,11 +197,16 @@ class Node:
         self._undo.callback(reader.close)
         self._cluster = cluster = self._join()
         self._undo.callback(cluster.close)
-        self._lease = ReadLease(cluster, self._log, config.raft.isolation, barred=lambda: cluster.barred)
+        self._lease = ReadLease(cluster, self._log, config.raft.isolation, barred=lambda: cluster.ineligible_reason)
         self._undo.callback(self._lease.stop)
         on_ack = self._metrics.observe_ack
         self._leader = LeaderWork(
-            config, self._log, lambda: cluster.cluster_id, cluster.lend, on_ack, lambda: cluster.in_touch
+            config,
+            self._log,
+            lambda: cluster.cluster_id,
+            cluster.attach_feed,
+            on_ack,
+            lambda: cluster.has_quorum_contact,
         )
         positions = RequiredIndexes(cluster, lambda: [report.index for report in self._supervisor.replicas()])
         known = KnownReplicas(config.node.data_dir / "replicas.json", self._log, cluster, self._supervisor)
@@ -429,7 +434,7 @@ class Node:
         kept, cluster = self._config.node.data_dir / SET_ASIDE, self._cluster
         if not kept.exists():
             return
-        if cluster.in_touch and cluster.votes:
+        if cluster.has_quorum_contact and cluster.is_voter:
             reason = "this node votes again"
         elif cluster.leader is not None and cluster.lacks_space:
             reason = f"the space is needed to copy the log from {cluster.leader}"

@@ -14,7 +14,7 @@ from compatibility.mixed_cluster import MixedCluster
 from compatibility.observe import TIMEOUT, has_copied_log, local_status, verify_log
 from compatibility.versions import Version, VersionedNode
 from kingbus_node.admin.commands import AdminCommands
-from kingbus_node.cluster.forwarding import ByLeader
+from kingbus_node.cluster.forwarding import LeaderForwarder
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
 from kingbus_node.demo.waiting import wait_until
 
@@ -28,7 +28,7 @@ def test_every_forwarded_command_has_a_scenario() -> None:
     config = MagicMock()
     config.admin.token_file = None
     orders = AdminCommands(config, *(MagicMock() for _ in range(6)))
-    forwarders = [value for value in vars(orders).values() if isinstance(value, ByLeader)]
+    forwarders = [value for value in vars(orders).values() if isinstance(value, LeaderForwarder)]
     forwarded = {f"{forwarder._stream}/{name}" for forwarder in forwarders for name in forwarder._commands}
     assert forwarded == {command for scenario in SCENARIOS.values() for command in scenario.commands}
 

@@ -80,15 +80,15 @@ def _installed(made: Release, image: str) -> Iterator[Release]:
 def stage(request: pytest.FixtureRequest, neighbour: Release, pool: Pool) -> Iterator[Stage]:
     """A namespace with Secrets and a source, but no cluster yet."""
     del neighbour
-    made = Stage(f"e2e-{os.getpid()}-{next(_numbers)}", pool)
+    created = Stage(f"e2e-{os.getpid()}-{next(_numbers)}", pool)
     stages = request.config.stash.setdefault(_STAGES, [])
-    stages.append(made)
+    stages.append(created)
     try:
-        made.open()
-        yield made
+        created.open()
+        yield created
     finally:
-        stages.remove(made)
-        made.close()
+        stages.remove(created)
+        created.close()
 
 
 @pytest.fixture

@@ -26,13 +26,13 @@ def test_an_order_that_is_given_again_with_fewer_voters_is_obeyed(lab: Lab) -> N
 
     born = cluster.bootstrap(cluster_id="a-cluster", voters=3, deadline=soon())
     assert cluster.is_leader
-    assert cluster.awaited_voters == 3
+    assert cluster.expected_voters == 3
     assert cluster.bootstrap(cluster_id="a-cluster", incarnation=born.disk, voters=3, deadline=soon()) == born
     with pytest.raises(ChangeRefusedError, match="was replaced"):
         cluster.bootstrap(cluster_id="a-cluster", incarnation=born.disk + 1, voters=1, deadline=soon())
-    cluster.leader_term().catch_up(soon())
+    cluster.leader_term().barrier(soon())
     assert heard == [None], "the work cannot begin yet"
 
     assert cluster.bootstrap(cluster_id="a-cluster", incarnation=born.disk, voters=1, deadline=soon()) == born
-    assert cluster.awaited_voters == 0
+    assert cluster.expected_voters == 0
     until(lambda: heard == [None, cluster.leader_term()], "who leads knows that the work can begin")

@@ -38,7 +38,10 @@ def test_three_nodes_hold_the_same_log(lab: Lab) -> None:
     for node in lab.up():
         assert notes(node.log) == texts
         assert node.cluster.term == leader.cluster.term
-        until(lambda told=node.cluster: told.leader == leader.name and told.in_touch, "it knows the leader by name")  # type: ignore[misc]
+        until(
+            lambda told=node.cluster: told.leader == leader.name and told.has_quorum_contact,
+            "it knows the leader by name",
+        )  # type: ignore[misc]
         # The leader may write down a name meanwhile: it commits that by itself.
         until(lambda log=node.log: log.visible_index == log.last_index, "all that is there can be read")  # type: ignore[misc]
     follower = next(node for node in lab.up() if node is not leader)
@@ -89,7 +92,7 @@ def test_nothing_is_committed_without_a_majority_and_the_leader_steps_down(lab: 
     with pytest.raises(NotLeaderError):
         leader_term.wait_committed(lost, soon())
     assert not leader.cluster.is_leader
-    until(lambda: not leader.cluster.in_touch, "the loss of contact")
+    until(lambda: not leader.cluster.has_quorum_contact, "the loss of contact")
     new = lab.leader(others)
     index = new.cluster.leader_term().propose([note("the others")])
     assert new.cluster.leader_term().wait_committed(index, soon())
@@ -101,7 +104,7 @@ def test_nothing_is_committed_without_a_majority_and_the_leader_steps_down(lab: 
     assert notes(leader.log) == ["together", "the others", "together again"]
     with pytest.raises(NotLeaderError):
         leader_term.wait_committed(lost, soon())  # another entry is committed there
-    until(lambda: leader.cluster.in_touch, "contact")
+    until(lambda: leader.cluster.has_quorum_contact, "contact")
 
 
 def test_a_node_that_comes_back_does_not_disturb_the_leader(lab: Lab) -> None:
@@ -109,11 +112,11 @@ def test_a_node_that_comes_back_does_not_disturb_the_leader(lab: Lab) -> None:
     leader = lab.write("before")
     outsider = next(node for node in nodes if node is not leader)
     lab.network.part([outsider.address], [node.address for node in nodes if node is not outsider])
-    until(lambda: not outsider.cluster.in_touch, "the outsider notices")
+    until(lambda: not outsider.cluster.has_quorum_contact, "the outsider notices")
     lab.write("without it")
     term = leader.cluster.term
     lab.network.heal()
-    until(lambda: outsider.cluster.in_touch, "the outsider is back")
+    until(lambda: outsider.cluster.has_quorum_contact, "the outsider is back")
     lab.settle()
     assert leader.cluster.is_leader
     assert leader.cluster.term == outsider.cluster.term == term
@@ -239,7 +242,7 @@ def test_a_cluster_grows_from_one_to_three_and_shrinks_to_two(lab: Lab) -> None:
     term = remaining.cluster.term
     index = remaining.cluster.leader_term().propose([note("without the first")])
     assert remaining.cluster.leader_term().wait_committed(index, soon())
-    until(lambda: not first.cluster.in_touch, "the removed node notices")
+    until(lambda: not first.cluster.has_quorum_contact, "the removed node notices")
     assert remaining.cluster.term == term, "the removed node disturbs nobody"
     first.stop()
     lab.check_equal()
@@ -257,7 +260,7 @@ def test_a_node_that_lost_its_disk_comes_back_as_a_learner_first(lab: Lab) -> No
 
     def back() -> bool:
         status = {m.address: m for m in lab.leader().cluster.members()}[victim.address]
-        return bool(status.role == "voter" and status.belongs)
+        return bool(status.role == "voter" and status.admitted)
 
     until(back, "it votes again")
     lab.write("after")

@@ -24,7 +24,7 @@ from support.clusters.lab import Lab, Node, notes, soon, until
 from unit.store.samples import Source
 
 from kingbus_node.cluster import rpc
-from kingbus_node.cluster.forwarding import ByLeader
+from kingbus_node.cluster.forwarding import LeaderForwarder
 from kingbus_node.cluster.options import PeerTlsError, TlsFiles
 from kingbus_node.cluster.transport import handshake, hello
 from kingbus_node.cluster.transport.frames import encode_frame
@@ -152,7 +152,7 @@ def test_no_question_of_a_peer_ends_a_thread(
     assert node.cluster.leader_term().wait_committed(node.cluster.leader_term().propose(entries), soon())
     rpc.register(node.cluster, "echo", lambda asked: asked)
     keeper = RetentionController(node.log, node.cluster, RetentionPolicy(), source_clock=lambda: None)
-    ByLeader(node.cluster, "order", 10.0, {"purge": keeper.purge})
+    LeaderForwarder(node.cluster, "order", 10.0, {"purge": keeper.purge})
     with visit(node) as connection:
         first = greeting(node, purpose=Purpose.STREAM, link=0, info={"stream": kind}, sender=member)
         connection.sendall(hello.encode(first))
@@ -169,7 +169,7 @@ def test_who_is_no_member_gets_no_log_and_purges_nothing(lab: Lab) -> None:
     node = lab.start_cluster(3)[0]
     lab.write("known to all")
     keeper = RetentionController(node.log, node.cluster, RetentionPolicy(), source_clock=lambda: None)
-    ByLeader(node.cluster, "order", 10.0, {"purge": keeper.purge})
+    LeaderForwarder(node.cluster, "order", 10.0, {"purge": keeper.purge})
     for kind in ("segments", "order"):
         answer = say(node, greeting(node, purpose=Purpose.STREAM, link=0, info={"stream": kind}))
         assert isinstance(answer, Refusal), kind

@@ -46,7 +46,7 @@ def fenced(node: Node) -> Iterator[tuple[ReadLease, Lease]]:
 def test_who_is_cut_off_serves_no_longer_than_the_isolation_timeout_however_far_the_others_are(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, size: int, away: int
 ) -> None:
-    measured = Link.measured
+    measured = Link.add_round_trip
     monkeypatch.setattr(Link, "add_round_trip", lambda link, _: measured(link, ROUND_TRIP))
     with Lab(tmp_path) as lab:
         nodes = lab.start_cluster(size, election_timeout=1.0)
@@ -59,7 +59,7 @@ def test_who_is_cut_off_serves_no_longer_than_the_isolation_timeout_however_far_
         with fenced(follower) as (fence, lease):
             lab.network.part([n.address for n in gone], [n.address for n in nodes if n not in gone])
             moment = time.monotonic()
-            until(lambda: fence.reason() is not None and not follower.cluster.in_touch, "the fence to close")
+            until(lambda: fence.reason() is not None and not follower.cluster.has_quorum_contact, "the fence to close")
             assert lease.notes[-1] <= moment, "it has counted from later than it was cut off"
             lab.network.heal()
             until(lambda: fence.reason() is None, "the node to serve again")

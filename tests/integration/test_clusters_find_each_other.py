@@ -13,7 +13,7 @@ from support.clusters.lab import soon, until
 
 from kingbus_node.cluster.transport import handshake, hello, transport
 from kingbus_node.cluster.transport.hello import Hello, Purpose
-from kingbus_node.cluster.transport.transport import MAX_HANDSHAKES, MAX_STREAMS, Connected, Transport
+from kingbus_node.cluster.transport.transport import MAX_HANDSHAKES, MAX_STREAMS, NewLink, Transport
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.raft.errors import RaftError
 from kingbus_node.util.addresses import Address
@@ -26,19 +26,19 @@ class End:
         self.address = address
         self.incarnation = incarnation
         self.port: int = listener.getsockname()[1]
-        self.links: list[Connected] = []
+        self.links: list[NewLink] = []
         self._lock = threading.Lock()
         self.transport = Transport(listener, address, self._greeting, self._came, tls=None, timeout=5)
 
     def _greeting(self, purpose: Purpose, link: int, receiver: str) -> Hello:
         return Hello(purpose, link, self.incarnation, self.address, receiver, self.address)
 
-    def _came(self, connected: Connected) -> None:
+    def _came(self, connected: NewLink) -> None:
         with self._lock:
             self.links.append(connected)
 
     @property
-    def current(self) -> Connected | None:
+    def current(self) -> NewLink | None:
         """The newest link, if nobody has closed it."""
         with self._lock:
             if not self.links:
@@ -53,7 +53,7 @@ class End:
         for link in links:
             if link is not links[-1] or not (_is_open(link.control) and _is_open(link.bulk)):
                 link.close()
-                self.transport.is_down(link.peer.sender, link.number)
+                self.transport.link_closed(link.peer.sender, link.number)
 
     def close(self) -> None:
         self.transport.close()

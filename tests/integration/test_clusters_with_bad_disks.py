@@ -39,7 +39,7 @@ def test_a_leader_whose_disk_hangs_hands_over(lab: Lab, disks: Disks) -> None:
         assert told
         assert float(told[1]) >= 0.5, "or its election timeout, which grows with round trips"
         assert leader.cluster.commit_index < new.cluster.commit_index, "it shows only what is on its own disk"
-        until(lambda: leader.cluster.in_touch, "it follows the new leader")
+        until(lambda: leader.cluster.has_quorum_contact, "it follows the new leader")
     finally:
         released.set()
     until(lambda: leader.cluster.suspended is None, "it may lead again")
@@ -73,7 +73,7 @@ def test_a_node_whose_disk_fails_stops_and_the_others_go_on(lab: Lab, disks: Dis
     leader.cluster.leader_term().propose([note("on its way")])
     until(lambda: leader.cluster.failure is not None, "the failure is told")
     until(lambda: told[-1:] == [None], "and that it does not lead")
-    assert not leader.cluster.in_touch
+    assert not leader.cluster.has_quorum_contact
     with pytest.raises(ConsensusFailedError, match="the disk is broken"):
         leader.cluster.leader_term().propose([note("too late")])
     others = [node for node in lab.up() if node is not leader]
@@ -131,7 +131,7 @@ def test_a_damaged_entry_that_nobody_else_has_yet_stops_no_cluster(lab: Lab, mon
     with file.path.open("r+b") as damaged:
         damaged.seek(place.offset + place.size - 1)
         damaged.write(b"?")
-    leader.cluster._journal.forget_reads()
+    leader.cluster._journal.clear_read_cache()
     monkeypatch.undo()
     lab.write("after")
     lab.check_equal()
@@ -157,7 +157,7 @@ def test_a_damaged_entry_that_is_committed_after_all_keeps_nobody_from_leading(l
     lab.start_cluster(3, election_timeout=CALM)
     leader = lab.write("before")
     journal = leader.cluster._journal
-    journal.spoiled = leader.log.last_index + 1
+    journal.corrupt_tail = leader.log.last_index + 1
     until(lambda: "is corrupt" in str(leader.cluster.suspended), "it says why it does not lead")
     lab.write("after")
     until(lambda: leader.cluster.suspended is None, "it may lead again")

@@ -20,7 +20,7 @@ from support.servers.semi_sync import OPTIONS
 from support.tools import prometheus
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.cluster.transport.certificates import CERTIFICATE, KEY, make
+from kingbus_node.cluster.transport.certificates import CERTIFICATE, KEY, create_certificates
 from kingbus_node.demo.waiting import wait_until
 
 MONITORING = ROOT / "deploy" / "monitoring"
@@ -80,7 +80,7 @@ class Watched:
 @pytest.fixture(scope="module")
 def watched(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Watched]:
     directory = tmp_path_factory.mktemp("certificates")
-    make(directory, ["127.0.0.1"])
+    create_certificates(directory, ["127.0.0.1"])
     shown = {"cert": str(directory / "127.0.0.1" / CERTIFICATE), "key": str(directory / "127.0.0.1" / KEY)}
     ensemble = Ensemble.start(
         module_pool, Flavor.MYSQL, options=OPTIONS[Flavor.MYSQL], settings={**SETTINGS, "serve": {"tls": shown}}

@@ -57,7 +57,7 @@ def test_the_first_node_loses_its_disk_and_comes_back_to_the_cluster_that_it_beg
     first.start()
     with pytest.raises(ChangeRefusedError, match=r"will send it the log|is not empty|already"):
         first.cluster.bootstrap(deadline=soon())
-    until(lambda: all(m.belongs and m.role == "voter" for m in lab.leader().cluster.members()), "it votes again")
+    until(lambda: all(m.admitted and m.role == "voter" for m in lab.leader().cluster.members()), "it votes again")
     lab.write("three")
     lab.check_equal()
     assert len({node.cluster.cluster_id for node in lab.up()}) == 1
@@ -163,7 +163,7 @@ def test_a_follower_that_was_restored_from_a_copy_is_taken_for_a_new_one(lab: La
     restore(victim, tmp_path / "copy")
     victim.start()
     begin_anew(victim)
-    until(lambda: all(m.belongs and m.role == "voter" for m in lab.leader().cluster.members()), "it votes again")
+    until(lambda: all(m.admitted and m.role == "voter" for m in lab.leader().cluster.members()), "it votes again")
     lab.check_equal()
 
 
@@ -195,7 +195,7 @@ def test_a_disk_from_the_first_days_gives_up_the_history_that_it_began_when_nobo
         first.cluster.leader_term().propose([note(f"not the cluster's {number}")])
     lab.network.heal()
     begin_anew(first)
-    until(lambda: all(m.belongs and m.role == "voter" for m in lab.leader(others).cluster.members()), "it votes again")
+    until(lambda: all(m.admitted and m.role == "voter" for m in lab.leader(others).cluster.members()), "it votes again")
     lab.check_equal()
     assert notes(first.log) == ["one", "two", "three", "four"]
 
@@ -212,16 +212,16 @@ def test_a_leader_never_counts_on_a_voter_whose_disk_is_new(lab: Lab) -> None:
 
         def watch(seen: list[str] = seen, over: threading.Event = over) -> None:
             while not over.is_set():
-                new = victim.running and not victim.cluster._raft.data_dir.belongs
+                new = victim.running and not victim.cluster._raft.data_dir.admitted
                 there = next(m for m in leader.cluster.members() if m.address == victim.address)
-                still = victim.running and not victim.cluster._raft.data_dir.belongs
+                still = victim.running and not victim.cluster._raft.data_dir.admitted
                 if new and still and there.role == "voter" and there.reachable:
                     seen.append(f"{there}")
 
         watcher = threading.Thread(target=watch)
         watcher.start()
         victim.start()
-        until(lambda: all(m.belongs and m.role == "voter" for m in leader.cluster.members()), "it votes again")
+        until(lambda: all(m.admitted and m.role == "voter" for m in leader.cluster.members()), "it votes again")
         over.set()
         watcher.join()
         assert seen == []

@@ -16,7 +16,7 @@ from support.clusters.lab import Lab, Node, soon, until
 
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
-from kingbus_node.cluster.forwarding import ByLeader, LeaderlessError
+from kingbus_node.cluster.forwarding import LeaderForwarder, LeaderlessError
 from kingbus_node.cluster.transport import transport
 from kingbus_node.cluster.transport.hello import Hello
 from kingbus_node.raft.errors import NotLeaderError, UndecidedError
@@ -43,7 +43,7 @@ class Kitchen:
     refusal: Exception | None = None
 
     def __post_init__(self) -> None:
-        self.order = ByLeader(self.node.cluster, STREAM, 60.0, {"bake": self.bake, "stir": self.stir})
+        self.order = LeaderForwarder(self.node.cluster, STREAM, 60.0, {"bake": self.bake, "stir": self.stir})
 
     def bake(self, what: list[str], hot: bool = True) -> Baked:
         self.node.cluster.leader_term()
@@ -112,7 +112,7 @@ def test_what_was_proposed_and_then_lost_with_the_leadership_is_undecided(lab: L
     with pytest.raises(UndecidedError):
         leader_term.wait_committed(index, soon())
     with pytest.raises(NotLeaderError) as lost:
-        leader_term.catch_up(soon())
+        leader_term.barrier(soon())
     assert not isinstance(lost.value, UndecidedError)
     until(lambda: any(other.cluster.is_leader for other in others), "another leader")
 
@@ -148,13 +148,13 @@ def test_a_leader_with_a_token_takes_no_orders_from_a_node_with_another_or_none(
     """Else whoever finds one such node gives orders to the cluster."""
     leader, follower, third = kitchens
     for kitchen, proof in ((leader, "one"), (follower, ""), (third, "another")):
-        kitchen.order = ByLeader(kitchen.node.cluster, STREAM, 60.0, {"bake": kitchen.bake}, partial(str, proof))
+        kitchen.order = LeaderForwarder(kitchen.node.cluster, STREAM, 60.0, {"bake": kitchen.bake}, partial(str, proof))
     for kitchen in (follower, third):
         with pytest.raises(CommandRejected, match="admin token is different or missing") as declined:
             kitchen.order(kitchen.bake, ["bread"])
         assert declined.value.status == HTTPStatus.FORBIDDEN
     assert leader.told == []
-    follower.order = ByLeader(follower.node.cluster, STREAM, 60.0, {"bake": follower.bake}, lambda: "one")
+    follower.order = LeaderForwarder(follower.node.cluster, STREAM, 60.0, {"bake": follower.bake}, lambda: "one")
     assert follower.order(follower.bake, ["bread"]).by == leader.node.name
 
 
@@ -187,7 +187,7 @@ def test_a_node_without_threads_left_asks_nobody_and_lives_on(
 
 def test_a_leader_of_an_older_release_is_to_be_asked_directly(kitchens: list[Kitchen]) -> None:
     _, follower, _ = kitchens
-    stranger = ByLeader(follower.node.cluster, "unheard-of", 10.0, {"bake": follower.bake})
+    stranger = LeaderForwarder(follower.node.cluster, "unheard-of", 10.0, {"bake": follower.bake})
     with pytest.raises(CommandRejected, match=r"send it there directly: .* serves no streams") as declined:
         stranger(follower.bake, ["bread"])
     assert not declined.value.later

@@ -42,7 +42,7 @@ def test_a_disk_that_comes_into_another_cluster_does_not_lead_there(lab: Lab) ->
     until(lambda: second.cluster.cluster_id == "theirs", "it has come into the other cluster")
 
     until(lambda: second.cluster.suspended is not None, "it knows that it has no say there")
-    assert second.cluster.barred == second.cluster.suspended
+    assert second.cluster.ineligible_reason == second.cluster.suspended
     with pytest.raises(ChangeRefusedError, match="this data directory belongs to cluster theirs"):
         second.cluster.force_new_cluster(deadline=soon())
 

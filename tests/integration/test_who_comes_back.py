@@ -80,8 +80,8 @@ def test_removed_machines_that_come_back_from_copies_are_no_majority(lab: Lab, t
     for node, copy in zip((second, third), copies, strict=True):
         restore(node, copy)
         node.start()
-        assert node.cluster.votes
-    until(lambda: not (second.cluster.votes or third.cluster.votes), "both know that they were removed")
+        assert node.cluster.is_voter
+    until(lambda: not (second.cluster.is_voter or third.cluster.is_voter), "both know that they were removed")
     lab.network.heal()
     lab.write("later")
     assert first.ready
@@ -107,7 +107,7 @@ def test_a_restored_node_that_reaches_nobody_is_told_all_the_same(lab: Lab, tmp_
     with socket.create_server(("127.0.0.1", 0)) as silent:
         lab.network.behind(leader.address, *silent.getsockname())
         restored.start()
-        until(lambda: not restored.cluster.votes, "it is told")
+        until(lambda: not restored.cluster.is_voter, "it is told")
         told = time.monotonic()
         until(lambda: third.cluster._raft.stood_at > told + 2, "the third one stands for election")
         assert not third.cluster.is_leader
@@ -158,7 +158,7 @@ def test_a_copy_of_the_only_node_does_not_lead_beside_it(lab: Lab) -> None:
     second = copied(lab, first).start()
     until(lambda: second.cluster.waiting_for is not None, "it waits")
     assert "copy of another node's, empty it" in str(second.cluster.waiting_for)
-    assert not second.cluster.votes
+    assert not second.cluster.is_voter
 
 
 def test_the_only_node_may_move(lab: Lab) -> None:

@@ -35,10 +35,10 @@ def plane(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
 @pytest.fixture
 def namespace(plane: ControlPlane) -> Iterator[Namespace]:
     """A new namespace. Its clusters are deleted afterwards, so that no other test's operator works on them."""
-    made = Namespace(plane, f"test-{next(_numbers)}")
-    asyncio.run(made.create())
-    yield made
-    asyncio.run(made.delete_clusters())
+    created = Namespace(plane, f"test-{next(_numbers)}")
+    asyncio.run(created.create())
+    yield created
+    asyncio.run(created.delete_clusters())
 
 
 @pytest.fixture(scope="module")

@@ -60,7 +60,7 @@ def test_every_field_of_the_interface_is_kept(namespace: Namespace) -> None:
 def test_a_manifest_that_makes_no_sense_is_refused_with_advice(
     namespace: Namespace, path: str, value: object, message: str
 ) -> None:
-    assert message in namespace.refusal(changed(plain(), path, value))
+    assert message in namespace.rejection(changed(plain(), path, value))
 
 
 @pytest.mark.parametrize(("path", "value", "message"), CHANGES)
@@ -70,7 +70,7 @@ def test_a_change_that_cannot_be_is_refused_with_advice(
     body = changed(changed(plain(), "spec.storage.storageClassName", "fast"), "spec.source.flavor", "MySQL")
     namespace.update(body)
 
-    assert message in namespace.refusal(changed(body, path, value))
+    assert message in namespace.rejection(changed(body, path, value))
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from support.clusters.certificates import Authority
 
 from kingbus_node.cluster.options import TlsFiles
-from kingbus_node.cluster.transport.certificates import CERTIFICATE, KEY, make
+from kingbus_node.cluster.transport.certificates import CERTIFICATE, KEY, create_certificates
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.waiting import wait_until
@@ -54,7 +54,7 @@ def files(directory: Path) -> TlsFiles:
 @pytest.fixture
 def node(source: Absent, tmp_path: Path) -> Iterator[NodeProcess]:
     """A cluster of one that others may join, with certificates as `kingbus certs` makes them."""
-    make(tmp_path / "certs", [HOST])
+    create_certificates(tmp_path / "certs", [HOST])
     own = files(tmp_path / "certs" / HOST)
     tls = {"ca": str(own.ca), "cert": str(own.cert), "key": str(own.key)}
     node = NodeProcess(source, tmp_path / "node", settings={"raft": {"tls": tls}})
@@ -87,7 +87,7 @@ def strangers(directory: Path) -> Iterator[tuple[ssl.SSLContext | None, str | No
     """What they show, and what they hear; None for what TLS says in words of its own, or by hanging up."""
     yield None, None
     yield credentials(None), None
-    make(directory / "foreign", [HOST])
+    create_certificates(directory / "foreign", [HOST])
     yield credentials(files(directory / "foreign" / HOST)), None
     ours = Authority(directory / "certs")
     client, server = ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH

@@ -17,7 +17,7 @@ from support.servers.fixtures import Pool
 from support.servers.processes import children
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.cluster.transport.certificates import CERTIFICATE, KEY, make
+from kingbus_node.cluster.transport.certificates import CERTIFICATE, KEY, create_certificates
 from kingbus_node.demo.nodes.cluster_process import ClusterProcess
 from kingbus_node.demo.nodes.node_process import TOKEN, NodeProcess
 from kingbus_node.demo.servers.instance import Server, connect
@@ -106,7 +106,7 @@ def live_and_look(pool: Pool, flavor: Flavor, tmp_path: Path) -> None:
     canaries.secrets["token"] = {"itself": TOKEN.encode()}
     wrong_token = canaries.password("wrong token")
     certificates, authority = tmp_path / "raft", Authority(tmp_path / "serve")
-    make(certificates, [HOST])
+    create_certificates(certificates, [HOST])
     served = authority.issue("node", [HOST])
     canaries.secrets["Raft key"] = key_forms(certificates / HOST / KEY)
     canaries.secrets["serve key"] = key_forms(served.key)

@@ -74,16 +74,16 @@ class Image:
 class Disk:
     """The storage at a node's address. It survives crashes of the node."""
 
-    def __init__(self, address: str, watcher: DiskWatcher, dice: random.Random) -> None:
+    def __init__(self, address: str, watcher: DiskWatcher, rng: random.Random) -> None:
         self.address = address
         self.full = False
-        self.low = False
+        self.low_on_space = False
         self.unlucky = False
         self.beside = False
         """Whether this disk holds a diverged history, because its node cannot reach the real cluster for now."""
         self._lost: dict[tuple[int, int], Entry] = {}
         self._watcher = watcher
-        self._dice = dice
+        self._dice = rng
         self._format()
 
     def _format(self) -> None:

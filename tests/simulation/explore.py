@@ -60,7 +60,7 @@ class Memory:
     first_index = 1
     commit_floor = 0
     writable = True
-    low = False
+    low_on_space = False
 
     def __init__(self, number: int) -> None:
         self.entries: tuple[Entry, ...] = ()
@@ -328,7 +328,7 @@ class Scenario:
                     raft.disconnected(self._name(peer), NOW)
                 raft.connected(self._name(peer), NOW, greeting)
                 if self._name(peer) in raft.peers:  # the peer history has been checked, and would only multiply states
-                    raft._greetings[self._name(peer)] = replace(greeting, remembered=NOTHING_REMEMBERED)
+                    raft._greetings[self._name(peer)] = replace(greeting, history=NOTHING_REMEMBERED)
             case "stands":
                 raft.tick(NOW)
             case "tends":
@@ -405,7 +405,7 @@ class Scenario:
             yield from self._next(
                 state, node, "loses its disk", left=left._replace(lost_disks=left.lost_disks - 1), dies=True
             )
-        if left.snapshots and state.snapshot[0] < 0 and raft.data_dir.belongs:
+        if left.snapshots and state.snapshot[0] < 0 and raft.data_dir.admitted:
             after = state._replace(left=left._replace(snapshots=left.snapshots - 1), snapshot=(node, state.nodes[node]))
             yield f"a snapshot is taken of {self._name(node)}", after
         if left.restored_disks and state.snapshot[0] == node and self._may_go_back(state, node):
@@ -541,7 +541,7 @@ class Scenario:
                 identities = {
                     voter: rafts[voter].data_dir.identity for voter in wanted.voters if voter != self._name(lost)
                 }
-                whole = [v for v, i in identities.items() if i.belongs and wanted.names(v, i.incarnation)]
+                whole = [v for v, i in identities.items() if i.admitted and wanted.names(v, i.incarnation)]
                 if wanted.voters and len(whole) < wanted.quorum:
                     return False
         return True
@@ -549,9 +549,7 @@ class Scenario:
     def _may_go_back(self, state: State, node: int) -> bool:
         """Return whether all other nodes remember a later state of the disk than the backup. See ``Losses``."""
         old = self._nodes[state.snapshot[1]]
-        remembered = [
-            self._greeting(number, node).remembered for other, number in enumerate(state.nodes) if other != node
-        ]
+        remembered = [self._greeting(number, node).history for other, number in enumerate(state.nodes) if other != node]
         return self._is_bearable(state, node) and all(
             DataDirectory.is_behind(old.data_dir, known, old.term) for known in remembered
         )

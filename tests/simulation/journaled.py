@@ -33,11 +33,11 @@ _MEMORY = Path("/dev/shm")  # the files need not be durable
 class JournaledDisk(Disk):
     """A `Disk` that mirrors every operation to a real journal."""
 
-    def __init__(self, address: str, watcher: DiskWatcher, dice: random.Random) -> None:
+    def __init__(self, address: str, watcher: DiskWatcher, rng: random.Random) -> None:
         self._directory = Path(tempfile.mkdtemp(prefix="kingbus-", dir=_MEMORY if _MEMORY.is_dir() else None))
         weakref.finalize(self, shutil.rmtree, self._directory)
         self._disks = 0
-        super().__init__(address, watcher, dice)
+        super().__init__(address, watcher, rng)
 
     def _format(self) -> None:
         super()._format()

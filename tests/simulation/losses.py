@@ -74,7 +74,7 @@ class Losses:
 
     def _is_whole(self, address: str, configuration: Configuration) -> bool:
         identity = self._world.disks[address].identity()
-        known = identity.belongs and configuration.names(address, identity.incarnation)
+        known = identity.admitted and configuration.names(address, identity.incarnation)
         return known and address not in self._went_back
 
     def _in_effect(self) -> list[Configuration]:

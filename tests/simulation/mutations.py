@@ -252,7 +252,7 @@ class NobodyForgets(DataDirectory):
             self._save(replace(self.identity, incarnation=member.incarnation))
         super().configured(configuration)
 
-    def is_behind(self, remembered: Remembered, term: int) -> bool:
+    def is_behind(self, history: Remembered, term: int) -> bool:
         return False
 
 
@@ -266,22 +266,22 @@ class TakeAnyDisk(Raft):
 class IgnoreRollback(DataDirectory):
     """A node ignores that its disk was rolled back."""
 
-    def is_behind(self, remembered: Remembered, term: int) -> bool:
+    def is_behind(self, history: Remembered, term: int) -> bool:
         return False
 
 
 class VoteAtOnce(Raft):
     """A node votes right after its start, before peers can report that its disk was rolled back."""
 
-    def __init__(self, address: str, storage: Storage, settings: Settings, dice: random.Random, now: float) -> None:
-        super().__init__(address, storage, settings, dice, now)
+    def __init__(self, address: str, storage: Storage, settings: Settings, rng: random.Random, now: float) -> None:
+        super().__init__(address, storage, settings, rng, now)
         self._listens_until = now
 
 
 class IgnoreSuccessors(DataDirectory):
     """A node keeps using a disk that another incarnation has replaced."""
 
-    def is_retired(self, remembered: Remembered) -> bool:
+    def is_retired(self, history: Remembered) -> bool:
         return False
 
 
@@ -289,7 +289,7 @@ class BelieveInLength(Raft):
     """A sole voter detects divergence by comparing configuration indexes, not by whether it knows the peer."""
 
     def _is_beside(self, peer: str, greeting: Greeting) -> bool:
-        return self._is_alone and self.configuration_index < greeting.remembered.both_vote_by
+        return self._is_alone and self.configuration_index < greeting.history.both_vote_by
 
 
 class Everybody(tuple[int, ...]):
@@ -308,7 +308,7 @@ class BelieveAnyLog(Raft):
         greeting, (index, members) = super().greeting(peer), self._settled
         if not index or members.get(peer) is not None:
             return greeting
-        return replace(greeting, remembered=replace(greeting.remembered, retired=Everybody()))
+        return replace(greeting, history=replace(greeting.history, retired=Everybody()))
 
 
 class ReportLastDiskOnly(Raft):
@@ -316,9 +316,7 @@ class ReportLastDiskOnly(Raft):
 
     def greeting(self, peer: str) -> Greeting:
         greeting = super().greeting(peer)
-        return replace(
-            greeting, remembered=replace(greeting.remembered, incarnations=greeting.remembered.incarnations[-1:])
-        )
+        return replace(greeting, history=replace(greeting.history, incarnations=greeting.history.incarnations[-1:]))
 
 
 class CountWhoeverLeft(Raft):
@@ -368,8 +366,8 @@ class KeepTheOldId(DataDirectory):
 class LeadAtOnce(Raft):
     """A node that knows of no other voter leads as soon as it starts."""
 
-    def __init__(self, address: str, storage: Storage, settings: Settings, dice: random.Random, now: float) -> None:
-        super().__init__(address, storage, settings, dice, now)
+    def __init__(self, address: str, storage: Storage, settings: Settings, rng: random.Random, now: float) -> None:
+        super().__init__(address, storage, settings, rng, now)
         if self.configuration.voters == (address,):
             self.hurry()
 
@@ -465,8 +463,8 @@ class AloneInThePast(Raft):
 class ServeWhatIsKnown(Raft):
     """A restarted sole voter serves before it has committed its log."""
 
-    def __init__(self, address: str, storage: Storage, settings: Settings, dice: random.Random, now: float) -> None:
-        super().__init__(address, storage, settings, dice, now)
+    def __init__(self, address: str, storage: Storage, settings: Settings, rng: random.Random, now: float) -> None:
+        super().__init__(address, storage, settings, rng, now)
         self._last_index_at_start = 0
 
 

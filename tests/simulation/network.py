@@ -45,7 +45,7 @@ class Network:
     :param at: schedules a call at a time
     """
 
-    dice: random.Random
+    rng: random.Random
     at: Callable[[float, Callable[[], None]], None]
     profile: Profile
     sent_entries: int = 0
@@ -119,7 +119,7 @@ class Network:
         deliver: Deliver,
     ) -> None:
         low, high = self.profile.delay
-        delay = self.dice.uniform(low, high) * (10 if self.dice.random() < self.profile.spike else 1)
+        delay = self.rng.uniform(low, high) * (10 if self.rng.random() < self.profile.spike else 1)
         delay += len(data) / self.profile.bytes_per_second
         lane = self._lanes.setdefault((source, target, epoch, bulk), _Lane())
         lane.busy_until = max(now + delay, lane.busy_until + 1e-7)

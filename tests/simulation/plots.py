@@ -418,7 +418,7 @@ def all_full(rules: Rules) -> None:
     stage = Stage(3, rules)
     leader, *followers = sorted(stage.nodes)
     for disk in stage.disks.values():
-        disk.low = True
+        disk.low_on_space = True
     stage.run(1)
     for address in followers:
         stage.disks[address].full = True
@@ -467,7 +467,7 @@ def one_to_three(rules: Rules) -> None:
     first = stage.nodes[n1]
     for address in (n2, n3):
         stage.join(first, address)
-        stage.run_until(lambda a=address: stage.disks[a].identity().belongs, 1)  # type: ignore[misc]
+        stage.run_until(lambda a=address: stage.disks[a].identity().admitted, 1)  # type: ignore[misc]
     stage.run_until(lambda: first.raft.commit_index == first.disk.last_index, 0.1)
     stage.disk_profile = DiskProfile(usual=50.0, slow=0)
     stage.run_until(lambda: len(first.raft.configuration.voters) == 3, 1)

@@ -69,7 +69,7 @@ class Source:
         self.world = world
         self.pace = pace
         self.running = True
-        self.dice = random.Random(f"source {world.seed}")
+        self.rng = random.Random(f"source {world.seed}")
         self._written = 0
 
     def parts(self, number: int) -> int:
@@ -102,12 +102,12 @@ class Reader:
         pause = _POLL_SECONDS
         if self.node.paused_until <= self.source.world.now and self._may_begin():
             self._step()
-            pause = self.source.dice.expovariate(1 / self.source.pace)
+            pause = self.source.rng.expovariate(1 / self.source.pace)
         self.source.world.after(pause, self.poll)
 
     def _over(self) -> bool:
         """Rule 2: stop when the leader term ends, even if this node leads again."""
-        return self.leader_term.over
+        return self.leader_term.ended
 
     def _may_begin(self) -> bool:
         """Rule 1: start only when this node knows everything that was ever committed."""
@@ -122,7 +122,7 @@ class Reader:
             self._next = known.done + 1, 1
         number, at = self._next
         parts = source.parts(number)
-        if at > 1 and source.dice.random() < 0.15:
+        if at > 1 and source.rng.random() < 0.15:
             source.world.log(f"the source's connection is cut inside transaction {number}")
             if self._cancel():
                 self._next = number, 1

@@ -34,21 +34,21 @@ class Story:
         rules = rules or Rules()
         if seed % 20 == 11 and rules.disk_class is Disk:
             rules = replace(rules, disk_class=JournaledDisk)
-        self.dice = random.Random(f"story {seed}")
-        dice = self.dice
-        size = dice.choice([1, 2, 3, 3, 3, 3, 3, 4, 5, 5])
-        wide = dice.random() < 0.2
+        self.rng = random.Random(f"story {seed}")
+        rng = self.rng
+        size = rng.choice([1, 2, 3, 3, 3, 3, 3, 4, 5, 5])
+        wide = rng.random() < 0.2
         profile = Profile(
-            delay=(0.03, 0.08) if wide else (0.0002, dice.choice([0.001, 0.004, 0.02])),
-            spike=dice.choice([0, 0.01, 0.05]),
+            delay=(0.03, 0.08) if wide else (0.0002, rng.choice([0.001, 0.004, 0.02])),
+            spike=rng.choice([0, 0.01, 0.05]),
         )
-        disks = DiskProfile(usual=dice.choice([0.0005, 0.004, 0.02]), slow=dice.choice([0, 0.01, 0.05]))
+        disks = DiskProfile(usual=rng.choice([0.0005, 0.004, 0.02]), slow=rng.choice([0, 0.01, 0.05]))
         settings = Settings(
-            election_timeout=dice.choice([1.0, 1.0, 0.3]),
-            append_bytes=dice.choice([100, 300, 2000]),
-            window_bytes=dice.choice([300, 2000, 20000]),
+            election_timeout=rng.choice([1.0, 1.0, 0.3]),
+            append_bytes=rng.choice([100, 300, 2000]),
+            window_bytes=rng.choice([300, 2000, 20000]),
         )
-        self._bootstraps = dice.random() < 0.5
+        self._bootstraps = rng.random() < 0.5
         self.world = World(
             seed,
             size,
@@ -59,13 +59,13 @@ class Story:
             bootstrap=self._bootstraps,
             trace=trace,
         )
-        self.load = dice.choice([2, 10, 30])
-        self.calm = dice.choice([0.2, 0.5, 1.5])
+        self.load = rng.choice([2, 10, 30])
+        self.calm = rng.choice([0.2, 0.5, 1.5])
         self._machines = self._wanted = size
         self._images: list[tuple[str, Image]] = []
         self._first: tuple[str, Image] | None = None
         self._faults = self._choose_faults()
-        self._hunted = dice.random() < 0.4
+        self._hunted = rng.random() < 0.4
         self.world.on_leader = self._led
         self.source = Source(self.world, pace=0.05) if seed % 7 in (3, 5) else None
 
@@ -107,9 +107,9 @@ class Story:
 
     def _bootstrap(self) -> None:
         """Bootstrap a cluster on one machine, and start adding the others."""
-        first = self.dice.choice(sorted(self.world.disks))
-        awaited = self.dice.choice([1, self._machines])
-        self.world.run(self.dice.choice([0, 0.1, 3]))
+        first = self.rng.choice(sorted(self.world.disks))
+        awaited = self.rng.choice([1, self._machines])
+        self.world.run(self.rng.choice([0, 0.1, 3]))
         self.world.log(f"a cluster is bootstrapped on {first}, expecting {awaited} voters")
         self.world.bootstrap(first, awaited)
         self._first = first, self.world.disks[first].image()
@@ -122,7 +122,7 @@ class Story:
             outside = sorted(self.world.disks.keys() - {m.address for m in leader.raft.configuration.members})
             self.world.join(leader, outside[0])
         if self._wanted:
-            self.world.after(self.dice.expovariate(2), self._grow)
+            self.world.after(self.rng.expovariate(2), self._grow)
 
     # Load and faults
 
@@ -131,10 +131,10 @@ class Story:
             return
         leaders = self.world.leaders()
         if leaders:
-            node = self.dice.choice(leaders)
-            for _ in range(self.dice.choice([1, 1, 5])):
-                self.world.propose(node, self.dice.choice([0, 10, 10, 200]))
-        self.world.after(self.dice.expovariate(self.load), self._write)
+            node = self.rng.choice(leaders)
+            for _ in range(self.rng.choice([1, 1, 5])):
+                self.world.propose(node, self.rng.choice([0, 10, 10, 200]))
+        self.world.after(self.rng.expovariate(self.load), self._write)
 
     def _choose_faults(self) -> list[Callable[[], None]]:
         """Pick a random subset of the faults, so that each is absent in some seeds and dominant in others."""
@@ -160,14 +160,14 @@ class Story:
             self._exchange_disks,
             self._bootstrap_again,
         ]
-        chosen = [f for f in faults if self.dice.random() < 0.6]
+        chosen = [f for f in faults if self.rng.random() < 0.6]
         return chosen or [self._kill]
 
     def _inject_fault(self) -> None:
         if not self._faults:
             return
-        self.dice.choice(self._faults)()
-        self.world.after(self.dice.expovariate(1 / self.calm), self._inject_fault)
+        self.rng.choice(self._faults)()
+        self.world.after(self.rng.expovariate(1 / self.calm), self._inject_fault)
 
     def _led(self, leader: Node) -> None:
         if self.source is not None:
@@ -176,24 +176,24 @@ class Story:
 
     def _hunt(self, leader: Node) -> None:
         """In some seeds, inject a fault into each new leader as it takes over, when Raft is most fragile."""
-        if self._hunted and self.dice.random() < 0.7:
+        if self._hunted and self.rng.random() < 0.7:
             self.world.after(
-                self.dice.expovariate(1 / self.dice.choice([0.002, 0.02, 0.2])), lambda: self._strike(leader.address)
+                self.rng.expovariate(1 / self.rng.choice([0.002, 0.02, 0.2])), lambda: self._strike(leader.address)
             )
 
     def _strike(self, address: str) -> None:
         if not self._hunted or address not in self.world.nodes:
             return
         others = [a for a in sorted(self.world.disks) if a != address]
-        blow = self.dice.choice(["kill", "power", "isolate", "mute", "deafen", "pause"])
-        seconds = self.dice.choice([0.1, 0.5, 2])
+        blow = self.rng.choice(["kill", "power", "isolate", "mute", "deafen", "pause"])
+        seconds = self.rng.choice([0.1, 0.5, 2])
         if blow in ("kill", "power"):
             self._stop(address, power=blow == "power", seconds=seconds)
         elif blow == "pause":
             self.world.log(f"the new leader {address} is stopped for {seconds} s")
             self.world.pause(address, seconds)
         else:
-            hit = [o for o in others if self.dice.random() < 0.7]
+            hit = [o for o in others if self.rng.random() < 0.7]
             self.world.log(f"the new leader {address} is cut off ({blow}) from {', '.join(hit)} for {seconds} s")
             for other in hit:
                 if blow in ("mute", "isolate"):
@@ -204,16 +204,16 @@ class Story:
     def _pick_node(self) -> str | None:
         nodes = sorted(self.world.nodes)
         leader = self.world.leader()
-        if leader is not None and self.dice.random() < 0.3:
+        if leader is not None and self.rng.random() < 0.3:
             return leader.address
-        return self.dice.choice(nodes) if nodes else None
+        return self.rng.choice(nodes) if nodes else None
 
     def _pair(self) -> tuple[str, str] | None:
         machines = sorted(self.world.disks)
         if len(machines) < 2:
             return None
-        a = self._pick_node() or self.dice.choice(machines)
-        return a, self.dice.choice([m for m in machines if m != a])
+        a = self._pick_node() or self.rng.choice(machines)
+        return a, self.rng.choice([m for m in machines if m != a])
 
     def _drop(self) -> None:
         if pair := self._pair():
@@ -222,18 +222,18 @@ class Story:
 
     def _one_way(self) -> None:
         if pair := self._pair():
-            seconds = self.dice.choice([0.05, 0.5, 2, 6])
+            seconds = self.rng.choice([0.05, 0.5, 2, 6])
             self.world.log(f"nothing arrives from {pair[0]} at {pair[1]} for {seconds} s")
             self.world.cut(*pair, seconds)
 
     def _isolate(self) -> None:
         if address := self._pick_node():
-            self._divide([address], self.dice.choice([0.5, 2, 6]))
+            self._divide([address], self.rng.choice([0.5, 2, 6]))
 
     def _split(self) -> None:
         machines = sorted(self.world.disks)
-        self.dice.shuffle(machines)
-        self._divide(machines[: len(machines) // 2], self.dice.choice([0.5, 2, 6]))
+        self.rng.shuffle(machines)
+        self._divide(machines[: len(machines) // 2], self.rng.choice([0.5, 2, 6]))
 
     def _divide(self, side: list[str], seconds: float) -> None:
         self.world.log(f"{', '.join(sorted(side))} cannot speak to the others for {seconds} s")
@@ -245,11 +245,11 @@ class Story:
 
     def _kill(self) -> None:
         if address := self._pick_node():
-            self._stop(address, power=False, seconds=self.dice.choice([0.01, 0.5, 3]))
+            self._stop(address, power=False, seconds=self.rng.choice([0.01, 0.5, 3]))
 
     def _power_failure(self) -> None:
-        seconds = self.dice.choice([0.01, 0.5, 3])
-        everybody = self.dice.random() < 0.2
+        seconds = self.rng.choice([0.01, 0.5, 3])
+        everybody = self.rng.random() < 0.2
         victims = sorted(self.world.nodes) if everybody else [self._pick_node()]
         for address in victims:
             if address is not None:
@@ -271,7 +271,7 @@ class Story:
 
     def _pause(self) -> None:
         if address := self._pick_node():
-            seconds = self.dice.choice([0.3, 1.5, 4])
+            seconds = self.rng.choice([0.3, 1.5, 4])
             self.world.log(f"{address} is stopped for {seconds} s")
             self.world.pause(address, seconds)
 
@@ -280,15 +280,15 @@ class Story:
         address = self._pick_node()
         if address is None:
             return
-        seconds = self.dice.choice([0.3, 1.5, 30])
-        everybody = self.dice.random() < 0.3
+        seconds = self.rng.choice([0.3, 1.5, 30])
+        everybody = self.rng.random() < 0.3
         self.world.log(f"the clock of {'everybody' if everybody else address} jumps by {seconds} s")
         for jumping in sorted(self.world.nodes) if everybody else [address]:
             self.world.jump(jumping, seconds)
 
     def _transfer(self) -> None:
         if leader := self.world.leader():
-            target = self.dice.choice([None, *leader.raft.configuration.voters])
+            target = self.rng.choice([None, *leader.raft.configuration.voters])
             self.world.log(f"{leader.address} is asked to transfer leadership to {target or 'any voter'}")
             raft = leader.raft
             self.world.act(leader, lambda: raft.transfer(target, self.world.clock(leader)))
@@ -298,8 +298,8 @@ class Story:
         if leader is None:
             return
         outside = sorted(self.world.disks.keys() - {m.address for m in leader.raft.configuration.members})
-        if outside and self.dice.random() < 0.7:
-            address = self.dice.choice(outside)
+        if outside and self.rng.random() < 0.7:
+            address = self.rng.choice(outside)
         elif self._machines < MAX_NODES and self.world.losses.unnoticed is None:
             self._machines += 1
             address = f"n{self._machines}:1"
@@ -307,7 +307,7 @@ class Story:
             self.world.start(address)
         else:
             return
-        role = self.dice.choice([MemberRole.JOINING, MemberRole.JOINING, MemberRole.LEARNER])
+        role = self.rng.choice([MemberRole.JOINING, MemberRole.JOINING, MemberRole.LEARNER])
         self.world.log(f"{leader.address} is asked to add {address} as {role.name}")
         self.world.join(leader, address, role)
 
@@ -316,7 +316,7 @@ class Story:
         if leader is None or len(leader.raft.configuration.voters) < 3:
             return
         configuration = leader.raft.configuration
-        address = self.dice.choice([m.address for m in configuration.members])
+        address = self.rng.choice([m.address for m in configuration.members])
         if self.world.losses.has_majority(configuration.without(address)):
             self.world.log(f"{leader.address} is asked to remove {address}")
             self.world.remove(leader, address)
@@ -325,29 +325,29 @@ class Story:
         if (address := self._pick_node()) and (node := self.world.nodes.get(address)) is not None:
             first, last = node.disk.first_index, min(node.checked_commit, node.raft.readable_index)
             if last > first:
-                upto = self.dice.randint(first, last)
+                upto = self.rng.randint(first, last)
                 self.world.log(f"{address} purges up to entry {upto}")
                 node.disk.purge(upto)
 
     def _fill(self) -> None:
         if (address := self._pick_node()) and (node := self.world.nodes.get(address)) is not None:
-            seconds = self.dice.choice([0.2, 2, 5])
+            seconds = self.rng.choice([0.2, 2, 5])
             self.world.log(f"the disk of {address} is full for {seconds} s")
-            node.disk.low = True
+            node.disk.low_on_space = True
             if seconds < 5:  # otherwise short entries still fit
                 node.disk.full = True
                 node.raft.suspend("the disk is full", self.world.clock(node))
             self.world.after(seconds, lambda: self._free_space(node))
 
     def _free_space(self, node: Node) -> None:
-        node.disk.full = node.disk.low = False
+        node.disk.full = node.disk.low_on_space = False
         node.raft.suspend(None, self.world.clock(node))
 
     # Disks
 
     def _lose_disk(self) -> None:
         """Replace a disk with an empty one. The old disk may return later."""
-        victim = self.dice.choice(sorted(self.world.disks))
+        victim = self.rng.choice(sorted(self.world.disks))
         losses = self.world.losses
         if losses.are_bearable(victim) and losses.may_stop(victim):
             self.world.log(f"{victim} loses its disk")
@@ -365,7 +365,7 @@ class Story:
         losses = self.world.losses
         if not self._images:
             return
-        address, image = self.dice.choice(self._images)
+        address, image = self.rng.choice(self._images)
         if losses.are_bearable(address) and losses.may_restore(address, image):
             self.world.log(f"the disk of {address} is restored to entry {image.last_index}")
             self._take_disk(address)
@@ -395,8 +395,8 @@ class Story:
         losses.put(address, image)
         self.world.disks[address].beside = True
         for other in sorted(self.world.disks.keys() - {address}):
-            self.world.cut(address, other, seconds + self.dice.random())
-            self.world.cut(other, address, seconds + self.dice.random())
+            self.world.cut(address, other, seconds + self.rng.random())
+            self.world.cut(other, address, seconds + self.rng.random())
         self._restart_soon(address)
         self.world.after(1, lambda: self._write_beside(address))
         self.world.run(seconds + 3)
@@ -412,12 +412,12 @@ class Story:
         if node is not None and node.raft.is_leader:
             self.world.propose(node, 10)
             members = node.raft.configuration
-            if self.dice.random() < 0.3 and (own := members.get(address)) is not None:
-                wanted = members.with_member(replace(own, priority=self.dice.randint(0, 9)))
+            if self.rng.random() < 0.3 and (own := members.get(address)) is not None:
+                wanted = members.with_member(replace(own, priority=self.rng.randint(0, 9)))
                 self.world.act(node, lambda: node.raft.change(wanted, self.world.clock(node)))
-            elif self.dice.random() < 0.1:
+            elif self.rng.random() < 0.1:
                 self.world.join(node, "guest:1")
-        self.world.after(self.dice.choice([0.02, 0.2]), lambda: self._write_beside(address))
+        self.world.after(self.rng.choice([0.02, 0.2]), lambda: self._write_beside(address))
 
     def _take_disk(self, address: str) -> Image:
         if address in self.world.nodes:
@@ -425,7 +425,7 @@ class Story:
         return self.world.losses.take(address)
 
     def _restart_soon(self, address: str) -> None:
-        self.world.after(self.dice.choice([0.01, 0.1, 2]), lambda: self._restart(address))
+        self.world.after(self.rng.choice([0.01, 0.1, 2]), lambda: self._restart(address))
 
     def _bootstrap_again(self) -> None:
         """Request a second bootstrap, on a node that is in a cluster or that a member is connected to."""
@@ -485,7 +485,7 @@ class Story:
         world, leader = self.world, self.world.leader()
         assert leader is not None
         term = leader.raft.term
-        isolated = self.dice.choice([v for v in voters if v != leader.address])
+        isolated = self.rng.choice([v for v in voters if v != leader.address])
         world.log(f"drill: {isolated} is cut off and comes back")
         for other in sorted(world.disks):
             if other != isolated:
@@ -521,7 +521,7 @@ class Story:
         """Check that a leadership transfer takes a few messages, not an election timeout."""
         world, leader = self.world, self.world.leader()
         assert leader is not None
-        target = self.dice.choice([v for v in leader.raft.configuration.voters if v != leader.address])
+        target = self.rng.choice([v for v in leader.raft.configuration.voters if v != leader.address])
         world.log(f"drill: {leader.address} hands over to {target}")
         world.act(leader, lambda: leader.raft.transfer(target, world.clock(leader)))
         if not world.run_until(lambda: (n := world.leader()) is not None and n.address == target, 0.1):

@@ -232,7 +232,7 @@ class Theatre:
         else:
             what = "has no leader"
         role = role_of(raft, address)
-        if raft.data_dir.identity.cluster and (role is not MemberRole.VOTER or not raft.data_dir.belongs):
+        if raft.data_dir.identity.cluster and (role is not MemberRole.VOTER or not raft.data_dir.admitted):
             what += ", without a vote"
         log = f": {' '.join(committed)}" if committed else ""
         return f"{what}{log}" + (f", not committed: {' '.join(rest)}" if rest else "")

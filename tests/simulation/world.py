@@ -67,7 +67,7 @@ class Node:
     address: str
     disk: Disk
     raft: Raft
-    dice: random.Random
+    rng: random.Random
     clock_ahead: float
     checked_commit: int = 0
     paused_until: float = 0.0
@@ -156,7 +156,7 @@ class World:
     ) -> None:
         self.seed = seed
         self.now = 0.0
-        self.dice = random.Random(f"world {seed}")
+        self.rng = random.Random(f"world {seed}")
         self.rules = rules or Rules()
         self.settings = settings or Settings(append_bytes=300, window_bytes=2000)
         self.ledger = Ledger()
@@ -241,13 +241,13 @@ class World:
         """Start a node on its disk."""
         self._starts += 1
         disk = self.disks[address]
-        dice = random.Random(f"node {address} {self._starts} {self.seed}")
-        ahead = dice.uniform(0, 1000)
-        raft = self.rules.raft_class(address, disk, self.settings, dice, self.now + ahead)
+        rng = random.Random(f"node {address} {self._starts} {self.seed}")
+        ahead = rng.uniform(0, 1000)
+        raft = self.rules.raft_class(address, disk, self.settings, rng, self.now + ahead)
         if not self.patient:
             raft._listens_until = float("-inf")
         node = Node(
-            address, disk, raft, dice, ahead, checked_commit=disk.first_index - 1, greeted_as=raft.data_dir.label
+            address, disk, raft, rng, ahead, checked_commit=disk.first_index - 1, greeted_as=raft.data_dir.label
         )
         node.now = lambda: self.clock(node)
         node.terms = self.rules.tracker_class(node, raft.readable_index, 1 << 30, lambda: NotLeaderError(None))
@@ -283,7 +283,7 @@ class World:
         for peer in sorted(node.peers):
             self.network.close(address, peer)
             # The kernel resets the connections of a dead process. A dead machine sends nothing.
-            self._notice_later(peer, address, self.dice.uniform(1, 4) if power else self.dice.uniform(0, 0.01))
+            self._notice_later(peer, address, self.rng.uniform(1, 4) if power else self.rng.uniform(0, 0.01))
 
     def bootstrap(self, address: str, awaited: int = 1) -> bool:
         """Bootstrap a cluster on a machine. Return False if the node refuses."""
@@ -318,10 +318,10 @@ class World:
             same = self.network.epoch(peer, node.address) == self.network.epoch(node.address, peer)
             awake = other is not None and max(other.paused_until, node.paused_until) <= self.now
             if other is not None and awake and same and not self.network.is_held(node.address, peer):
-                standing = node.raft.standing()
-                disk = node.address, standing.incarnation
-                other.peer_progress[disk] = other.peer_progress.get(disk, standing).later(standing)
-                other.raft.record_progress(node.address, standing)
+                progress = node.raft.standing()
+                disk = node.address, progress.incarnation
+                other.peer_progress[disk] = other.peer_progress.get(disk, progress).later(progress)
+                other.raft.record_progress(node.address, progress)
         self.after(REPORT_SECONDS, lambda: self._report_progress(node))
 
     def pause(self, address: str, seconds: float) -> None:
@@ -343,14 +343,14 @@ class World:
     def cut(self, source: str, target: str, seconds: float) -> None:
         """Hold back messages from `source` to `target` for a while. The connection breaks if that takes too long."""
         self.network.hold(source, target, self.now + seconds)
-        timeout = self.dice.uniform(1.0, 4.0)
+        timeout = self.rng.uniform(1.0, 4.0)
         if seconds > timeout:
             self._notice_later(target, source, timeout)
 
     def drop(self, a: str, b: str) -> None:
         """Break a connection. Each side notices after its own delay."""
         for here, there in ((a, b), (b, a)):
-            self._notice_later(here, there, self.dice.uniform(0, 0.3))
+            self._notice_later(here, there, self.rng.uniform(0, 0.3))
 
     def _notice_later(self, here: str, there: str, delay: float) -> None:
         epoch = self.network.epoch(here, there)
@@ -373,7 +373,7 @@ class World:
         self._step(node, lambda: node.raft.disconnected(peer, self.clock(node)))
 
     def _dial_later(self, here: str, there: str) -> None:
-        self.after(self.dice.uniform(0.001, 0.2), lambda: self._dial(here, there))
+        self.after(self.rng.uniform(0.001, 0.2), lambda: self._dial(here, there))
 
     def _dial(self, here: str, there: str) -> None:
         a, b = self.nodes.get(here), self.nodes.get(there)
@@ -381,7 +381,7 @@ class World:
             return
         unreachable = b is None or self.network.is_held(here, there) or self.network.is_held(there, here)
         if unreachable or max(a.paused_until, b.paused_until if b else 0) > self.now or b is None:
-            self.after(self.dice.uniform(0.05, 0.4), lambda: self._dial(here, there))
+            self.after(self.rng.uniform(0.05, 0.4), lambda: self._dial(here, there))
             return
         for node, peer in ((a, there), (b, here)):
             if peer in node.peers:
@@ -389,7 +389,7 @@ class World:
         greetings = {here: a.raft.greeting(there), there: b.raft.greeting(here)}
         clusters = {greeting.cluster for greeting in greetings.values()} - {""}
         if len(clusters) > 1:  # `handshake` refuses that
-            self.after(self.dice.uniform(0.2, 1), lambda: self._dial(here, there))
+            self.after(self.rng.uniform(0.2, 1), lambda: self._dial(here, there))
             return
         self.network.open(here, there)
         self.trace(f"{here} and {there} are connected")
@@ -443,7 +443,7 @@ class World:
 
     def _break(self, node: Node, peer: str) -> None:
         """Close the connection from `node` to `peer`, which notices shortly afterwards."""
-        self._notice_later(peer, node.address, self.dice.uniform(0, 0.01))
+        self._notice_later(peer, node.address, self.rng.uniform(0, 0.01))
         self._disconnected(node, peer)
         self._dial_later(node.address, peer)
 
@@ -514,7 +514,7 @@ class World:
         node.raft.sync_started()
         ticket = node.disk.sync_started()
         profile = self.disk_profile
-        seconds = self.dice.expovariate(1 / profile.usual) * (100 if self.dice.random() < profile.slow else 1)
+        seconds = self.rng.expovariate(1 / profile.usual) * (100 if self.rng.random() < profile.slow else 1)
 
         def finished() -> None:
             if not node.alive:
@@ -616,7 +616,7 @@ class World:
         self.log("everything is repaired")
         self.network.heal()
         for address in sorted(self.disks):
-            self.disks[address].full = self.disks[address].low = False
+            self.disks[address].full = self.disks[address].low_on_space = False
             if address not in self.nodes:
                 self.start(address)
         for node in self.nodes.values():
@@ -629,14 +629,14 @@ class World:
             return False
         members = [m for m in node.raft.configuration.members if m.address in self.nodes]
         joining = sum(m.role is MemberRole.JOINING for m in node.raft.configuration.members)
-        if joining > (len(node.raft.configuration.voters) == 1) or node.raft.leadership.successor:
+        if joining > (len(node.raft.configuration.voters) == 1) or node.raft.leadership.transfer_target:
             return False  # a second voter waits for a third
         goal = (node.disk.last_index, node.disk.term_at(node.disk.last_index))
         rafts = [self.nodes[m.address].raft for m in members]
         return all(
             (r.readable_index, r.storage.term_at(r.storage.last_index)) == goal
             and r.storage.last_index == goal[0]
-            and r.data_dir.belongs
+            and r.data_dir.admitted
             for r in rafts
             if role_of(r, r.address) is MemberRole.VOTER
         ) and all(r.readable_index == goal[0] for r in rafts)

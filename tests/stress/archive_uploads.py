@@ -42,9 +42,9 @@ _STEPS = ("before the store has the object", "before it receives the response", 
 class _Trap:
     """A fault injector for the proxy, which can also hold the next request that reaches a given step."""
 
-    def __init__(self, gate: Gate, dice: random.Random) -> None:
+    def __init__(self, gate: Gate, rng: random.Random) -> None:
         self.dealt: Counter[str] = Counter()
-        self._dice = dice
+        self._dice = rng
         self._step = ""
         self._holds, self._goes_on = threading.Event(), threading.Event()
         gate.fate = self._fate

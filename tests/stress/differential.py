@@ -209,10 +209,10 @@ class Story:
     # Changes at the source
 
     def _write(self) -> None:
-        dice, workload = self._dice, self._chain.workload
+        rng, workload = self._dice, self._chain.workload
         kinds: list[Callable[[], None]] = [
-            lambda: workload.small(dice.randint(1, 9)),
-            lambda: workload.random_transactions(dice.randrange(1 << 30), 3),
+            lambda: workload.small(rng.randint(1, 9)),
+            lambda: workload.random_transactions(rng.randrange(1 << 30), 3),
             workload.changes,
             workload.ddl,
             workload.flush_logs,
@@ -220,11 +220,11 @@ class Story:
             workload.tagged if self._mysql else workload.domains,
             workload.xa if self._orderly else self._write_out_of_order,
         ]
-        chosen = [dice.choice(kinds) for _ in range(12)]
+        chosen = [rng.choice(kinds) for _ in range(12)]
         self._log("transactions and new files")
         for kind in chosen:
             kind()
-        if dice.random() < 0.3:
+        if rng.random() < 0.3:
             self._log("the node is killed")
             self._chain.node.kill()
             self._chain.node.start()

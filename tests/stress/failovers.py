@@ -31,11 +31,11 @@ _ROUNDS = len(FAULTS)
 """Rounds with the same servers. A rebuilt server replays their whole history, which takes ever longer."""
 
 
-def play(stage: Stage, ledger: Ledger, name: str, dice: random.Random) -> float:
+def play(stage: Stage, ledger: Ledger, name: str, rng: random.Random) -> float:
     """Inject one fault, and return the seconds until clients write again and all their commits are verified."""
     source = stage.wait_source()
     started = time.monotonic()
-    FAULTS[name](stage, source, dice)
+    FAULTS[name](stage, source, rng)
     _wait_writing(stage, ledger)
     took = time.monotonic() - started
     present = stage.wait_source()
@@ -67,7 +67,7 @@ def main() -> int:
     parser.add_argument("--pause", type=float, default=0.005, help="seconds between two commits of a client")
     chosen = parser.parse_args()
     release = chosen.release or SOURCE[chosen.flavor]
-    log, dice = teller(), random.Random(chosen.seed)
+    log, rng = teller(), random.Random(chosen.seed)
     names = [name for name in FAULTS if chosen.only in name]
     log(f"{chosen.rounds} rounds, seed {chosen.seed}, {release}")
     times: dict[str, list[float]] = {name: [] for name in names}
@@ -81,9 +81,9 @@ def main() -> int:
             direct = [server.port for server in stage.servers]
             with Ledger(stage.way.port, APPLICATION, direct=direct, pause=chosen.pause) as ledger:
                 for number in range(first, min(first + _ROUNDS, chosen.rounds)):
-                    deck = deck or dice.sample(names, len(names))
+                    deck = deck or rng.sample(names, len(names))
                     name = deck.pop()
-                    took = play(stage, ledger, name, dice)
+                    took = play(stage, ledger, name, rng)
                     times[name].append(took)
                     log(f"{number + 1:4}  {name:28} {took:5.1f} s until all clients wrote again")
             missing += len(ledger.missing(stage.wait_source()))

@@ -109,16 +109,16 @@ class Restores:
                 promote(server)
             assert (executed(server), table_sums(server)) == (gtids, tables)
 
-    def _write(self, commit: threading.Lock, dice: random.Random) -> None:
+    def _write(self, commit: threading.Lock, rng: random.Random) -> None:
         with closing(self._source.connect()) as connection, connection.cursor() as cursor:
             while not self._done.is_set():
-                seconds = 1.5 if dice.random() < 0.02 else dice.uniform(0, 0.02)
-                size = 3_000_000 if dice.random() < 0.003 else dice.randrange(3000)
-                cursor.execute(f"SET TIMESTAMP = {dice.choice(['DEFAULT', dice.randrange(1, 2_000_000_000)])}")
+                seconds = 1.5 if rng.random() < 0.02 else rng.uniform(0, 0.02)
+                size = 3_000_000 if rng.random() < 0.003 else rng.randrange(3000)
+                cursor.execute(f"SET TIMESTAMP = {rng.choice(['DEFAULT', rng.randrange(1, 2_000_000_000)])}")
                 cursor.execute("BEGIN")
                 cursor.execute(f"INSERT INTO shop.orders VALUES (NULL, NOW(), REPEAT(SLEEP({seconds}), {size}))")
                 with commit:
-                    cursor.execute(f"UPDATE shop.stock SET n = n + 1 WHERE id = {dice.randrange(3)}")
+                    cursor.execute(f"UPDATE shop.stock SET n = n + 1 WHERE id = {rng.randrange(3)}")
                     cursor.execute("COMMIT")
 
     def _go_on(self) -> None:

@@ -120,7 +120,7 @@ class NodeBackend:
             role=admin_status.own_role(cluster, members),
             term=cluster.term,
             leader=cluster.leader,
-            quorum=cluster.in_touch,
+            quorum=cluster.has_quorum_contact,
             commit_index=log.commit_index,
             last_index=log.last_index,
             members=members,
@@ -143,8 +143,8 @@ class NodeBackend:
             waiting_for=cluster.waiting_for,
             cluster_id=cluster.cluster_id,
             disk=str(cluster.incarnation),
-            awaited_voters=cluster.awaited_voters,
-            members_change=cluster.members_change,
+            awaited_voters=cluster.expected_voters,
+            members_change=cluster.is_changing_members,
             last_term=log.last_term,
             overruled=ignored(config, state.metadata),
             copying=admin_status.copying(cluster),
@@ -190,7 +190,7 @@ class NodeBackend:
     def leader_health(self) -> Health | None:
         try:
             response = rpc.call_leader(self.cluster, _HEALTH_RPC, WITH_FINDINGS, _RPC_TIMEOUT)
-        except rpc.UnansweredError as error:
+        except rpc.RpcError as error:
             logger.debug("cannot get the health status from the leader: %s", error)
             return None
         return from_rpc(response)

@@ -12,7 +12,7 @@ from typing import Final
 
 from kingbus_node.cluster.bootstrap import BootstrapResult
 from kingbus_node.cluster.cluster import Cluster
-from kingbus_node.cluster.forwarding import ByLeader, LeaderlessError, leading
+from kingbus_node.cluster.forwarding import LeaderForwarder, LeaderlessError, leadership_errors
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.cluster.members import MemberKind
 from kingbus_node.config.schema import Config
@@ -82,9 +82,9 @@ class AdminCommands:
             "purge": self._purge,
             "free_disk": self._free_disk,
         }
-        self._forward_query = ByLeader(cluster, "look", _QUERY_TIMEOUT, queries, self._token_proof)
-        self._forward_purge = ByLeader(cluster, "sql-purge", _COMMAND_TIMEOUT, {"purge": self._purge})
-        self._forward = ByLeader(cluster, "order", _COMMAND_TIMEOUT, commands, self._token_proof)
+        self._forward_query = LeaderForwarder(cluster, "look", _QUERY_TIMEOUT, queries, self._token_proof)
+        self._forward_purge = LeaderForwarder(cluster, "sql-purge", _COMMAND_TIMEOUT, {"purge": self._purge})
+        self._forward = LeaderForwarder(cluster, "order", _COMMAND_TIMEOUT, commands, self._token_proof)
 
     def _token_proof(self) -> str:
         """Return proof that this node knows the admin token, but not the token: the link may be unencrypted."""
@@ -238,7 +238,7 @@ class AdminCommands:
 
         with explained(), self._switcher.turn.take(what):
             leader_term = self._cluster.leader_term()
-            index = self._ingest.metadata.change(leader_term, changes, _deadline())
+            index = self._ingest.metadata.update(leader_term, changes, _deadline())
             if index is not None:
                 self._ingest.reconsider(leader_term, index)  # applies even if the commit comes after the timeout
                 if not leader_term.wait_committed(index, _deadline()):
@@ -273,7 +273,7 @@ class AdminCommands:
 
     def bootstrap(self, cluster_id: str | None, incarnation: str | None, voters: int) -> BootstrapResult:
         """Bootstrap a new cluster on this node, whose data directory must be empty."""
-        with leading(), explained():
+        with leadership_errors(), explained():
             number = None if incarnation is None else int(incarnation)
             warnings = tuple(self._init_warnings())  # before the new cluster stores anything itself
             created = self._cluster.bootstrap(
@@ -283,7 +283,7 @@ class AdminCommands:
 
     def bootstrap_from_log(self) -> BootstrapResult:
         """Bootstrap a new cluster from this node's log, to recover from the permanent loss of a majority."""
-        with leading(), explained():
+        with leadership_errors(), explained():
             return self._cluster.force_new_cluster(_deadline())
 
     # -- the cluster

@@ -53,7 +53,7 @@ class ServeBackend:
             return self._ingest.ask_source(what, seconds)
         try:
             response = rpc.call_leader(self._cluster, _QUERY_RPC, [what, seconds], seconds)
-        except rpc.UnansweredError as error:
+        except rpc.RpcError as error:
             logger.debug("cannot query the source through the leader: %s", error)
             return None
         return response if isinstance(response, int) else None
@@ -72,7 +72,7 @@ class ServeBackend:
             return local
         try:
             response = rpc.call_leader(self._cluster, _STATUS_RPC, None, _STATUS_TIMEOUT)
-        except rpc.UnansweredError as error:
+        except rpc.RpcError as error:
             return admin_status.source_unknown(local, str(error))
         return admin_status.merge_leader_fields(local, response)
 

@@ -65,7 +65,7 @@ def copying(cluster: Cluster) -> CopyProgress | None:
 def own_role(cluster: Cluster, members: Sequence[Member]) -> Role:
     if cluster.is_leader:
         return "leader"
-    if any(member.belongs is False for member in cluster.members() if member.address == cluster.address):
+    if any(member.admitted is False for member in cluster.members() if member.address == cluster.address):
         return "learner"  # whatever role this address has, this incarnation has no vote
     own = _public_address(cluster.address)
     role: Role = next((member.role for member in members if member.address == own), "learner")

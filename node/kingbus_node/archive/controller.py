@@ -129,7 +129,7 @@ class ArchiveController:
         """Log a gap and record it in the cluster metadata, so that later leaders report it. Raises ConsensusError."""
         logger.error("%s", text)
         value: dict[str, Json] = {KEY_ARCHIVE_GAP: [int(time.time()), text]}
-        self._metadata.change(self._cluster.leader_term(), lambda _: value, time.monotonic() + _TIMEOUT)
+        self._metadata.update(self._cluster.leader_term(), lambda _: value, time.monotonic() + _TIMEOUT)
 
     def _run(self, work: Callable[[], None]) -> None:
         last_error = ""
@@ -149,7 +149,7 @@ class ArchiveController:
         if is_leader:
             self._update_recoverable()
         if is_leader and self._new_part(self._log.state.metadata):
-            self._metadata.change(self._cluster.leader_term(), self._new_part, time.monotonic() + _TIMEOUT)
+            self._metadata.update(self._cluster.leader_term(), self._new_part, time.monotonic() + _TIMEOUT)
         metadata, report, url = self._log.state.metadata, self._archive.state, self._archive.url
         value = metadata.get(KEY_ARCHIVE)
         if isinstance(value, dict):
@@ -157,7 +157,7 @@ class ArchiveController:
             writes = is_leader and value.get("cluster") == self._cluster.cluster_id and "foreign" not in value
             if writes and report.foreign == parts[-1].name:
                 found: dict[str, Json] = {KEY_ARCHIVE: {**value, "foreign": url}}
-                self._metadata.change(self._cluster.leader_term(), lambda _: found, time.monotonic() + _TIMEOUT)
+                self._metadata.update(self._cluster.leader_term(), lambda _: found, time.monotonic() + _TIMEOUT)
                 logger.error("%s", _conflict_message(url))
             self._archive.set_parts(parts, writes=writes)
         if is_leader and report.skipped not in (None, self._skipped):
@@ -208,7 +208,7 @@ class ArchiveController:
     def _files_before(self, index: int, oldest: int) -> Iterable[FileInfo]:
         """Return a batch of `ArchiveCatalog.files_before`. Ask the leader first: it is faster and needs no object store."""
         if not self._cluster.is_leader:
-            with contextlib.suppress(rpc.UnansweredError):
+            with contextlib.suppress(rpc.RpcError):
                 rows = rpc.call_leader(self._cluster, _FILES_RPC, index, _TIMEOUT)
                 if isinstance(rows, list) and (files := [FileInfo(*row) for row in rows if row[0] >= oldest]):
                     return files

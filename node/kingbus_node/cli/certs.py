@@ -29,9 +29,9 @@ def certs(hosts: tuple[str, ...], directory: Path, form: Format) -> None:
     named after its host. Keep ca.key private: it can issue certificates that the cluster trusts.
     """
     with needs_node_extra():
-        from kingbus_node.cluster.transport.certificates import CertificatesError, make
+        from kingbus_node.cluster.transport.certificates import CertificatesError, create_certificates
     try:
-        expiry = make(directory, hosts)
+        expiry = create_certificates(directory, hosts)
     except (CertificatesError, OSError) as error:
         raise click.ClickException(str(error)) from error
     paths = {host: f"{directory / host}/" for host in hosts}

@@ -29,7 +29,7 @@ CLAIM_SECONDS = CONNECT_SECONDS + RECONNECT_SECONDS
 """How long the members of an existing cluster get to reach a node before a new cluster is initialised on it: the time
 for a pending connection attempt to fail, and for the next one to start.
 """
-NOWHERE = Address(NO_ADDRESS.partition(":")[0], 0)
+STANDALONE = Address(NO_ADDRESS.partition(":")[0], 0)
 """The address of a node without ``raft.listen``."""
 
 
@@ -66,11 +66,11 @@ class Bootstrapper:
         :param incarnation: the expected incarnation; the command is refused if the node has another
         :param voters: the number of voters to wait for before reading from the source
         """
-        known, awaited = self._raft.data_dir.identity, self._raft.configuration.awaited
+        identity, expected = self._raft.data_dir.identity, self._raft.configuration.awaited
         self._check_incarnation(incarnation)
-        if known.belongs and (cluster_id == known.cluster or (cluster_id is None and awaited > voters)):
-            self._membership.lower_awaited_voters(voters, deadline)
-            return BootstrapResult(known.cluster, known.incarnation)
+        if identity.admitted and (cluster_id == identity.cluster or (cluster_id is None and expected > voters)):
+            self._membership.lower_expected_voters(voters, deadline)
+            return BootstrapResult(identity.cluster, identity.incarnation)
         check_bootstrap(cluster_id, self._own_cluster)
         self._await_peers(deadline)
         with self._loop.lock:
@@ -96,9 +96,9 @@ class Bootstrapper:
 
         The caller must have called `check_new` at least `CLAIM_SECONDS` ago.
         """
-        adopt = partial(self._journal.adopt_as, staged)
+        install = partial(self._journal.install_with_identity, staged)
         with self._loop.lock:
-            self._raft.bootstrap_staged(cluster_id, staged.state.term, adopt, time.monotonic())
+            self._raft.bootstrap_staged(cluster_id, staged.state.term, install, time.monotonic())
         return self._await_leadership(deadline)
 
     def _await_peers(self, deadline: float) -> None:
@@ -124,7 +124,7 @@ class Bootstrapper:
         self._loop.wake()
         terms = self._terms
         if not terms.wait(lambda: terms.current is not None or terms.failure is not None, deadline):
-            reason = self._raft.suspended or self._journal.low_reason or "check whether its disk is full"
+            reason = self._raft.suspended or self._journal.low_space_reason or "check whether its disk is full"
             raise DeadlineError(f"the cluster was bootstrapped, but this node is not its leader yet: {reason}")
         identity = self._raft.data_dir.identity
         return BootstrapResult(identity.cluster, identity.incarnation)
@@ -144,13 +144,13 @@ def update_sole_address(journal: Journal, address: str, name: str, *, listens: b
     would be a second leader, so it is left as a non-member that waits for a command.
     """
     identity = journal.identity()
-    founders = identity.founders
-    if len(founders.members) != 1 or founders.members[0].address == address:
+    initial = identity.founders
+    if len(initial.members) != 1 or initial.members[0].address == address:
         return
-    (first,) = founders.members
-    if listens and first.address != str(NOWHERE) and first.name not in ("", name):
+    (first,) = initial.members
+    if listens and first.address != str(STANDALONE) and first.name not in ("", name):
         return
-    moved = replace(founders, members=(replace(first, address=address, name=name),))
+    moved = replace(initial, members=(replace(first, address=address, name=name),))
     journal.save_identity(replace(identity, founders=moved))
 
 

@@ -17,7 +17,7 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 
 from kingbus_node.cluster.bootstrap import (
-    NOWHERE,
+    STANDALONE,
     Bootstrapper,
     BootstrapResult,
     migrate_cluster_id,
@@ -29,7 +29,7 @@ from kingbus_node.cluster.journal import Journal
 from kingbus_node.cluster.leader_term import CommitListener, LeaderTerm, LeaderTermTracker, TermListener
 from kingbus_node.cluster.log_transfer import STREAM, CopyProgress, SegmentServer
 from kingbus_node.cluster.loop import Loop
-from kingbus_node.cluster.members import MemberKind, MemberStatus, Roster
+from kingbus_node.cluster.members import MemberKind, MemberStatus, MemberTable
 from kingbus_node.cluster.membership import Membership
 from kingbus_node.cluster.options import ClusterOptions
 from kingbus_node.cluster.repair import Repairer
@@ -76,7 +76,7 @@ class Cluster:
         journal = Journal(log, min_free_bytes=options.min_free_bytes)
         migrate_cluster_id(log, journal)
         listening = listener or (_listen(options.listen) if options.listen is not None else None)
-        self.listens_at = NOWHERE if listening is None else Address(*listening.getsockname()[:2])
+        self.listens_at = STANDALONE if listening is None else Address(*listening.getsockname()[:2])
         """The bound address, with the actual port."""
         self._log = log
         self._name = name
@@ -88,8 +88,8 @@ class Cluster:
         update_sole_address(journal, self._address, name, listens=listening is not None)
         settings = Settings(options.election_timeout)
         settings.append_bytes, settings.window_bytes = options.append_bytes, options.window_bytes
-        dice = random.Random(secrets.randbits(64))
-        raft = Raft(self._address, journal, settings, dice, time.monotonic())
+        rng = random.Random(secrets.randbits(64))
+        raft = Raft(self._address, journal, settings, rng, time.monotonic())
         raft.suspended = cluster_mismatch(raft.data_dir.identity.cluster, options.own_cluster)
         if raft.suspended is not None:
             logger.warning("this node cannot be leader: %s", raft.suspended)
@@ -101,7 +101,7 @@ class Cluster:
         self._contact = -math.inf
         self._loop = Loop(log, journal, raft, name, options, self, on_sync)
         self._terms = LeaderTermTracker(self._loop, log.commit_index, options.max_in_flight, self._not_leader)
-        self._roster = Roster(self._loop, self._terms)
+        self._table = MemberTable(self._loop, self._terms)
         self._transport = Transport(
             listening,
             self._address,
@@ -109,12 +109,12 @@ class Cluster:
             self._loop.offer,
             tls=tls,
             timeout=max(5.0, 3 * options.election_timeout),
-            serves=self._is_peer,
+            is_member=self._is_peer,
         )
         listens = listening is not None
-        self._membership = Membership(self._loop, self._terms, self._roster, self._transport, listens=listens)
-        self._bootstrap = Bootstrapper(self._loop, journal, self._terms, self._membership, self.listens_at)
-        self.repairer = Repairer(log, journal, self._loop, self._terms, self._roster, self.open_stream, on_corruption)
+        self._membership = Membership(self._loop, self._terms, self._table, self._transport, listens=listens)
+        self._bootstrapper = Bootstrapper(self._loop, journal, self._terms, self._membership, self.listens_at)
+        self.repairer = Repairer(log, journal, self._loop, self._terms, self._table, self.open_stream, on_corruption)
         journal.on_corruption = self.repairer.report
         log.on_corruption = self.repairer.on_read_error
         self._segments = SegmentServer(log, options.copy_rate, self.repairer.report)
@@ -122,23 +122,23 @@ class Cluster:
         self._loop.start(self._transport)
         self.repairer.start()
         if raft.data_dir.is_new:
-            logger.info("%s", self._roster.waiting_for())
+            logger.info("%s", self._table.waiting_for())
 
     # Bootstrap: see `Bootstrapper`
 
     def bootstrap(
         self, *, cluster_id: str | None = None, incarnation: int | None = None, voters: int = 1, deadline: float
     ) -> BootstrapResult:
-        return self._bootstrap.bootstrap(cluster_id, incarnation, voters, deadline)
+        return self._bootstrapper.bootstrap(cluster_id, incarnation, voters, deadline)
 
     def check_new(self, cluster_id: str | None, incarnation: int | None) -> None:
-        self._bootstrap.check_new(cluster_id, incarnation)
+        self._bootstrapper.check_new(cluster_id, incarnation)
 
     def bootstrap_staged(self, staged: Staged, cluster_id: str, deadline: float) -> BootstrapResult:
-        return self._bootstrap.bootstrap_staged(staged, cluster_id, deadline)
+        return self._bootstrapper.bootstrap_staged(staged, cluster_id, deadline)
 
     def force_new_cluster(self, deadline: float) -> BootstrapResult:
-        return self._bootstrap.force_new_cluster(deadline)
+        return self._bootstrapper.force_new_cluster(deadline)
 
     @property
     def cluster_id(self) -> str:
@@ -150,30 +150,30 @@ class Cluster:
         return self._raft.data_dir.identity.incarnation
 
     @property
-    def votes(self) -> bool:
+    def is_voter(self) -> bool:
         """Whether this node is a voter and its incarnation is admitted."""
         raft = self._raft
-        return raft.data_dir.belongs and raft.configuration.is_voter(raft.address)
+        return raft.data_dir.admitted and raft.configuration.is_voter(raft.address)
 
     @property
-    def awaited_voters(self) -> int:
+    def expected_voters(self) -> int:
         """The number of voters to wait for before reading from the source; 0 once it was reached."""
         return self._raft.configuration.awaited
 
     @property
-    def members_change(self) -> bool:
+    def is_changing_members(self) -> bool:
         """Whether the log holds an uncommitted membership change, which may still be discarded."""
         return self._raft.configuration_index > self._raft.commit_index
 
     @property
     def waiting_for(self) -> str | None:
         """A status message with advice, while this node lacks quorum contact or the cluster waits for voters."""
-        if not self.in_touch:
-            return self._advice_if_new() or self._roster.waiting_for()
-        if not self.awaited_voters:
+        if not self.has_quorum_contact:
+            return self._advice_if_new() or self._table.waiting_for()
+        if not self.expected_voters:
             return None
         text = (
-            f"waiting for {self.awaited_voters} voters (now {len(self._raft.configuration.voters)}) to read the source"
+            f"waiting for {self.expected_voters} voters (now {len(self._raft.configuration.voters)}) to read the source"
         )
         if self._options.own_cluster is not None:
             return text
@@ -193,7 +193,7 @@ class Cluster:
 
     def leader_term(self) -> LeaderTerm:
         """Return the current leader term. Raises NotLeaderError, ConsensusClosedError or ConsensusFailedError."""
-        return self._terms.refreshed()
+        return self._terms.fresh_leader_term()
 
     def add_term_listener(self, listener: TermListener) -> None:
         """Call `listener` now and on every change: with a leader term when it is ready, and with None when it ends.
@@ -209,7 +209,7 @@ class Cluster:
         self._terms.add_commit_listener(listener)
 
     @contextmanager
-    def lend(self, leader_term: LeaderTerm, feed: Feed) -> Iterator[None]:
+    def attach_feed(self, leader_term: LeaderTerm, feed: Feed) -> Iterator[None]:
         """Have the Raft loop drive `feed` for the length of the block, or until it calls `Feed.dropped`."""
         self._loop.feed.attach(feed, leader_term)
         try:
@@ -267,7 +267,7 @@ class Cluster:
     @property
     def leader(self) -> str | None:
         """The name of the leader, None while there is none."""
-        return self._roster.leader
+        return self._table.leader
 
     @property
     def leader_changes(self) -> int:
@@ -275,7 +275,7 @@ class Cluster:
         return self._terms.leader_changes
 
     @property
-    def in_touch(self) -> bool:
+    def has_quorum_contact(self) -> bool:
         """Whether this node had quorum contact within the last election timeout, as leader or through its leader."""
         return time.monotonic() - self._contact <= self._raft.settings.election_timeout
 
@@ -290,10 +290,10 @@ class Cluster:
 
         If all nodes are low on space, one still leads, but accepts nothing from the source.
         """
-        return self._raft.suspended or self._journal.low_reason
+        return self._raft.suspended or self._journal.low_space_reason
 
     @property
-    def barred(self) -> str | None:
+    def ineligible_reason(self) -> str | None:
         """Why this node may neither lead nor serve with its data directory, or None: see ``raft.expected_cluster``."""
         return cluster_mismatch(self.cluster_id, self._options.own_cluster)
 
@@ -305,7 +305,7 @@ class Cluster:
 
     def members(self) -> list[MemberStatus]:
         """Return the members, including learners, sorted by address."""
-        return self._roster.members()
+        return self._table.members()
 
     def add_member(
         self, name: str, address: str, *, role: MemberKind = "voter", priority: int = 0, deadline: float
@@ -319,17 +319,17 @@ class Cluster:
         return self._membership.transfer(name, deadline)
 
     def address_of(self, name: str) -> str | None:
-        return self._roster.address_of(name)
+        return self._table.address_of(name)
 
     def info_of(self, name: str) -> Mapping[str, str]:
         """Return the `ClusterOptions.info` from the last greeting of this member (name or address); empty if none."""
-        return self._roster.info_of(name)
+        return self._table.info_of(name)
 
     @property
     def copying(self) -> CopyProgress | None:
         """The progress of copying the log from another node, or None if no copy is running."""
         progress = self._loop.copier.progress
-        return None if progress is None else replace(progress, peer=self._roster.name_of(progress.peer))
+        return None if progress is None else replace(progress, peer=self._table.name_of(progress.peer))
 
     @property
     def lacks_space(self) -> bool:
@@ -372,7 +372,7 @@ class Cluster:
             priority=self._options.priority,
             cluster=greeting.cluster,
             info=self._options.info,
-            remembered=greeting.remembered,
+            history=greeting.history,
         )
 
     # The methods of `loop.Observer`
@@ -389,7 +389,7 @@ class Cluster:
                 for _ in range(proposal.count):
                     self._on_commit(now - proposal.time)
 
-    def doubted(self, address: str, entry: int) -> None:
+    def on_corrupt_entries(self, address: str, entry: int) -> None:
         self.repairer.notify_peer(address, entry)
 
     def notify_listeners(self) -> None:
@@ -397,7 +397,7 @@ class Cluster:
 
     def failed(self, error: Exception) -> None:
         self._contact = -math.inf
-        self._terms.abdicate(error)
+        self._terms.shut_down(error)
 
     # Shutdown
 
@@ -410,17 +410,17 @@ class Cluster:
         self.repairer.close()
         self._loop.close()
         self._contact = -math.inf
-        self._terms.abdicate()
+        self._terms.shut_down()
 
 
 def _listen(address: Address) -> socket.socket:
-    family, kind, protocol, _, where = socket.getaddrinfo(
+    family, kind, protocol, _, bound = socket.getaddrinfo(
         address.host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
     )[0]
     listening = socket.socket(family, kind, protocol)
     try:
         listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        listening.bind(where)
+        listening.bind(bound)
         listening.listen(64)
     except OSError as error:
         listening.close()

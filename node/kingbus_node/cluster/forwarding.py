@@ -27,9 +27,9 @@ from kingbus_node.util.errors import CommandRejected
 
 logger = logging.getLogger(__name__)
 
-_LAST_WORD_SECONDS: Final = 2.0
+_RESPONSE_GRACE: Final = 2.0
 """How long to keep waiting for a response after the leader has changed, as it does in a leadership transfer."""
-_FOLLOW_SECONDS: Final = 5.0
+_READABLE_TIMEOUT: Final = 5.0
 """How long to wait for a forwarded command's changes to become readable on this node."""
 
 P = ParamSpec("P")
@@ -43,7 +43,7 @@ class LeaderlessError(CommandRejected):
         super().__init__(HTTPStatus.SERVICE_UNAVAILABLE, detail, later=True, leader=leader)
 
 
-class ByLeader:
+class LeaderForwarder:
     """A thread-safe callable that runs a command on the leader, from any node.
 
     A command is a method with JSON arguments and an annotated return type. It raises NotLeaderError on a follower,
@@ -54,16 +54,16 @@ class ByLeader:
         self,
         cluster: Cluster,
         stream: str,
-        seconds: float,
+        timeout: float,
         commands: Mapping[str, Callable[..., object]],
         proof: Callable[[], str] = lambda: "",
     ) -> None:
-        """Register `commands` by their RPC names on the stream `stream`, with a timeout of `seconds`. `proof`
+        """Register `commands` by their RPC names on the stream `stream`, with a timeout of `timeout`. `proof`
         returns proof of this node's admin token; a leader that has a token rejects any other proof.
         """
         self._cluster = cluster
         self._stream = stream
-        self._seconds = seconds
+        self._timeout = timeout
         self._proof = proof
         self._commands = commands
         self._names = {command: name for name, command in commands.items()}
@@ -78,11 +78,11 @@ class ByLeader:
         if name is None:
             raise LookupError(f"the command {command!r} is not registered for forwarding")
         if not self._cluster.is_leader:
-            return self._pass_on(name, arguments, options)  # type: ignore[return-value] # validated at run time
-        with leading():
+            return self._forward(name, arguments, options)  # type: ignore[return-value] # validated at run time
+        with leadership_errors():
             return command(*arguments, **options)
 
-    def _pass_on(self, name: str, arguments: tuple[object, ...], options: dict[str, object]) -> object:
+    def _forward(self, name: str, arguments: tuple[object, ...], options: dict[str, object]) -> object:
         cluster = self._cluster
         leader = cluster.leader
         if leader is None:
@@ -93,27 +93,27 @@ class ByLeader:
             raise LeaderlessError(text, None)
         request = [name, arguments, options, self._proof()]
         try:
-            response = rpc.call_leader(cluster, self._stream, request, self._seconds, _Loss(cluster, leader))
-        except rpc.UnfinishedError as error:
-            raise _lost(str(error)) from error
+            response = rpc.call_leader(cluster, self._stream, request, self._timeout, _LeaderChanged(cluster, leader))
+        except rpc.NoResponseError as error:
+            raise _leader_lost(str(error)) from error
         except rpc.UnsupportedRequestError as error:
             raise CommandRejected(
                 HTTPStatus.BAD_GATEWAY,
                 f"cannot forward the command to the leader {leader}, so send it there directly: {error}",
                 leader=leader,
             ) from error
-        except rpc.UnansweredError as error:
+        except rpc.RpcError as error:
             raise LeaderlessError(f"cannot forward the command to the leader {leader}: {error}", leader) from error
         match response:
             case {"answer": result, "index": int(index)}:
-                cluster.wait_readable(index, time.monotonic() + _FOLLOW_SECONDS)
+                cluster.wait_readable(index, time.monotonic() + _READABLE_TIMEOUT)
                 return adapter(self._return_types[name]).validate_python(result)
             case {"declined": [int(status), str(text), dict(extra)]}:
                 raise CommandRejected(status, text, **extra)
             case {"leads": False, "begun": False}:
                 raise LeaderlessError(f"{leader} is no longer the leader: try again", None)
             case {"leads": False}:
-                raise _lost(f"{leader} is no longer the leader")
+                raise _leader_lost(f"{leader} is no longer the leader")
             case _:
                 raise CommandRejected(
                     HTTPStatus.BAD_GATEWAY, f"cannot parse the response of {leader}: does it run another version?"
@@ -128,21 +128,21 @@ class ByLeader:
         if not self._cluster.is_leader:
             return {"leads": False, "begun": False}
         try:
-            self._check(proof)
+            self._check_proof(proof)
             result = self._commands[name](*arguments, **options)
         except NotLeaderError as error:
             return {"leads": False, "begun": isinstance(error, UndecidedError)}
-        except CommandRejected as refusal:
-            return {"declined": [refusal.status, str(refusal), refusal.extra]}
+        except CommandRejected as rejection:
+            return {"declined": [rejection.status, str(rejection), rejection.extra]}
         except Exception:  # an RPC boundary: log the error here, and still respond
             logger.exception("the forwarded command %s failed", name)
             return {"declined": [HTTPStatus.INTERNAL_SERVER_ERROR, "the command failed on the leader: see its log", {}]}
         encoded = adapter(self._return_types[name]).dump_python(result, mode="json")
         return {"answer": encoded, "index": self._cluster.commit_index}
 
-    def _check(self, proof: str) -> None:
-        wanted = self._proof()
-        if wanted and not hmac.compare_digest(wanted.encode(), proof.encode(errors="replace")):
+    def _check_proof(self, proof: str) -> None:
+        expected = self._proof()
+        if expected and not hmac.compare_digest(expected.encode(), proof.encode(errors="replace")):
             raise CommandRejected(
                 HTTPStatus.FORBIDDEN,
                 "the leader rejects commands from this node, whose admin token is different or missing: "
@@ -150,7 +150,7 @@ class ByLeader:
             )
 
 
-class _Loss:
+class _LeaderChanged:
     """A check for a change of leader, which ends the wait for a leader that hangs."""
 
     def __init__(self, cluster: Cluster, leader: str) -> None:
@@ -163,26 +163,26 @@ class _Loss:
             self._since = None
         elif self._since is None:
             self._since = now
-        return self._since is not None and now - self._since > _LAST_WORD_SECONDS
+        return self._since is not None and now - self._since > _RESPONSE_GRACE
 
 
 @contextlib.contextmanager
-def leading() -> Iterator[None]:
+def leadership_errors() -> Iterator[None]:
     """Translate the loss of leadership into LeaderlessError, or into Declined if the outcome is unknown."""
     try:
         yield
     except UndecidedError as error:
-        raise _lost(str(error)) from error
+        raise _leader_lost(str(error)) from error
     except NotLeaderError as error:
         raise LeaderlessError(str(error), error.leader) from error
 
 
-def undecided(reason: str) -> CommandRejected:
+def outcome_unknown(reason: str) -> CommandRejected:
     """Return the error for a command that was started but whose outcome is unknown."""
     return CommandRejected(
         HTTPStatus.BAD_GATEWAY, f"{reason}. The command may have taken effect, or may still: check before you repeat it"
     )
 
 
-def _lost(reason: str) -> CommandRejected:
-    return undecided(f"the leader was lost while it ran the command: {reason}")
+def _leader_lost(reason: str) -> CommandRejected:
+    return outcome_unknown(f"the leader was lost while it ran the command: {reason}")

@@ -46,7 +46,7 @@ def load_identity(directory: Path, *, holds_log: bool) -> Identity:
         return identity
     if len(data) < _FIXED.size or not data.startswith(_MAGIC):
         raise CorruptLogError(path, 0, "it is not an identity file")
-    _, version, crc, incarnation, belongs = _FIXED.unpack_from(data)
+    _, version, crc, incarnation, state = _FIXED.unpack_from(data)
     if not 1 <= version <= _VERSION:
         raise FormatVersionError(f"{path} has format version {version}, this release reads up to version {_VERSION}")
     if crc32(data[_CRC_START:]) != crc:
@@ -57,17 +57,17 @@ def load_identity(directory: Path, *, holds_log: bool) -> Identity:
             (length,) = _LENGTH.unpack_from(data, at)
             at += _LENGTH.size + length
             cluster = data[at - length : at].decode()
-        founders = Configuration.decode(data[at:])
+        initial = Configuration.decode(data[at:])
     except (ProtocolError, struct.error, UnicodeDecodeError) as error:
         raise CorruptLogError(path, _FIXED.size, str(error)) from error
-    return Identity(incarnation, belongs == 1, founders, cluster, belongs == _OUTDATED)
+    return Identity(incarnation, state == 1, initial, cluster, state == _OUTDATED)
 
 
 def save_identity(directory: Path, identity: Identity) -> None:
     """Save the identity. Durable on return. Raises OSError."""
     cluster = identity.cluster.encode()
-    belongs = _OUTDATED if identity.outdated else identity.belongs
-    rest = struct.pack("<QB", identity.incarnation, belongs) + _LENGTH.pack(len(cluster)) + cluster
+    state = _OUTDATED if identity.outdated else identity.admitted
+    rest = struct.pack("<QB", identity.incarnation, state) + _LENGTH.pack(len(cluster)) + cluster
     rest += identity.founders.encode()
     head = struct.pack("<8sII", _MAGIC, _VERSION, crc32(rest))
     write_file(directory / IDENTITY_NAME, head + rest)

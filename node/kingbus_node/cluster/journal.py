@@ -39,7 +39,7 @@ from kingbus_node.store.state import LogState
 from kingbus_node.store.transfer import Staged
 
 DEFAULT_MIN_FREE = 1 << 30
-_READ = 64 << 10  # reads up to this many bytes go into memory; larger ones are sent from the file
+_MAX_BUFFERED_READ = 64 << 10  # reads up to this many bytes go into memory; larger ones are sent from the file
 _KINDS: dict[int, Kind] = {
     **dict.fromkeys(stored_entry.Kind, Kind.DATA),
     stored_entry.Kind.NOOP: Kind.NOOP,
@@ -81,18 +81,18 @@ class Journal:
         """Sync the log: the core takes all entries present at start-up for durable. Raises StoreError."""
         self._log = log
         self._space = DiskSpace(log.directory, min_free_bytes, refused=lambda: log.refused_at)
-        self.held = False
-        self.spoiled = 0
+        self.copying = False
+        self.corrupt_tail = 0
         """The index of a corrupt uncommitted entry, which prevents this node from replicating its log; 0 if none."""
         self.on_corruption: Callable[[int], None] = lambda _entry: None
         """Is called with the index of an unreadable entry. It must not block."""
         log.sync()
         self._commit_floor = log.commit_index
         self._identity = load_identity(log.directory, holds_log=log.last_index > 0)
-        self._shared: tuple[int, int, Sequence[Entry]] | None = None  # the last read: index, max_bytes, result
+        self._last_read: tuple[int, int, Sequence[Entry]] | None = None  # the last read: index, max_bytes, result
         self._proposed: tuple[Entry] | None = None  # a copy of the last entry, if it is small and was made here
-        self._run_start = 0
-        self._find_run()
+        self._last_term_start = 0
+        self._find_last_term()
 
     # Reading
 
@@ -113,30 +113,30 @@ class Journal:
     @property
     def writable(self) -> bool:
         """Whether entries can be appended: there is space (`DiskSpace.used_up`), and no log copy is running."""
-        return not self.held and not self._space.used_up
+        return not self.copying and not self._space.used_up
 
     @property
-    def low(self) -> bool:
+    def low_on_space(self) -> bool:
         return self._space.low
 
     @property
-    def low_reason(self) -> str | None:
-        """The status message for ``low``, or None if there is enough space."""
+    def low_space_reason(self) -> str | None:
+        """The status message for ``low_on_space``, or None if there is enough space."""
         return self._space.describe() if self._space.low else None
 
     @property
     def unwritable_reason(self) -> str | None:
         """The status message for not being ``writable``, or None."""
-        if self.held:
+        if self.copying:
             return "it is copying the log from another node"
         return self._space.describe() if self._space.used_up else None
 
     @property
-    def spoiled_reason(self) -> str | None:
-        """The status message for ``spoiled``, or None. Once that entry is committed, other nodes have it."""
-        if self._log.commit_index >= self.spoiled:
+    def corrupt_tail_reason(self) -> str | None:
+        """The status message for ``corrupt_tail``, or None. Once that entry is committed, other nodes have it."""
+        if self._log.commit_index >= self.corrupt_tail:
             return None
-        return f"uncommitted entry {self.spoiled} of its log is corrupt"
+        return f"uncommitted entry {self.corrupt_tail} of its log is corrupt"
 
     def lacks_space(self, size: int) -> bool:
         """Return whether space is low, or `size` more bytes would leave less than twice the minimum free."""
@@ -144,16 +144,18 @@ class Journal:
 
     def check_free_space(self, size: int) -> None:
         """Raise LogFullError if `size` more bytes would leave less than the minimum free."""
-        free, least = self._space.free_bytes(), self._space.min_free_bytes
-        if free - size < least:
-            raise LogFullError(f"no space to copy {size} bytes: {free} are free, and storage.min_free_bytes is {least}")
+        free, minimum = self._space.free_bytes(), self._space.min_free_bytes
+        if free - size < minimum:
+            raise LogFullError(
+                f"no space to copy {size} bytes: {free} are free, and storage.min_free_bytes is {minimum}"
+            )
 
     def term_at(self, index: int) -> int | None:
         if index == self._log.last_index:
             return self._log.last_term
         if not self.first_index - 1 <= index <= self.last_index:
             return None
-        if index >= self._run_start:
+        if index >= self._last_term_start:
             return self._log.last_term
         try:
             return self._log.term_of(index)
@@ -163,10 +165,10 @@ class Journal:
     def last_at_most(self, index: int, term: int) -> int:
         """Use a binary search, since terms never decrease along the log."""
         low, high = self.first_index - 1, min(index, self.last_index)
-        if high >= self._run_start:
+        if high >= self._last_term_start:
             if self._log.last_term <= term:
                 return max(low, high)
-            high = self._run_start - 1
+            high = self._last_term_start - 1
         while low < high:
             middle = (low + high + 1) // 2
             if self._log.term_of(middle) <= term:
@@ -181,17 +183,17 @@ class Journal:
         The last read is cached, because followers that keep up need the same entries in turn. A follower in the middle
         of the cached range gets only the rest of it, and is then in step with the other.
         """
-        proposed, shared = self._proposed, self._shared
+        proposed, cached = self._proposed, self._last_read
         if proposed is not None and proposed[0].index == index:
             return proposed
-        if shared is not None and shared[1] == max_bytes and shared[0] <= index < shared[0] + len(shared[2]):
-            return shared[2][index - shared[0] :]
+        if cached is not None and cached[1] == max_bytes and cached[0] <= index < cached[0] + len(cached[2]):
+            return cached[2][index - cached[0] :]
         try:
             entries = _entries(*self._log.places(index, self.last_index, max_bytes))
         except CorruptLogError:
             self.on_corruption(index)
             raise
-        self._shared = (index, max_bytes, entries)
+        self._last_read = (index, max_bytes, entries)
         return entries
 
     def configurations(self) -> Sequence[tuple[int, Configuration]]:
@@ -206,9 +208,9 @@ class Journal:
             index += len(records)
         return found
 
-    def forget_reads(self) -> None:
+    def clear_read_cache(self) -> None:
         """Drop the cached entries, which a repair or truncation may have made stale. Thread-safe."""
-        self._shared = self._proposed = None
+        self._last_read = self._proposed = None
 
     # Writing
 
@@ -226,20 +228,20 @@ class Journal:
             text = f"invalid entries {entries[0].index} to {entries[-1].index} from a peer: {error}"
             raise CorruptEntryError(entries[0].index, text) from error
         self._proposed = None
-        if len(entries) == 1 and isinstance(only := entries[0], LocalEntry) and only.size <= _READ:
+        if len(entries) == 1 and isinstance(only := entries[0], LocalEntry) and only.size <= _MAX_BUFFERED_READ:
             self._proposed = (Entry(only.index, only.term, only.kind, (b"".join(only.parts),), only.size),)
-        for number, entry in enumerate(entries, before + 1):
+        for index, entry in enumerate(entries, before + 1):
             if entry.term != term:
-                self._run_start, term = number, entry.term
+                self._last_term_start, term = index, entry.term
 
     def truncate_from(self, index: int) -> None:
         """Raises StoreError, and removes nothing, if an entry is committed. After LogFailedError the node must stop."""
-        self.forget_reads()
-        if index <= self.spoiled:
-            self.spoiled = 0
+        self.clear_read_cache()
+        if index <= self.corrupt_tail:
+            self.corrupt_tail = 0
         self._log.truncate_from(index)
-        if index <= self._run_start:
-            self._find_run()
+        if index <= self._last_term_start:
+            self._find_last_term()
 
     def commit(self, index: int, *, defer_mark: bool = False) -> None:
         """Publish the entries up to ``Raft.readable_index`` to readers: see `Log.commit`. Raises StoreError."""
@@ -280,31 +282,31 @@ class Journal:
                 f"cannot install the snapshot at entry {state.index}: entry {self._log.commit_index} is committed, and "
                 f"the oldest source file starts at entry {state.first_index}"
             )
-        self.forget_reads()
+        self.clear_read_cache()
         self._log.reset(state)
         self._commit_floor = state.index
-        self._find_run()
+        self._find_last_term()
 
-    def adopt(self, staged: Staged) -> tuple[int, Configuration | None]:
+    def install(self, staged: Staged) -> tuple[int, Configuration | None]:
         """Durably replace the log with a staged copy, and return the arguments for ``Raft.adopted``.
 
         Raises StoreError, and changes nothing, unless the copy is longer. After LogFailedError the node must stop.
         """
-        self.forget_reads()
+        self.clear_read_cache()
         state = staged.state
-        self._log.adopt(staged.firsts, state)
+        self._log.install(staged.firsts, state)
         self._commit_floor = state.index
-        self._find_run()
+        self._find_last_term()
         return state.members_index, Configuration.decode(state.members) if state.members else None
 
-    def adopt_as(self, staged: Staged, identity: Identity) -> tuple[int, Configuration | None]:
-        """Like `adopt`, from any directory on this file system, and atomically with a new identity."""
+    def install_with_identity(self, staged: Staged, identity: Identity) -> tuple[int, Configuration | None]:
+        """Like `install`, from any directory on this file system, and atomically with a new identity."""
         incoming = self._log.directory / INCOMING
         save_identity(staged.directory, identity)
         shutil.rmtree(incoming, ignore_errors=True)
         staged.directory.rename(incoming)
         fsync_directory(self._log.directory)
-        members = self.adopt(staged)
+        members = self.install(staged)
         self._identity = identity
         return members
 
@@ -312,12 +314,12 @@ class Journal:
 
     def control_entry(self, kind: Kind, body: bytes, index: int, term: int) -> Entry:
         if kind is Kind.CONFIGURATION:
-            made = stored_entry.Entry(stored_entry.Kind.CONFIGURATION, meta=Meta(members=body))
+            entry = stored_entry.Entry(stored_entry.Kind.CONFIGURATION, meta=Meta(members=body))
         elif kind is Kind.NOOP and not body:
-            made = stored_entry.Entry(stored_entry.Kind.NOOP)
+            entry = stored_entry.Entry(stored_entry.Kind.NOOP)
         else:
             raise ValueError(f"Raft has no {kind.name} entries of its own with {len(body)} bytes")
-        return LocalEntry(prepare(made).at(index, term))
+        return LocalEntry(prepare(entry).at(index, term))
 
     def control_body(self, entry: Entry) -> bytes:
         try:
@@ -342,11 +344,11 @@ class Journal:
         save_identity(self._log.directory, identity)
         self._identity = identity
 
-    def _find_run(self) -> None:
+    def _find_last_term(self) -> None:
         """Find the first retained entry of the log's last term."""
-        self._run_start = self.last_index + 1  # disables the cache for the search below
+        self._last_term_start = self.last_index + 1  # disables the cache for the search below
         last, term = self.last_index, self._log.last_term
-        self._run_start = self.last_at_most(last, term - 1) + 1 if last >= self.first_index else last
+        self._last_term_start = self.last_at_most(last, term - 1) + 1 if last >= self.first_index else last
 
 
 def _encoded(entry: Entry) -> Encoded:
@@ -375,7 +377,7 @@ def _encoded(entry: Entry) -> Encoded:
 def _entries(file: FileHandle, places: Sequence[Place]) -> Sequence[Entry]:
     """Return Raft entries for stored entries that are contiguous in `file`."""
     start, end = places[0].offset, places[-1].offset + places[-1].size
-    if end - start > _READ:
+    if end - start > _MAX_BUFFERED_READ:
         return [Entry(p.index, p.term, _KINDS[p.kind], (FileSlice(file, p.offset, p.size),), p.size) for p in places]
     view = memoryview(bytes(FileSlice(file, start, end - start)))
     return [

@@ -36,10 +36,10 @@ from kingbus_node.raft.storage import Proposal
 from kingbus_node.store.entry import Entry, Kind
 from kingbus_node.store.errors import InvalidEntryError, StoreError
 
-MAJORITY_SECONDS: Final = 3.0
+QUORUM_RETRY_SECONDS: Final = 3.0
 """Seconds to retry a membership change that would lose the quorum: a new leader may not have heard from all voters."""
 _RETRY_SECONDS: Final = 0.2
-_SENT_AT_ONCE: Final = 64 << 10
+_MAX_INLINE_SEND: Final = 64 << 10
 """A lone proposal of up to this many bytes is sent to the followers from the proposer's thread."""
 
 
@@ -81,7 +81,7 @@ class LeaderTerm:
 
     def __init__(self, terms: LeaderTermTracker, leadership: Leadership, term: int) -> None:
         self.term = term
-        self.over = False
+        self.ended = False
         self._terms = terms
         self._driver = terms.driver
         self._leadership = leadership
@@ -108,13 +108,13 @@ class LeaderTerm:
         from_source = any(entry.kind is Kind.DATA for entry in entries)
         self._reserve(cost)
         try:
-            index, alone = self._propose(drafts, cost, from_source=from_source)
+            index, is_idle = self._propose(drafts, cost, from_source=from_source)
         except BaseException:
             with self._terms.changed:
                 self._in_flight -= cost
                 self._terms.changed.notify_all()
             raise
-        if alone and cost <= _SENT_AT_ONCE:
+        if is_idle and cost <= _MAX_INLINE_SEND:
             self._driver.push()
         else:
             self._driver.wake()
@@ -134,8 +134,8 @@ class LeaderTerm:
     def check(self) -> None:
         """Raise an error if this leader term accepts no more proposals."""
         self._terms.check(proposing=True)
-        if self.over:
-            raise self._terms.refusal()
+        if self.ended:
+            raise self._terms.not_leader_error()
 
     def _propose(self, drafts: Sequence[Proposal], cost: int, *, from_source: bool) -> tuple[int, bool]:
         while True:
@@ -173,7 +173,7 @@ class LeaderTerm:
 
     def _check_free_space(self) -> None:
         """The caller holds the core's lock."""
-        if self._driver.raft.storage.low:
+        if self._driver.raft.storage.low_on_space:
             raise NoSpaceError(f"{NO_SPACE}: this node's disk is full")
         if self._leadership.crowded():
             raise NoSpaceError(f"{NO_SPACE}: the disks of too many other nodes are full")
@@ -207,7 +207,7 @@ class LeaderTerm:
         """
         raft = self._driver.raft
         index = raft.readable_index  # read first: only a later leader can commit other entries at this leader's indexes
-        return index if raft.leadership is self._leadership and not self.over else None
+        return index if raft.leadership is self._leadership and not self.ended else None
 
     def is_committed(self, index: int) -> bool:
         """Return whether this term's entry `index` is committed and readable. Raises UndecidedError if it may be lost.
@@ -215,19 +215,19 @@ class LeaderTerm:
         After the term has ended, the core's commit index proves nothing: the next leader may have committed a different
         entry at that index. Simulation: ``believe-the-index``, seed 7.
         """
-        is_certain = not self.over or index <= self._leadership.committed
+        is_certain = not self.ended or index <= self._leadership.committed
         if is_certain and self._terms.commit_index >= index:
             return True
         self._terms.check()
         if not is_certain:
-            raise UndecidedError(self._terms.refusal().leader)
+            raise UndecidedError(self._terms.not_leader_error().leader)
         return False
 
     def wait_committed(self, index: int, deadline: float) -> bool:
         """Wait for `is_committed`. Return False at `deadline`, a `time.monotonic` value."""
         return self._terms.wait(lambda: self.is_committed(index), deadline)
 
-    def catch_up(self, deadline: float) -> None:
+    def barrier(self, deadline: float) -> None:
         """Wait until every entry now in the log is committed and readable. Raises DeadlineError.
 
         A read-modify-write in this term then starts from the latest state, unless another local thread also writes.
@@ -238,7 +238,7 @@ class LeaderTerm:
         try:
             is_committed = self.wait_committed(last, deadline)
         except UndecidedError as error:  # the caller has proposed nothing yet, so nothing is undecided
-            raise self._terms.refusal() from error
+            raise self._terms.not_leader_error() from error
         if not is_committed:
             raise DeadlineError("the leader's log was not committed in time: check that the cluster has a quorum")
         self.check()
@@ -252,7 +252,7 @@ class LeaderTerm:
         return done
 
     @property
-    def is_settled(self) -> bool:
+    def all_committed(self) -> bool:
         """Whether all proposals are committed. The caller holds ``changed``."""
         return not self._proposed
 
@@ -260,7 +260,7 @@ class LeaderTerm:
 
     def change_members(self, make: Callable[[Configuration], Configuration], deadline: float) -> None:
         """Commit what `make` derives from the committed configuration. Raises ChangeRefusedError or DeadlineError."""
-        index, retry_until = 0, min(deadline, time.monotonic() + MAJORITY_SECONDS)
+        index, retry_until = 0, min(deadline, time.monotonic() + QUORUM_RETRY_SECONDS)
         while not index:
             version, refusal = self._terms.version, None
             with self._driver.lock:
@@ -300,23 +300,23 @@ class LeaderTermTracker:
 
     :param commit_index: the log's commit index at start-up
     :param max_in_flight: the uncommitted bytes beyond which `LeaderTerm.propose` blocks
-    :param refusal: creates the error to raise when this node is not the leader
+    :param not_leader_error: creates the error to raise when this node is not the leader
     """
 
     leader_term_class: type[LeaderTerm] = LeaderTerm
 
     def __init__(
-        self, driver: Driver, commit_index: int, max_in_flight: int, refusal: Callable[[], NotLeaderError]
+        self, driver: Driver, commit_index: int, max_in_flight: int, not_leader_error: Callable[[], NotLeaderError]
     ) -> None:
         self.driver = driver
         self.max_in_flight = max_in_flight
-        self.refusal = refusal
+        self.not_leader_error = not_leader_error
         self.changed = threading.Condition()
         self.commit_index = commit_index
         self.current: LeaderTerm | None = None
         self.leader: str | None = None
         """The leader's address."""
-        self.successor: str | None = None
+        self.transfer_target: str | None = None
         """The target of this leader's running leadership transfer."""
         self.leader_changes = 0
         self.version = 0
@@ -325,11 +325,11 @@ class LeaderTermTracker:
         self.closing = self.closed = False
         self._seen: tuple[object, ...] = ()
         self._elected = (0, "")  # the term and address of the last known leader
-        self._telling = threading.RLock()  # serializes listener calls, and keeps them in order
+        self._notify_lock = threading.RLock()  # serializes listener calls, and keeps them in order
         self._commit_listeners: list[CommitListener] = []
         self._term_listeners: list[TermListener] = []
         self._notifications: deque[LeaderTerm | None] = deque()
-        self._last: LeaderTerm | None = None  # the last value appended to _to_tell
+        self._last_queued: LeaderTerm | None = None  # the last value appended to _to_tell
         self._notified: LeaderTerm | None = None
 
     # Updates from the core
@@ -340,16 +340,16 @@ class LeaderTermTracker:
         leadership = raft.leadership
         if self.failure is not None or self.closed:
             return  # the stopped core's state is stale
-        successor = None if leadership is None else leadership.successor
-        knows_all = leadership is not None and self.commit_index >= leadership.noop_index
+        target = None if leadership is None else leadership.transfer_target
+        is_ready = leadership is not None and self.commit_index >= leadership.noop_index
         configured = raft.configuration_index, raft.configuration_index <= raft.commit_index
-        seen = (leadership, knows_all, raft.term, raft.leader, successor, raft.suspended, configured)
+        seen = (leadership, is_ready, raft.term, raft.leader, target, raft.suspended, configured)
         if seen == self._seen:
             return
         with self.changed:
             self._seen = seen
             self.version += 1
-            self.leader, self.successor = raft.leader, successor
+            self.leader, self.transfer_target = raft.leader, target
             if raft.leader is not None and (raft.term, raft.leader) != self._elected:
                 self._elected = (raft.term, raft.leader)
                 self.leader_changes += 1
@@ -357,14 +357,14 @@ class LeaderTermTracker:
                 self._end()
             if leadership is not None and self.current is None:
                 self.current = self.leader_term_class(self, leadership, raft.term)
-            if knows_all and not raft.configuration.awaited:
+            if is_ready and not raft.configuration.awaited:
                 self._queue_notification(self.current)
             self.changed.notify_all()
 
     def _end(self) -> None:
         """End the current leader term. The caller holds ``changed``."""
         if self.current is not None:
-            self.current.over = True
+            self.current.ended = True
             self.current = None
         self._queue_notification(None)
 
@@ -374,12 +374,12 @@ class LeaderTermTracker:
             self.commit_index = index
             done = [] if self.current is None else self.current.committed(index)
             self.changed.notify_all()
-        with self._telling:
+        with self._notify_lock:
             for listener in self._commit_listeners:
                 listener(index)
         return done
 
-    def abdicate(self, failure: Exception | None = None) -> None:
+    def shut_down(self, failure: Exception | None = None) -> None:
         """Record that the core has stopped, because of `failure` or because it was closed."""
         with self.changed:
             self.failure = self.failure or failure
@@ -397,12 +397,12 @@ class LeaderTermTracker:
                 return False
             self.closing = True
             self.changed.notify_all()
-            self.changed.wait_for(lambda: self.current is None or self.current.is_settled, timeout)
+            self.changed.wait_for(lambda: self.current is None or self.current.all_committed, timeout)
         return True
 
     # Queries and waiting
 
-    def refreshed(self) -> LeaderTerm:
+    def fresh_leader_term(self) -> LeaderTerm:
         """Like `leader_term`, but consult the core first. The caller does not hold the core's lock."""
         with self.driver.lock:
             self.refresh()
@@ -413,7 +413,7 @@ class LeaderTermTracker:
         with self.changed:
             self.check(proposing=True)
             if self.current is None:
-                raise self.refusal()
+                raise self.not_leader_error()
             return self.current
 
     def check(self, *, proposing: bool = False) -> None:
@@ -445,25 +445,25 @@ class LeaderTermTracker:
     # Listeners: see `Cluster`
 
     def add_commit_listener(self, listener: CommitListener) -> None:
-        with self._telling:
+        with self._notify_lock:
             self._commit_listeners.append(listener)
 
     def add_term_listener(self, listener: TermListener) -> None:
-        with self._telling:
+        with self._notify_lock:
             self._term_listeners.append(listener)
             listener(self._notified)
 
     def _queue_notification(self, leader_term: LeaderTerm | None) -> None:
         """Queue a notification for the listeners. The caller holds ``changed``."""
-        if leader_term is not self._last:
-            self._last = leader_term
+        if leader_term is not self._last_queued:
+            self._last_queued = leader_term
             self._notifications.append(leader_term)
 
     def notify_listeners(self) -> None:
         """Deliver queued notifications. Call it without the core's lock, and before anything more is committed."""
         if not self._notifications:
             return
-        with self._telling:
+        with self._notify_lock:
             while self._notifications:
                 self._notified = self._notifications.popleft()
                 for listener in self._term_listeners:

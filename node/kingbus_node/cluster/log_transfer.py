@@ -44,13 +44,13 @@ from kingbus_node.store.transfer import CopyError, Intake, SegmentOffer, Segment
 logger = logging.getLogger(__name__)
 
 STREAM: Final = "segments"
-BEHIND: Final = 1000
+MIN_ENTRIES_TO_COPY: Final = 1000
 """An empty log is filled by copying if the leader has committed at least this many entries."""
 _BLOCK: Final = 1 << 20
 _MAX_LINE: Final = 16 << 20
 _IDLE_SECONDS: Final = 30.0
-_REACH_SECONDS: Final = 5.0
-_AGAIN_SECONDS: Final = 10.0
+_CONNECT_SECONDS: Final = 5.0
+_RETRY_SECONDS: Final = 10.0
 _ATTEMPTS: Final = 5
 
 OpenStream = Callable[[str, str, float], AbstractContextManager[socket.socket]]
@@ -73,7 +73,7 @@ class Throttle:
         self._stopping = stopping
         self._due = time.monotonic()
 
-    def spent(self, count: int) -> None:
+    def consume(self, count: int) -> None:
         """Wait for as long as `count` bytes take at the allowed rate."""
         if not self._rate:
             return
@@ -118,14 +118,14 @@ class SegmentServer:
                 while not self._stopping.is_set() and (data := reader.read(offset, _BLOCK)):
                     connection.sendall(data)
                     offset += len(data)
-                    throttle.spent(len(data))
+                    throttle.consume(len(data))
             case {"op": "entries", "first": int(first), "last": int(last)}:
                 if not 0 < first <= last <= self._log.commit_index:
                     raise ProtocolError(f"entries {first} to {last} are not committed on this node")
                 data = self._log.entry_bytes(first, last, _BLOCK)
                 send_json(connection, len(data))
                 connection.sendall(data)
-                throttle.spent(len(data))
+                throttle.consume(len(data))
             case {"op": "state", "index": int(index)} if 0 <= index <= self._log.commit_index:
                 send_json(connection, self._log.state_at(index).to_json())
             case {"op": "look", "entry": int(entry)}:
@@ -138,14 +138,14 @@ class SegmentServer:
 @contextlib.contextmanager
 def segment_stream(peer: str, open_stream: OpenStream) -> Iterator[tuple[socket.socket, BinaryIO]]:
     with (
-        open_stream(peer, STREAM, time.monotonic() + _REACH_SECONDS) as connection,
+        open_stream(peer, STREAM, time.monotonic() + _CONNECT_SECONDS) as connection,
         connection.makefile("rb") as responses,
     ):
         connection.settimeout(_IDLE_SECONDS)
         yield connection, responses
 
 
-def _offered(connection: socket.socket, responses: BinaryIO, peer: str) -> list[SegmentOffer]:
+def _list_segments(connection: socket.socket, responses: BinaryIO, peer: str) -> list[SegmentOffer]:
     send_json(connection, {"op": "list", "ages": True})
     listed = receive_json(responses)
     if not isinstance(listed, list):
@@ -154,7 +154,7 @@ def _offered(connection: socket.socket, responses: BinaryIO, peer: str) -> list[
 
 
 def _read(
-    connection: socket.socket, responses: BinaryIO, intake: Intake, offer: SegmentOffer, offset: int
+    connection: socket.socket, responses: BinaryIO, receiver: Intake, offer: SegmentOffer, offset: int
 ) -> Iterator[int]:
     """Receive a segment from `offset` on, yielding the size of each block."""
     send_json(connection, {"op": "read", "first": offer.first_index, "offset": offset})
@@ -165,11 +165,11 @@ def _read(
         data = responses.read(min(_BLOCK, offer.size - offset))
         if not data:
             raise CopyError(f"the connection closed in the middle of segment {offer.first_index}")
-        intake.write(offer, offset, data)
+        receiver.write(offer, offset, data)
         offset += len(data)
         yield len(data)
     try:
-        intake.finish(offer)
+        receiver.finish(offer)
     except CopyError:
         send_json(connection, {"op": "look", "entry": offer.first_index})
         raise
@@ -179,22 +179,28 @@ class Copier:
     """The receiving side of a copy. Except for ``progress``, it is for the loop's thread, which `wake` wakes."""
 
     def __init__(
-        self, log: Log, journal: Journal, open_stream: OpenStream, wake: Callable[[], None], *, behind: int = BEHIND
+        self,
+        log: Log,
+        journal: Journal,
+        open_stream: OpenStream,
+        wake: Callable[[], None],
+        *,
+        min_entries: int = MIN_ENTRIES_TO_COPY,
     ) -> None:
         self._log = log
         self._journal = journal
         self._open_stream = open_stream
         self._wake = wake
-        self._behind = behind
+        self._min_entries = min_entries
         self._stopping = threading.Event()
         self._abandoned = threading.Event()
         self._connection: socket.socket | None = None
         self._thread: threading.Thread | None = None
         self._staged: Staged | None = None
-        self._kept: tuple[str, Install] | None = None
+        self._held_snapshot: tuple[str, Install] | None = None
         self._not_before = 0.0
         self._progress: CopyProgress | None = None
-        self._left = (log.directory / INCOMING).exists()  # whether an incomplete copy has left files behind
+        self._has_leftovers = (log.directory / INCOMING).exists()  # whether an incomplete copy has left files behind
         self._clearing: threading.Thread | None = None
 
     @property
@@ -209,25 +215,25 @@ class Copier:
             if thread is not None:
                 thread.join()
 
-    def keeps(self, peer: str, message: Message) -> bool:
+    def intercept(self, peer: str, message: Message) -> bool:
         """Inspect a message before the core does, and start a copy if one is due. Return True to hold it back."""
         if self._thread is not None:
             if isinstance(message, Append | Install) and self._progress is not None and peer != self._progress.peer:
                 self._interrupt()  # the leader has changed, and cannot replicate to this node during a copy
             if isinstance(message, Install):
-                self._kept = (peer, message)
+                self._held_snapshot = (peer, message)
                 return True
             return False
         if isinstance(message, Install) and message.index > self._log.commit_index:
             if not self._start(peer):
                 return False
-            self._kept = (peer, message)
+            self._held_snapshot = (peer, message)
             return True
         if isinstance(message, Append):
             if not self._log.last_index:
-                if message.commit >= self._behind:
+                if message.commit >= self._min_entries:
                     self._start(peer)
-            elif self._left and message.entries:
+            elif self._has_leftovers and message.entries:
                 self._clear()
         return False
 
@@ -247,13 +253,13 @@ class Copier:
         )
         with contextlib.suppress(RuntimeError):  # thread limit; the next message tries again
             clearing.start()
-            self._left, self._clearing = False, clearing
+            self._has_leftovers, self._clearing = False, clearing
 
     def _start(self, peer: str) -> bool:
         if time.monotonic() < self._not_before or (self._clearing is not None and self._clearing.is_alive()):
             return False
         logger.info("copying the log from %s", peer)
-        self._journal.held = True
+        self._journal.copying = True
         self._abandoned.clear()
         self._progress = CopyProgress(peer, 0, 0)
         thread = threading.Thread(target=self._run, args=(peer,), name="copy-segments", daemon=True)
@@ -261,7 +267,7 @@ class Copier:
             thread.start()
         except RuntimeError as error:  # the thread limit is temporary
             logger.warning("cannot copy the log from %s yet: %s", peer, error)
-            self._journal.held, self._progress = False, None
+            self._journal.copying, self._progress = False, None
             return False
         self._thread = thread
         return True
@@ -273,11 +279,11 @@ class Copier:
 
     def result(self) -> tuple[Staged | None, tuple[str, Install] | None]:
         """Return the staged log and the held-back message, and reset for the next copy."""
-        found = self._staged, self._kept
-        self._left = (self._log.directory / INCOMING).exists()
-        self._staged = self._kept = self._thread = self._progress = None
-        self._not_before = time.monotonic() + _AGAIN_SECONDS
-        self._journal.held = False
+        found = self._staged, self._held_snapshot
+        self._has_leftovers = (self._log.directory / INCOMING).exists()
+        self._staged = self._held_snapshot = self._thread = self._progress = None
+        self._not_before = time.monotonic() + _RETRY_SECONDS
+        self._journal.copying = False
         return found
 
     # In the copy's thread
@@ -300,19 +306,19 @@ class Copier:
     def _copy(self, peer: str) -> Staged | None:
         with segment_stream(peer, self._open_stream) as (connection, responses):
             self._connection = connection
-            wanted = _offered(connection, responses, peer)
+            wanted = _list_segments(connection, responses, peer)
             if not wanted or wanted[-1].last_index <= self._log.last_index:
                 shutil.rmtree(self._log.directory / INCOMING, ignore_errors=True)
                 return None
             return self._fetch(Intake(self._log.directory, wanted), connection, responses, peer)
 
-    def _fetch(self, intake: Intake, connection: socket.socket, responses: BinaryIO, peer: str) -> Staged | None:
-        done, total = intake.done_bytes, intake.total_bytes
+    def _fetch(self, receiver: Intake, connection: socket.socket, responses: BinaryIO, peer: str) -> Staged | None:
+        done, total = receiver.done_bytes, receiver.total_bytes
         self._progress = CopyProgress(peer, done, total)  # before the space check, so that retention sees the need
         self._journal.check_free_space(total - done)
         started, before, logged = time.monotonic(), done, time.monotonic()
-        while (needed := intake.next()) is not None:
-            for count in _read(connection, responses, intake, *needed):
+        while (needed := receiver.next()) is not None:
+            for count in _read(connection, responses, receiver, *needed):
                 if self._stopping.is_set() or self._abandoned.is_set():
                     return None
                 done += count
@@ -320,7 +326,7 @@ class Copier:
                 if time.monotonic() - logged > 5:
                     logged = time.monotonic()
                     logger.info("copied %d of %d MiB of the log", done >> 20, total >> 20)
-        staged = intake.complete(self._log.segment_bytes)
+        staged = receiver.complete(self._log.segment_bytes)
         seconds = time.monotonic() - started
         logger.info("copied %d bytes of the log from %s in %.1f s", done - before, peer, seconds)
         return staged

@@ -39,7 +39,7 @@ from kingbus_node.cluster.syncer import Syncer
 from kingbus_node.cluster.transport.frames import MAX_TAIL, Framed, Ping, Pong, encode_frame
 from kingbus_node.cluster.transport.hello import Hello
 from kingbus_node.cluster.transport.links import Lane, Link, LinkError
-from kingbus_node.cluster.transport.transport import Connected, Transport
+from kingbus_node.cluster.transport.transport import NewLink, Transport
 from kingbus_node.raft.core import Raft
 from kingbus_node.raft.errors import ChangeRefusedError, CorruptEntryError, ProtocolError, RaftError
 from kingbus_node.raft.expected_cluster import cluster_mismatch
@@ -52,9 +52,9 @@ logger = logging.getLogger(__name__)
 
 ROUND_TRIPS: Final = 10
 """The minimum election timeout, in round trips to a majority. A vote takes one, and a lost packet a few."""
-LONGEST_SCALING: Final = 20
+MAX_SCALING: Final = 20
 """The maximum election timeout, as a multiple of the configured one."""
-_BEATS: Final = 8
+_HEARTBEATS: Final = 8
 _CHECK_SECONDS: Final = 0.5
 _PEER_TIMEOUT: Final = 3.0
 _COMMIT_SLICE: Final = 512
@@ -65,10 +65,10 @@ _REVIEW_SECONDS: Final = 0.01
 
 A new term and new commits reach the observer at once.
 """
-_BEATS_OF_LINKS: Final = (Ping, Pong)
+_KEEPALIVES: Final = (Ping, Pong)
 
 
-class Turnstile:
+class FairLock:
     """A fair lock: a thread that takes it repeatedly cannot starve the others."""
 
     def __init__(self) -> None:
@@ -97,7 +97,7 @@ class Observer(Protocol):
     def notify_listeners(self) -> None:
         """Notify listeners. Called after ``changed``, without the lock."""
 
-    def doubted(self, address: str, entry: int) -> None:
+    def on_corrupt_entries(self, address: str, entry: int) -> None:
         """Notify a peer that its entries from `entry` on arrived corrupt, which only this node has seen."""
 
     def failed(self, error: Exception) -> None:
@@ -112,7 +112,7 @@ class Traffic:
     sent: int = 0
     received: int = 0
 
-    def after(self, link: Link) -> Traffic:
+    def plus(self, link: Link) -> Traffic:
         """Return these totals plus the traffic of `link`."""
         sent = sum(lane.sent_bytes for lane in link.lanes)
         received = sum(lane.received_bytes for lane in link.lanes)
@@ -132,7 +132,7 @@ class Loop:
         observer: Observer,
         on_sync: Callable[[float], None] | None,
     ) -> None:
-        self.lock = Turnstile()
+        self.lock = FairLock()
         self.raft = raft
         self.now = time.monotonic
         self.links: dict[str, Link] = {}
@@ -153,7 +153,7 @@ class Loop:
         self._poll.register(self._event, select.EPOLLIN)
         self._waking = threading.Lock()
         self._awake = False
-        self._arrivals: deque[Connected] = deque()
+        self._arrivals: deque[NewLink] = deque()
         self._traffic: dict[str, Traffic] = {}
         self._lanes: dict[int, tuple[Link, Lane]] = {}  # by file descriptor
         self._unread: set[tuple[Link, Lane]] = set()
@@ -167,21 +167,21 @@ class Loop:
         self._notified_index = log.commit_index  # the last index passed to the observer
         self._sync_start: float | None = None
         self._last_poll = time.monotonic()
-        self._next_beat = self._next_check = self._last_poll
-        self._beat_interval = min(1.0, options.election_timeout / _BEATS)
-        self._peers_of: object = None
+        self._next_ping = self._next_check = self._last_poll
+        self._ping_interval = min(1.0, options.election_timeout / _HEARTBEATS)
+        self._dialed_members: object = None
         self._notified_term = (0, False)  # (term, is leader) as last reported to listeners
         self._greeted_as = raft.data_dir.label
         self.feed = FeedSlot(self._poll)
         self._review_due = False  # whether the observer has yet to see the result of the last round
         self._next_review = 0.0
         self._thread = threading.Thread(target=self._run, name="raft", daemon=True)
-        self._standby = Standby(self._standby_round, self.wake, self.fail, self._beat_interval / 2)
+        self._standby = Standby(self._standby_round, self.wake, self.fail, self._ping_interval / 2)
 
     def start(self, transport: Transport) -> None:
         self._transport = transport
         self.copier = Copier(
-            self._log, self._journal, transport.open_stream, self.wake, behind=self.options.copy_behind
+            self._log, self._journal, transport.open_stream, self.wake, min_entries=self.options.copy_behind
         )
         self._syncer = Syncer(self._log, self._synced, self.fail, self._on_sync)
         self._standby.start()
@@ -209,7 +209,7 @@ class Loop:
         if self._broken:
             self.wake()
 
-    def offer(self, connected: Connected) -> None:
+    def offer(self, connected: NewLink) -> None:
         """Hand a new link to the loop. Thread-safe."""
         self._arrivals.append(connected)
         self.wake()
@@ -219,7 +219,7 @@ class Loop:
     def suspend(self, reason: str | None) -> None:
         """See ``Cluster.suspend``. Thread-safe."""
         self._suspend_reason = reason
-        self._next_check = self._next_beat = 0.0
+        self._next_check = self._next_ping = 0.0
         self.wake()
 
     def fail(self, error: Exception) -> None:
@@ -243,7 +243,7 @@ class Loop:
         """Return the total traffic with a peer. The caller holds ``lock``."""
         traffic = self._traffic.get(address, Traffic())
         link = self.links.get(address)
-        return traffic if link is None else traffic.after(link)
+        return traffic if link is None else traffic.plus(link)
 
     # The thread
 
@@ -260,14 +260,14 @@ class Loop:
             self._ended = True
             self.feed.close()
             for link in list(self.links.values()):
-                self._forget(link)
+                self._remove_link(link)
             self._close_arrivals()
 
     def _run_rounds(self) -> None:
         """Run rounds, and the short syncs between them, until the loop is closed."""
         while not self._closing:
             self._take_input()
-            if self._act(may_sync=True) and self._standby.cover(self._syncer.sync_here):
+            if self._act(may_sync=True) and self._standby.cover(self._syncer.sync_inline):
                 self._raise_pending_error()
                 self._finish_sync()
                 self._act(may_sync=False)  # input is taken between any two syncs in this thread
@@ -288,18 +288,18 @@ class Loop:
         """Wait for sockets or the next deadline, and pass what has happened to the core."""
         ready = self._poll.poll(self._poll_timeout())
         now = time.monotonic()
-        self._excuse(now)
+        self._discount_pause(now)
         self._reconnect_if_changed()
         while self._arrivals:
-            self._adopt(self._arrivals.popleft(), now)
-        self._take(ready, now)
+            self._add_link(self._arrivals.popleft(), now)
+        self._handle_events(ready, now)
         self._reconnect_if_changed()
         if self.copier.ended:
             self._end_copy()
         if now >= self.raft.deadline:
             self._tick()
-        if now >= self._next_beat:
-            self._beat(now)
+        if now >= self._next_ping:
+            self._send_keepalives(now)
 
     def _act(self, *, may_sync: bool) -> bool:
         """Act on the core's state, most urgent first. Returns whether the caller must now sync the log."""
@@ -319,7 +319,7 @@ class Loop:
         self._review_due = must_sync or self._last_poll < self._next_review
         if not self._review_due:
             with self.lock:
-                self._follow_membership()
+                self._update_peers()
                 self._observer.changed(self.raft)
             self._observer.notify_listeners()
             self._log.flush_mark()
@@ -350,17 +350,17 @@ class Loop:
     def _poll_timeout(self) -> float:
         if self._unread or self._committed < self.raft.readable_index:
             return 0.0
-        now, deadline = time.monotonic(), min(self.raft.deadline, self._next_beat)
+        now, deadline = time.monotonic(), min(self.raft.deadline, self._next_ping)
         if self._review_due:
             deadline = min(deadline, self._next_review)
         if self.feed.next_entry_due:
             deadline = min(deadline, self.feed.next_entry_due)
         return max(0.0, deadline - now)
 
-    def _excuse(self, now: float) -> None:
+    def _discount_pause(self, now: float) -> None:
         """Do not count a pause of this process or its host toward peer timeouts."""
         pause = now - self._last_poll
-        if pause > self._beat_interval * 4:
+        if pause > self._ping_interval * 4:
             for link in self.links.values():
                 link.last_received += pause
         self._last_poll = now
@@ -371,41 +371,41 @@ class Loop:
         """Close all links if this node's incarnation or cluster id differs from the one in their greetings."""
         if self.raft.data_dir.label != self._greeted_as:
             self._greeted_as = self.raft.data_dir.label
-            self._next_check = self._next_beat = 0.0  # the new cluster id may make this node ineligible to lead
+            self._next_check = self._next_ping = 0.0  # the new cluster id may make this node ineligible to lead
             for link in list(self.links.values()):
                 self._drop(link, LinkError("reconnecting with this node's new cluster id or incarnation"))
 
-    def _adopt(self, connected: Connected, now: float) -> None:
+    def _add_link(self, connected: NewLink, now: float) -> None:
         address = connected.peer.sender
         if (connected.local.incarnation, connected.local.cluster) != self._greeted_as:
             connected.close()
-            self._transport.is_down(address, connected.number)
+            self._transport.link_closed(address, connected.number)
             return
         if address in self.links:
             self._drop(self.links[address], LinkError("the peer has reconnected"))
         link = Link(connected, self.options.window_bytes + MAX_TAIL, now)
         for lane in link.lanes:
-            self._lanes[lane.number] = link, lane
-            self._poll.register(lane.number, select.EPOLLIN)
+            self._lanes[lane.fd] = link, lane
+            self._poll.register(lane.fd, select.EPOLLIN)
         with self.lock:
             self.links[address] = link
             self.greetings[address] = connected.peer
             hello = connected.peer
-            self.raft.connected(address, now, Greeting(hello.incarnation, hello.cluster, hello.remembered))
+            self.raft.connected(address, now, Greeting(hello.incarnation, hello.cluster, hello.history))
         logger.info("connected to %s (%s)", connected.peer.name, address)
 
-    def _take(self, ready: Sequence[tuple[int, int]], now: float) -> None:
-        urgent: list[tuple[Link, Lane]] = []
-        patient: list[tuple[Link, Lane]] = []
-        for number, events in ready:
-            if number == self._event:
+    def _handle_events(self, ready: Sequence[tuple[int, int]], now: float) -> None:
+        control: list[tuple[Link, Lane]] = []
+        bulk: list[tuple[Link, Lane]] = []
+        for fd, events in ready:
+            if fd == self._event:
                 with self._waking:
                     os.eventfd_read(self._event)
                     self._awake = False  # before checking for work, so that no wake-up is lost
                 continue
-            known = self._lanes.get(number)
+            known = self._lanes.get(fd)
             if known is None:  # the feed, or a link that was dropped in this round for a newer one
-                self.feed.readable |= number == self.feed.fd
+                self.feed.readable |= fd == self.feed.fd
                 continue
             link, lane = known
             if events & select.EPOLLOUT:
@@ -414,11 +414,11 @@ class Loop:
                     self._filled.add(lane)
             if events & ~select.EPOLLOUT:
                 self._unread.discard((link, lane))
-                (urgent if lane is link.control else patient).append((link, lane))
+                (control if lane is link.control else bulk).append((link, lane))
         for link, lane in self._unread:
-            (urgent if lane is link.control else patient).append((link, lane))
+            (control if lane is link.control else bulk).append((link, lane))
         self._unread.clear()
-        for link, lane in urgent + patient:
+        for link, lane in control + bulk:
             if self.links.get(link.address) is link:
                 self._receive(link, lane, now)
                 self.feed.acknowledge()  # as soon as one reply completes the majority
@@ -434,15 +434,15 @@ class Loop:
                 return
             if message is None:
                 break
-            if isinstance(message, _BEATS_OF_LINKS):
-                self._beaten(link, message)
+            if isinstance(message, _KEEPALIVES):
+                self._on_keepalive(link, message)
                 continue
             try:
                 self._step(link, message)
             except (ProtocolError, LogFullError) as error:  # LogFullError: no vote was saved, so none was sent
                 self._drop(link, error)
                 if isinstance(error, CorruptEntryError):
-                    self._observer.doubted(link.address, error.entry)
+                    self._observer.on_corrupt_entries(link.address, error.entry)
                 return
         if lane.unread:
             self._unread.add((link, lane))
@@ -453,16 +453,16 @@ class Loop:
             if raft.data_dir.label != self._greeted_as:
                 return  # the link is about to end
             identity = raft.data_dir.identity
-            if not identity.cluster or identity.outdated or not self.copier.keeps(link.address, message):
+            if not identity.cluster or identity.outdated or not self.copier.intercept(link.address, message):
                 raft.step(link.address, message, time.monotonic())
 
     def _end_copy(self) -> None:
         """Install the copied log. If the copy failed, pass the snapshot that was held back to the core."""
-        staged, kept = self.copier.result()
+        staged, held = self.copier.result()
         with self.lock:
             if staged is not None and self.raft.leadership is None:
                 try:
-                    members = self._journal.adopt(staged)
+                    members = self._journal.install(staged)
                 except LogFailedError:
                     raise
                 except StoreError as error:
@@ -470,26 +470,26 @@ class Loop:
                 else:
                     self.raft.adopted(*members, time.monotonic())
                     return
-        if kept is not None and (link := self.links.get(kept[0])) is not None:
+        if held is not None and (link := self.links.get(held[0])) is not None:
             try:
                 with self.lock:
-                    self.raft.step(*kept, time.monotonic())
+                    self.raft.step(*held, time.monotonic())
             except (ProtocolError, LogFullError) as error:
                 self._drop(link, error)
 
-    def _beaten(self, link: Link, beat: Ping | Pong) -> None:
-        if isinstance(beat, Ping):
-            if beat.standing is not None:
+    def _on_keepalive(self, link: Link, message: Ping | Pong) -> None:
+        if isinstance(message, Ping):
+            if message.progress is not None:
                 with self.lock:
-                    self.raft.record_progress(link.address, beat.standing)
+                    self.raft.record_progress(link.address, message.progress)
             with self._sending:
-                self._queue(link.address, Pong(beat.clock))
+                self._queue(link.address, Pong(message.clock))
         else:
-            link.measured(max(0.0, time.monotonic() - beat.clock / 1e6))
+            link.add_round_trip(max(0.0, time.monotonic() - message.clock / 1e6))
 
-    def _drop(self, link: Link, why: Exception) -> None:
-        severe = isinstance(why, ProtocolError)
-        reason = str(why) or type(why).__name__
+    def _drop(self, link: Link, error: Exception) -> None:
+        severe = isinstance(error, ProtocolError)
+        reason = str(error) or type(error).__name__
         logger.log(
             logging.WARNING if severe else logging.INFO,
             "closed the connection to %s (%s): %s",
@@ -497,18 +497,18 @@ class Loop:
             link.address,
             reason,
         )
-        self._forget(link)
+        self._remove_link(link)
         with self.lock:
             self.raft.disconnected(link.address, time.monotonic())
         self.wake()
 
-    def _forget(self, link: Link) -> None:
+    def _remove_link(self, link: Link) -> None:
         with self._sending:  # so that no other thread is sending on the link
             for lane in link.lanes:
-                self._poll.unregister(lane.number)
+                self._poll.unregister(lane.fd)
                 self._unread.discard((link, lane))
                 self._filled.discard(lane)
-                del self._lanes[lane.number]
+                del self._lanes[lane.fd]
             with self.lock:
                 self._traffic[link.address] = self.traffic(link.address)
                 del self.links[link.address]
@@ -516,13 +516,13 @@ class Loop:
                     del self._traffic[link.address]
                     self.greetings.pop(link.address, None)
             link.close()
-        self._transport.is_down(link.address, link.number)
+        self._transport.link_closed(link.address, link.number)
 
     def _close_arrivals(self) -> None:
         while self._arrivals:
             connected = self._arrivals.popleft()
             connected.close()
-            self._transport.is_down(connected.peer.sender, connected.number)
+            self._transport.link_closed(connected.peer.sender, connected.number)
 
     # Sending
 
@@ -533,7 +533,7 @@ class Loop:
         """
         with self.lock:
             now = time.monotonic()
-            begins = self._sync_begins(now)
+            sync_due = self._claim_sync(now)
             messages = self.raft.messages(now, announce=now >= self.feed.next_entry_due)
         encoded: Framed | None = None
         frame: list[Part] = []
@@ -543,7 +543,7 @@ class Loop:
             self._queue(address, message, frame)
         while self._filled:
             self._flush(self._filled.pop())
-        if not begins:
+        if not sync_due:
             return False
         if may_sync and self._syncer.last_seconds < SHORT_SYNC_SECONDS and self._log.unsynced_bytes <= _INLINE_BYTES:
             return True
@@ -572,19 +572,19 @@ class Loop:
         try:
             lane.flush()
         except CorruptLogError as corruption:
-            self._broken.append((self._lanes[lane.number][0], corruption))
+            self._broken.append((self._lanes[lane.fd][0], corruption))
             self._journal.on_corruption(corruption.segment or 0)
             return
         except OSError as error:
-            self._broken.append((self._lanes[lane.number][0], error))
+            self._broken.append((self._lanes[lane.fd][0], error))
             return
-        if lane.blocked != lane.awaited:
-            lane.awaited = lane.blocked
-            self._poll.modify(lane.number, select.EPOLLIN | select.EPOLLOUT if lane.blocked else select.EPOLLIN)
+        if lane.blocked != lane.polling_writable:
+            lane.polling_writable = lane.blocked
+            self._poll.modify(lane.fd, select.EPOLLIN | select.EPOLLOUT if lane.blocked else select.EPOLLIN)
 
     # Syncing and committing
 
-    def _sync_begins(self, now: float) -> bool:
+    def _claim_sync(self, now: float) -> bool:
         """Register a sync with the core if one is due, and return whether it is. The caller holds ``lock``."""
         if not self.raft.unsynced:
             return False
@@ -610,11 +610,11 @@ class Loop:
             self._sync_start = None
             raft.sync_finished(now)
             is_leader = raft.is_leader
-            again = not is_leader and self._sync_begins(now)
-            news = raft.commit_index != committed or raft.readable_index > self._committed or raft.unsynced
+            again = not is_leader and self._claim_sync(now)
+            changed = raft.commit_index != committed or raft.readable_index > self._committed or raft.unsynced
         if not is_leader:
             self.push()  # the acknowledgement that was waiting for the sync
-        if news:
+        if changed:
             self.wake()
         return again
 
@@ -629,39 +629,39 @@ class Loop:
         begin = max(self._committed, self._log.commit_index)  # installing a snapshot also advances the commit index
         self._committed = min(target, begin + _COMMIT_SLICE)
         self._journal.commit(self._committed, defer_mark=True)
-        folded = min(self._committed, self._log.commit_index)  # lower if the disk is too full to apply the rest
-        if folded > self._notified_index:
-            self._notified_index = folded
-            self._observer.committed(folded)
+        applied = min(self._committed, self._log.commit_index)  # lower if the disk is too full to apply the rest
+        if applied > self._notified_index:
+            self._notified_index = applied
+            self._observer.committed(applied)
 
     # Timers
 
-    def _beat(self, now: float) -> None:
-        self._next_beat = now + self._beat_interval
+    def _send_keepalives(self, now: float) -> None:
+        self._next_ping = now + self._ping_interval
         timeout = max(_PEER_TIMEOUT, 3 * self.raft.settings.election_timeout)
         with self.lock:
-            standing = self.raft.standing()
+            progress = self.raft.standing()
         for link in list(self.links.values()):
             if now - link.last_received > timeout:
                 self._drop(link, LinkError(f"the peer has not responded for {now - link.last_received:.1f} s"))
             else:
                 with self._sending:
-                    self._queue(link.address, Ping(int(now * 1e6), standing if link.peer.newest > 1 else None))
+                    self._queue(link.address, Ping(int(now * 1e6), progress if link.peer.newest > 1 else None))
         check = now >= self._next_check
         if check:
             self._next_check = now + _CHECK_SECONDS
-            self._transport.tidy()
+            self._transport.maintain()
             with self.lock:
-                dismissed = self.raft.dismiss()
-            for address in dismissed:
+                retired = self.raft.dismiss()
+            for address in retired:
                 self._drop(self.links[address], LinkError("the peer is no longer a voter; reconnecting to notify it"))
         with self.lock:
-            self._scale()
+            self._scale_timeout()
             if check:
                 self._check_disk(now)
                 self._record_names(now)
 
-    def _scale(self) -> None:
+    def _scale_timeout(self) -> None:
         """Scale the election timeout with the round trip to a majority and to the leader.
 
         The heartbeat interval stays the same, because heartbeats renew the read lease, which does not grow.
@@ -672,14 +672,14 @@ class Loop:
         voters = [trips[v] for v in raft.configuration.voters if v in trips]
         base = self.options.election_timeout
         scaled = election_timeout(base, voters, raft.configuration.quorum, trips.get(raft.leader or "", 0.0))
-        raft.settings.election_timeout, raft.settings.heartbeats = scaled, round(_BEATS * scaled / base)
+        raft.settings.election_timeout, raft.settings.heartbeats = scaled, round(_HEARTBEATS * scaled / base)
 
     def _check_disk(self, now: float) -> None:
         """Suspend this node while its disk is full or hangs, or its data is corrupt or belongs to another cluster."""
         raft = self.raft
         reason = cluster_mismatch(raft.data_dir.identity.cluster, self.options.own_cluster) or self._suspend_reason
         if reason is None:
-            reason = self._journal.unwritable_reason or self._journal.spoiled_reason
+            reason = self._journal.unwritable_reason or self._journal.corrupt_tail_reason
         started = self._sync_start
         if reason is None and started is not None and len(raft.configuration.voters) > 1:
             limit = max(self.options.slow_sync, raft.settings.election_timeout)
@@ -721,19 +721,19 @@ class Loop:
             except ChangeRefusedError as error:
                 logger.debug("cannot record member names and priorities yet: %s", error)
 
-    def _follow_membership(self) -> None:
+    def _update_peers(self) -> None:
         raft = self.raft
-        if self._peers_of is not raft.configuration and self._peers_of != raft.configuration:
-            self._peers_of = raft.configuration
+        if self._dialed_members is not raft.configuration and self._dialed_members != raft.configuration:
+            self._dialed_members = raft.configuration
             self._transport.connect_to(member.address for member in raft.configuration.members)
 
 
 def election_timeout(base: float, round_trips: Iterable[float], quorum: int, to_leader: float) -> float:
-    """Return the election timeout in seconds, between `base` and `LONGEST_SCALING` times that.
+    """Return the election timeout in seconds, between `base` and `MAX_SCALING` times that.
 
     It covers `ROUND_TRIPS` round trips to a majority or to the leader, whichever is longer. `round_trips` has those of
     the voters that are known, with 0 for this node.
     """
     nearest = sorted(round_trips)[:quorum]
     needed = max([to_leader, *nearest[-1:]])
-    return min(max(base, ROUND_TRIPS * needed), base * LONGEST_SCALING)
+    return min(max(base, ROUND_TRIPS * needed), base * MAX_SCALING)

@@ -29,7 +29,7 @@ class MemberStatus:
     :param reachable: the member is connected, or is this node. On the leader, a voter must also be admitted
     :param match: the last entry that is known to be durable on the member
     :param term: the current term; set only for this node
-    :param belongs: the member's incarnation is admitted; False for a new or replaced data directory
+    :param admitted: the member's incarnation is admitted; False for a new or replaced data directory
     :param round_trip: the measured round-trip time in seconds
     :param contact: seconds since the leader sent the newest message that the member has responded to
     :param in_flight_bytes: bytes of entries that were sent and are not yet acknowledged
@@ -46,7 +46,7 @@ class MemberStatus:
     reachable: bool
     match: int | None = None
     term: int | None = None
-    belongs: bool | None = None
+    admitted: bool | None = None
     round_trip: float | None = None
     contact: float | None = None
     in_flight_bytes: int | None = None
@@ -55,7 +55,7 @@ class MemberStatus:
     received_bytes: int = 0
 
 
-class Roster:
+class MemberTable:
     """The member table, derived from the configuration and the peers' greetings."""
 
     def __init__(self, loop: Loop, terms: LeaderTermTracker) -> None:
@@ -84,9 +84,9 @@ class Roster:
         with self._loop.lock:
             data_dir, configuration, links = raft.data_dir, raft.configuration, set(self._loop.links)
             greetings = dict(self._loop.greetings)
-        member, own = configuration.get(raft.address), self._loop.options.own_cluster
-        if data_dir.is_new and own is not None:
-            return waits(own)
+        member, assigned = configuration.get(raft.address), self._loop.options.own_cluster
+        if data_dir.is_new and assigned is not None:
+            return waits(assigned)
         claimed = next((greeting.name for greeting in greetings.values() if greeting.cluster), None)
         if data_dir.is_new and claimed is not None:
             return f"this data directory is new: waiting for its cluster's leader; run `kingbus status` on {claimed}"
@@ -99,15 +99,15 @@ class Roster:
                 "this data directory is an old copy, or this node was removed from its cluster. It cannot vote, and is "
                 "waiting for a leader to send it the log"
             )
-            if own is not None:
+            if assigned is not None:
                 return text
             return (
                 f"{text}. If it was removed, run `kingbus members add`. If no other node has the log, run "
                 "`kingbus init --force-new-cluster`"
             )
-        if member is None and not data_dir.belongs and greetings:
+        if member is None and not data_dir.admitted and greetings:
             return "this node is waiting for the log from the leader. If it is not a member, run `kingbus members add`"
-        if member is None and own is not None:
+        if member is None and assigned is not None:
             return f"this node is not a member of its data directory's cluster {data_dir.identity.cluster}"
         if member is None:
             return (
@@ -116,7 +116,7 @@ class Roster:
                 "raft.advertise or run `kingbus members add`. If no other node is left, run "
                 "`kingbus init --force-new-cluster`"
             )
-        if not data_dir.belongs or member.role is not MemberRole.VOTER:
+        if not data_dir.admitted or member.role is not MemberRole.VOTER:
             return "this node is not a voter yet, and is waiting for the leader to send it the log"
         voters = configuration.voters
         others = [voter for voter in voters if voter != raft.address]
@@ -125,7 +125,7 @@ class Roster:
         text = f"a quorum needs {configuration.quorum} of {len(voters)} voters"
         text += f"; unreachable (no data is lost if they return): {', '.join(unreachable)}" if unreachable else ""
         text += f"; cannot vote with an empty data directory: {', '.join(empty)}" if empty else ""
-        if len(voters) - len(empty) >= configuration.quorum or own is not None:
+        if len(voters) - len(empty) >= configuration.quorum or assigned is not None:
             return text
         return (
             f"{text}. Restart those nodes with their old data. If that is permanently lost, run `kingbus init "
@@ -161,7 +161,7 @@ class Roster:
 
     def _status(self, member: Member) -> MemberStatus:
         raft, address = self._raft, member.address
-        own = address == raft.address
+        is_local = address == raft.address
         link = self._loop.links.get(address)
         leadership = raft.leadership
         progress = leadership.progress.get(address) if leadership is not None else None
@@ -174,10 +174,15 @@ class Roster:
             joining=member.role is MemberRole.JOINING,
             priority=member.priority,
             leader=raft.leader == address,
-            reachable=own or (link is not None and (not voter or leadership is None or leadership.counts(address))),
-            match=raft.durable_index if own else progress.match if progress else None,
-            term=raft.term if own else None,
-            belongs=raft.data_dir.belongs if own else progress.belongs if progress and progress.incarnation else None,
+            reachable=is_local
+            or (link is not None and (not voter or leadership is None or leadership.counts(address))),
+            match=raft.durable_index if is_local else progress.match if progress else None,
+            term=raft.term if is_local else None,
+            admitted=raft.data_dir.admitted
+            if is_local
+            else progress.admitted
+            if progress and progress.incarnation
+            else None,
             round_trip=link.round_trip if link else None,
             contact=max(0.0, time.monotonic() - progress.contact) if progress else None,
             in_flight_bytes=progress.in_flight_bytes if progress else None,

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from kingbus_node.cluster.leader_term import LeaderTermTracker
 from kingbus_node.cluster.loop import Loop
-from kingbus_node.cluster.members import MemberKind, Roster
+from kingbus_node.cluster.members import MemberKind, MemberTable
 from kingbus_node.cluster.transport.transport import Transport
 from kingbus_node.raft.configuration import Configuration, Member, MemberRole
 from kingbus_node.raft.errors import ChangeRefusedError, DeadlineError, RaftError
@@ -23,10 +23,10 @@ class Membership:
     """
 
     def __init__(
-        self, loop: Loop, terms: LeaderTermTracker, roster: Roster, transport: Transport, *, listens: bool
+        self, loop: Loop, terms: LeaderTermTracker, table: MemberTable, transport: Transport, *, listens: bool
     ) -> None:
         self._loop, self._raft, self._terms = loop, loop.raft, terms
-        self._roster, self._transport, self._listens = roster, transport, listens
+        self._table, self._transport, self._listens = table, transport, listens
 
     def add(self, name: str, address: str, role: MemberKind, priority: int, deadline: float) -> None:
         """Add a member, and return once the change is committed. Raises ValueError for an invalid `address`.
@@ -34,13 +34,13 @@ class Membership:
         A voter joins as a learner, and is promoted when it has caught up (`MemberStatus.joining`). The second voter is
         promoted only together with a third. Once the node connects, its own configured name and priority apply.
         """
-        address, leader_term = str(Address.parse(address)), self._terms.refreshed()
-        name = self._candidate(name, address, deadline)
+        address, leader_term = str(Address.parse(address)), self._terms.fresh_leader_term()
+        name = self._check_joining_node(name, address, deadline)
         if role == "witness":
             priority = min(priority, -1)
         member = Member(address, MemberRole.LEARNER if role == "learner" else MemberRole.JOINING, priority, name=name)
 
-        def added(configuration: Configuration) -> Configuration:
+        def with_member(configuration: Configuration) -> Configuration:
             for known in configuration.members:
                 if known.address == address:
                     raise ChangeRefusedError(f"{known.name or address} ({address}) is already a member")
@@ -51,9 +51,9 @@ class Membership:
                     )
             return configuration.with_member(member)
 
-        leader_term.change_members(added, deadline)
+        leader_term.change_members(with_member, deadline)
 
-    def _candidate(self, name: str, address: str, deadline: float) -> str:
+    def _check_joining_node(self, name: str, address: str, deadline: float) -> str:
         """Check that the node at `address` may join, and return its name. Raises ChangeRefusedError if it may not."""
         if not self._listens:
             raise ChangeRefusedError(
@@ -64,8 +64,8 @@ class Membership:
             raise ChangeRefusedError(f"{address} is this node's own address")
         until = min(deadline, time.monotonic() + PROBE_SECONDS)
         try:
-            there = self._transport.fetch_greeting(address, until)
-            self._transport.check_way_back(address, until)
+            hello = self._transport.fetch_greeting(address, until)
+            self._transport.check_callback(address, until)
         except (OSError, RaftError) as error:
             raise ChangeRefusedError(
                 f"cannot add {address}: {str(error) or type(error).__name__}. "
@@ -76,49 +76,49 @@ class Membership:
         owners = {self._raft.data_dir.identity.incarnation: self._loop.name} | {
             m.incarnation: m.name for m in members if m.address != address
         }
-        if there.incarnation in owners:
+        if hello.incarnation in owners:
             raise ChangeRefusedError(
-                f"{address} has a copy of the data directory of {owners[there.incarnation]}: empty it and restart"
+                f"{address} has a copy of the data directory of {owners[hello.incarnation]}: empty it and restart"
             )
-        return there.name if name in ("", address) else name
+        return hello.name if name in ("", address) else name
 
     def remove(self, name: str, deadline: float) -> None:
         """Remove the member with this name or address, and wait for the commit. A leader then transfers leadership."""
-        self._terms.refreshed().change_members(lambda members: members.without(self._require(name)), deadline)
+        self._terms.fresh_leader_term().change_members(lambda members: members.without(self._require(name)), deadline)
 
     def transfer(self, name: str | None, deadline: float) -> str:
         """Transfer leadership to this name or address (None: the best voter), and return the new leader's name."""
-        leader_term, terms = self._terms.refreshed(), self._terms
+        leader_term, terms = self._terms.fresh_leader_term(), self._terms
         with self._loop.lock:
             chosen = self._raft.transfer(None if name is None else self._require(name), time.monotonic())
             terms.refresh()
         self._loop.wake()
 
         def is_settled() -> bool:
-            if not leader_term.over:
-                return terms.successor is None
+            if not leader_term.ended:
+                return terms.transfer_target is None
             return terms.leader is not None or terms.failure is not None or terms.closed
 
-        chosen_name = self._roster.name_of(chosen)
+        chosen_name = self._table.name_of(chosen)
         if not terms.wait(is_settled, deadline):
             raise DeadlineError(f"leadership transfer to {chosen_name} timed out; it may still complete")
-        leader = self._roster.leader
-        if not leader_term.over or leader is None:
+        leader = self._table.leader
+        if not leader_term.ended or leader is None:
             raise ChangeRefusedError(f"leadership transfer to {chosen_name} failed")
         return leader
 
-    def lower_awaited_voters(self, voters: int, deadline: float) -> None:
+    def lower_expected_voters(self, voters: int, deadline: float) -> None:
         """Lower the number of voters that the cluster waits for, if it is above `voters`."""
         if self._raft.configuration.awaited > voters:
             if self._terms.current is None:
-                leader = self._roster.leader or "unknown"
+                leader = self._table.leader or "unknown"
                 raise ChangeRefusedError(f"only the leader can lower the number of voters to {voters}: it is {leader}")
-            self._terms.refreshed().change_members(lambda members: replace(members, awaited=voters), deadline)
+            self._terms.fresh_leader_term().change_members(lambda members: replace(members, awaited=voters), deadline)
 
     def _require(self, name: str) -> str:
         """Return the address of the member with this name or address. The caller holds the loop's lock."""
-        address = self._roster.find(name)
+        address = self._table.find(name)
         if address is None:
-            names = ", ".join(self._roster.name_of(member.address) for member in self._raft.configuration.members)
+            names = ", ".join(self._table.name_of(member.address) for member in self._raft.configuration.members)
             raise ChangeRefusedError(f"there is no member {name}: the members are {names}")
         return address

@@ -27,7 +27,7 @@ class Metadata:
         self._log = log
         self._lock = threading.Lock()
 
-    def change(
+    def update(
         self, leader_term: LeaderTerm, make: Callable[[Mapping[str, Json]], dict[str, Json]], deadline: float
     ) -> int | None:
         """Propose the new values that `make` derives from the latest metadata. Raises ConsensusError, or what `make`
@@ -38,7 +38,7 @@ class Metadata:
         if not self._lock.acquire(timeout=max(0.0, deadline - time.monotonic())):
             raise DeadlineError("timed out waiting for another metadata change: check that the cluster has a quorum")
         try:
-            leader_term.catch_up(deadline)
+            leader_term.barrier(deadline)
             changes = make(self._log.state.metadata)
             if not changes:
                 return None

@@ -18,7 +18,7 @@ from kingbus_node.cluster.journal import Journal
 from kingbus_node.cluster.leader_term import LeaderTermTracker
 from kingbus_node.cluster.log_transfer import OpenStream, receive_json, segment_stream, send_json
 from kingbus_node.cluster.loop import Loop
-from kingbus_node.cluster.members import Roster
+from kingbus_node.cluster.members import MemberTable
 from kingbus_node.raft.errors import RaftError
 from kingbus_node.store.entry import HEADER_SIZE, MAX_META, MAX_PAYLOAD, Json
 from kingbus_node.store.errors import CorruptLogError, PurgedError, StoreError
@@ -38,7 +38,7 @@ _LONGEST_WAIT: Final = 300.0
 
 
 @dataclass(slots=True)
-class _Case:
+class _Suspect:
     """A suspect segment. `corrupt`: the corruption is confirmed. `last_error`: why the last repair failed."""
 
     due: float = 0.0
@@ -47,7 +47,7 @@ class _Case:
     backoff: Backoff = field(default_factory=lambda: Backoff(_FIRST_WAIT, _LONGEST_WAIT))
 
 
-class _Holder:
+class _PeerEntries:
     """A `store.repair.Holder` that reads from a peer's `SegmentServer`."""
 
     def __init__(self, connection: socket.socket, responses: BinaryIO, peer: str) -> None:
@@ -82,14 +82,14 @@ class Repairer:
         journal: Journal,
         loop: Loop,
         terms: LeaderTermTracker,
-        roster: Roster,
+        table: MemberTable,
         open_stream: OpenStream,
         on_corruption: Callable[[], None],
     ) -> None:
         self._log, self._journal, self._loop = log, journal, loop
-        self._terms, self._roster, self._open_stream = terms, roster, open_stream
+        self._terms, self._table, self._open_stream = terms, table, open_stream
         self._on_corruption = on_corruption
-        self._cases = {first: _Case() for first in log.corrupt_segments}
+        self._suspects = {first: _Suspect() for first in log.corrupt_segments}
         self._changed = threading.Condition()
         self._closing = False
         self._thread = threading.Thread(target=self._run, name="mend-log", daemon=True)
@@ -110,7 +110,7 @@ class Repairer:
     def corrupt_count(self) -> int:
         """The number of segments that are known to be corrupt."""
         with self._changed:
-            return sum(case.corrupt for case in self._cases.values())
+            return sum(suspect.corrupt for suspect in self._suspects.values())
 
     def report(self, entry: int, *, known: bool = False) -> None:
         """Report the segment that holds `entry`, or `FILES`, as suspect, or as `known` corrupt. Does not block."""
@@ -119,7 +119,7 @@ class Repairer:
         except PurgedError:
             return
         with self._changed:
-            self._cases.setdefault(first, _Case(corrupt=known))
+            self._suspects.setdefault(first, _Suspect(corrupt=known))
             self._changed.notify_all()
 
     def wait_repaired(self, entry: int, seconds: float) -> bool:
@@ -131,22 +131,22 @@ class Repairer:
             return False
         with self._changed:
             self._changed.wait_for(
-                lambda: first not in self._cases or self._cases[first].last_error or self._closing, seconds
+                lambda: first not in self._suspects or self._suspects[first].last_error or self._closing, seconds
             )
-            return first not in self._cases
+            return first not in self._suspects
 
     def repair_segment(self, first_index: int) -> str:
         """Repair the segment that starts at `first_index` from another member, and return that member's name.
 
         Blocks, so never call it in the loop's thread. Raises CopyError, or StoreError if there is no such segment.
         """
-        if len(self._roster.members()) < 2:
+        if len(self._table.members()) < 2:
             raise CopyError(
                 "this cluster has no other node to repair from. Purge the binlogs in the corrupt segment, or read them "
                 "from the source again with an empty data directory"
             )
         problems = []
-        for member in self._roster.members():
+        for member in self._table.members():
             if member.address == self._loop.raft.address or not member.reachable:
                 continue
             try:
@@ -154,14 +154,14 @@ class Repairer:
             except (CopyError, OSError, RaftError) as error:
                 problems.append(f"{member.name}: {error}")
             else:
-                self._journal.forget_reads()
+                self._journal.clear_read_cache()
                 return member.name
         raise CopyError(f"no member has an intact copy: {'; '.join(problems) or 'no other member is connected'}")
 
     def _repair_from(self, peer: str, first_index: int) -> None:
         with segment_stream(peer, self._open_stream) as (connection, responses):
             try:
-                repair_segment(self._log, first_index, _Holder(connection, responses, peer))
+                repair_segment(self._log, first_index, _PeerEntries(connection, responses, peer))
             except CopyError:
                 send_json(connection, {"op": "look", "entry": first_index})
                 raise
@@ -172,12 +172,12 @@ class Repairer:
         Otherwise this node must not lead, because it could not replicate those entries. None: the tail is intact.
         """
         with self._loop.lock:
-            self._journal.forget_reads()
-            given_up = index is None or self._loop.raft.give_up(index, time.monotonic())
-            self._journal.spoiled = 0 if given_up or index is None else index
+            self._journal.clear_read_cache()
+            discarded = index is None or self._loop.raft.give_up(index, time.monotonic())
+            self._journal.corrupt_tail = 0 if discarded or index is None else index
             self._terms.refresh()
         self._loop.wake()
-        return given_up
+        return discarded
 
     def on_read_error(self, corruption: CorruptLogError) -> bool:
         """Schedule a repair, as `Log.on_corruption`. Returns False: the reader that hit the corruption retries by itself."""
@@ -204,34 +204,34 @@ class Repairer:
 
     def _run(self) -> None:
         while (first := self._next()) is not None:
-            case = self._cases[first]
+            suspect = self._suspects[first]
             try:
-                last_error = self._attend(first, case)
+                last_error = self._repair(first, suspect)
             except PurgedError:
                 last_error = ""
             except (OSError, RaftError, StoreError) as error:
                 last_error = str(error)
-            if last_error and last_error != case.last_error:
+            if last_error and last_error != suspect.last_error:
                 what = "the list of source files" if first == FILES else f"{first:020d}.log"
                 logger.error("cannot repair %s yet, and its corrupt data is not served: %s", what, last_error)
             with self._changed:
-                case.last_error, case.due = last_error, time.monotonic() + case.backoff.next()
+                suspect.last_error, suspect.due = last_error, time.monotonic() + suspect.backoff.next()
                 if not last_error:
-                    del self._cases[first]
+                    del self._suspects[first]
                 self._changed.notify_all()
 
     def _next(self) -> int | None:
         """Wait for the next segment that is due, and return its first index; None when closing."""
         with self._changed:
             while not self._closing:
-                first = min(self._cases, key=lambda index: self._cases[index].due, default=None)
-                left = None if first is None else self._cases[first].due - time.monotonic()
+                first = min(self._suspects, key=lambda index: self._suspects[index].due, default=None)
+                left = None if first is None else self._suspects[first].due - time.monotonic()
                 if left is not None and left <= 0:
                     return first
                 self._changed.wait(left)
             return None
 
-    def _attend(self, first: int, case: _Case) -> str:
+    def _repair(self, first: int, suspect: _Suspect) -> str:
         """Verify a segment, and repair it if necessary. Return why it is still corrupt, or an empty string."""
         if first == FILES:
             self._log.renew_files()
@@ -240,18 +240,18 @@ class Repairer:
             return ""  # the log has been replaced
         corruption = find_corruption(self._log, first)
         if corruption is None:
-            return self._attend_tail(case)
-        self._confirm(case, str(corruption))
+            return self._check_tail(suspect)
+        self._confirm(suspect, str(corruption))
         logger.warning("%s is intact again: repaired from %s", corruption.path, self.repair_segment(first))
         return ""
 
-    def _attend_tail(self, case: _Case) -> str:
+    def _check_tail(self, suspect: _Suspect) -> str:
         """Verify the uncommitted tail. It cannot be repaired: peers may lack those entries, or have different ones."""
         index = find_corrupt_tail(self._log)
         if index is None:
             self._discard_tail(None)
             return ""
-        self._confirm(case, f"uncommitted entry {index} does not match its checksum")
+        self._confirm(suspect, f"uncommitted entry {index} does not match its checksum")
         if self._discard_tail(index):
             logger.warning("removed corrupt entry %d: its events will be read from the source again", index)
             return ""
@@ -261,8 +261,8 @@ class Repairer:
             "see docs/operations.md (Lost quorum)"
         )
 
-    def _confirm(self, case: _Case, corruption: str) -> None:
-        if not case.corrupt:
-            case.corrupt = True
+    def _confirm(self, suspect: _Suspect, corruption: str) -> None:
+        if not suspect.corrupt:
+            suspect.corrupt = True
             logger.error("%s", corruption)
             self._on_corruption()

@@ -13,7 +13,7 @@ from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.members import MemberStatus
 from kingbus_node.cluster.transport.handshake import RefusedError
 from kingbus_node.cluster.transport.hello import Hello
-from kingbus_node.cluster.transport.transport import UNSERVED
+from kingbus_node.cluster.transport.transport import UNKNOWN_STREAM_KIND
 from kingbus_node.raft.errors import ConsensusError, RaftError
 
 logger = logging.getLogger(__name__)
@@ -25,15 +25,15 @@ _MAX_RESPONSE: Final = 4 << 20
 """Bytes. Lists of GTID sets, and errors that quote them, can be far larger than a few kilobytes."""
 
 
-class UnansweredError(ConsensusError):
+class RpcError(ConsensusError):
     """The RPC got no response. The message gives the reason."""
 
 
-class UnsupportedRequestError(UnansweredError):
+class UnsupportedRequestError(RpcError):
     """The request is too large, or the peer does not support its kind."""
 
 
-class UnfinishedError(UnansweredError):
+class NoResponseError(RpcError):
     """The request may have arrived, but the response timed out, was truncated or is invalid."""
 
 
@@ -42,40 +42,40 @@ def call(
     member: MemberStatus,
     kind: str,
     request: object,
-    seconds: float,
-    is_moot: Callable[[], bool] = lambda: False,
+    timeout: float,
+    is_cancelled: Callable[[], bool] = lambda: False,
 ) -> object:
-    """Return the response of `member`. Raises UnansweredError on failure, after `seconds`, or once `is_moot` holds."""
+    """Return the response of `member`. Raises RpcError on failure, after `timeout`, or once `is_cancelled` holds."""
     line = _line(request)
     if len(line) > _MAX_REQUEST:
         raise UnsupportedRequestError(f"the request is too large: {len(line)} bytes")
     try:
         with cluster.open_stream(
-            member.address, kind, time.monotonic() + min(seconds, _GREETING_SECONDS)
+            member.address, kind, time.monotonic() + min(timeout, _GREETING_SECONDS)
         ) as connection:
-            connection.settimeout(seconds)
+            connection.settimeout(timeout)
             connection.sendall(line)
             try:
-                line = _receive(connection, time.monotonic() + seconds, is_moot)
+                line = _receive(connection, time.monotonic() + timeout, is_cancelled)
             except TimeoutError as error:
-                raise UnfinishedError(f"{member.name} did not respond in time") from error
+                raise NoResponseError(f"{member.name} did not respond in time") from error
             except OSError as error:
-                raise UnfinishedError(f"lost the connection to {member.name}: {error}") from error
+                raise NoResponseError(f"lost the connection to {member.name}: {error}") from error
     except RefusedError as error:  # other refusals are temporary: the peer is busy, or does not know this node yet
-        refusal = UnsupportedRequestError if UNSERVED in str(error) else UnansweredError
+        refusal = UnsupportedRequestError if UNKNOWN_STREAM_KIND in str(error) else RpcError
         raise refusal(f"{member.name} refused the request: {error}") from error
     except (OSError, RaftError) as error:
-        raise UnansweredError(f"cannot reach {member.name}: {error}") from error
+        raise RpcError(f"cannot reach {member.name}: {error}") from error
     if not line.endswith(b"\n"):
-        raise UnfinishedError(f"the response from {member.name} is truncated after {len(line)} bytes")
+        raise NoResponseError(f"the response from {member.name} is truncated after {len(line)} bytes")
     try:
         response: object = json.loads(line)
     except (ValueError, RecursionError) as error:
-        raise UnfinishedError(f"cannot decode the response from {member.name}: {error}") from error
+        raise NoResponseError(f"cannot decode the response from {member.name}: {error}") from error
     return response
 
 
-def _receive(connection: socket.socket, deadline: float, is_moot: Callable[[], bool]) -> bytes:
+def _receive(connection: socket.socket, deadline: float, is_cancelled: Callable[[], bool]) -> bytes:
     """Read one line, which is incomplete if the peer closes early or it is too long. Raises TimeoutError, OSError."""
     line = bytearray()
     while not line.endswith(b"\n") and len(line) < _MAX_RESPONSE:
@@ -83,7 +83,7 @@ def _receive(connection: socket.socket, deadline: float, is_moot: Callable[[], b
         try:
             piece = connection.recv(64 << 10)
         except TimeoutError:
-            if time.monotonic() >= deadline or is_moot():
+            if time.monotonic() >= deadline or is_cancelled():
                 raise
             continue
         if not piece:
@@ -93,18 +93,18 @@ def _receive(connection: socket.socket, deadline: float, is_moot: Callable[[], b
 
 
 def call_leader(
-    cluster: Cluster, kind: str, request: object, seconds: float, is_moot: Callable[[], bool] = lambda: False
+    cluster: Cluster, kind: str, request: object, timeout: float, is_cancelled: Callable[[], bool] = lambda: False
 ) -> object:
-    """Like `call`, to the leader, which must be another node. Also raises UnansweredError if there is no leader."""
+    """Like `call`, to the leader, which must be another node. Also raises RpcError if there is no leader."""
     name = cluster.leader
     leader = next((member for member in cluster.members() if member.name == name), None)
     if leader is None:
-        raise UnansweredError("there is no leader now")
-    return call(cluster, leader, kind, request, seconds, is_moot)
+        raise RpcError("there is no leader now")
+    return call(cluster, leader, kind, request, timeout, is_cancelled)
 
 
-def register(cluster: Cluster, kind: str, answerer: Callable[[object], object]) -> None:
-    """Register `answerer` as the handler for requests of this kind. Each request runs in its own thread."""
+def register(cluster: Cluster, kind: str, handler: Callable[[object], object]) -> None:
+    """Register `handler` as the handler for requests of this kind. Each request runs in its own thread."""
 
     def serve(connection: socket.socket, peer: Hello) -> None:
         try:
@@ -112,7 +112,7 @@ def register(cluster: Cluster, kind: str, answerer: Callable[[object], object]) 
             with connection.makefile("rb") as lines:
                 line = lines.readline(_MAX_REQUEST)
             if line.endswith(b"\n"):  # otherwise the caller was cut off, and assumes that nothing arrived
-                connection.sendall(_line(answerer(json.loads(line))))
+                connection.sendall(_line(handler(json.loads(line))))
         except (OSError, ValueError, RecursionError) as error:  # RecursionError: deeply nested JSON
             logger.debug("cannot respond to the %s request from %s: %s", kind, peer.name, error)
 

@@ -58,11 +58,11 @@ class Syncer:
             if not self._closed:
                 os.eventfd_write(self._event, 1)
 
-    def sync_here(self) -> bool:
+    def sync_inline(self) -> bool:
         """Sync in the calling thread, instead of `request`. Returns False if the disk is full; this class's thread then
         repeats the sync. Raises LogFailedError. The caller must call `Log.flush_mark` from time to time.
         """
-        if self._try(defer_mark=True):
+        if self._try_sync(defer_mark=True):
             return True
         self.request()
         return False
@@ -89,9 +89,9 @@ class Syncer:
             self._failed(error)
 
     def _sync(self) -> bool:
-        return self._done() if self._try() else self._rest()
+        return self._done() if self._try_sync() else self._pause()
 
-    def _try(self, *, defer_mark: bool = False) -> bool:
+    def _try_sync(self, *, defer_mark: bool = False) -> bool:
         """Sync the log. Returns False if the disk is full."""
         started = time.monotonic()
         try:
@@ -105,7 +105,7 @@ class Syncer:
             self._on_sync(self.last_seconds)
         return True
 
-    def _rest(self) -> bool:
+    def _pause(self) -> bool:
         """Pause while the disk is full, and return whether to retry."""
         waiting = select.poll()
         waiting.register(self._event, select.POLLIN)

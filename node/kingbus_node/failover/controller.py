@@ -177,7 +177,7 @@ class Failover:
             wanted = replace(wanted, number=self._request_promotion(leader_term, wanted))
         progress = self._progress(wanted.number)
         with self._changed:
-            self._changed.wait_for(lambda: progress.over or leader_term.over, _WAIT)
+            self._changed.wait_for(lambda: progress.over or leader_term.ended, _WAIT)
         if progress.error is not None:
             raise progress.error
         if not progress.over:
@@ -292,7 +292,7 @@ class Failover:
 
         deadline = time.monotonic() + WRITTEN
         with explained():
-            index = self._ingest.metadata.change(leader_term, make, deadline)
+            index = self._ingest.metadata.update(leader_term, make, deadline)
             if index is not None and not leader_term.wait_committed(index, deadline):
                 raise DeadlineError(
                     "the promotion request was not committed in time, but may still be: check that the cluster has "
@@ -326,12 +326,12 @@ class Failover:
     def _next_term(self) -> LeaderTerm | None:
         with self._changed:
             self._changed.wait_for(
-                lambda: self._closing or (self._leader_term is not None and not self._leader_term.over)
+                lambda: self._closing or (self._leader_term is not None and not self._leader_term.ended)
             )
             return None if self._closing else self._leader_term
 
     def _is_over(self, leader_term: LeaderTerm) -> bool:
-        return self._closing or leader_term.over
+        return self._closing or leader_term.ended
 
     def _rest(self, leader_term: LeaderTerm, seconds: float) -> None:
         with self._changed:

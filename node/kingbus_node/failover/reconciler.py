@@ -268,7 +268,7 @@ class TopologyReconciler:
         """
         unanswered, own = True, self._cluster.address
         for member in (m for m in self._cluster.members() if m.address != own and m.role == "voter"):
-            with contextlib.suppress(rpc.UnansweredError):
+            with contextlib.suppress(rpc.RpcError):
                 response = rpc.call(self._cluster, member, _REACH, str(source), _REACH_SECONDS)
                 if response is True:
                     return member.name, False

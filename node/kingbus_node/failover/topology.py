@@ -303,6 +303,6 @@ class Servers:
             )
             return {name: value for name, value in (values | ended).items() if metadata.get(name) != value}
 
-        index = self._ingest.metadata.change(leader_term, different, deadline)
+        index = self._ingest.metadata.update(leader_term, different, deadline)
         if index is not None and not leader_term.wait_committed(index, deadline):
             raise DeadlineError("timed out recording the state of the source: check that the cluster has a quorum")

@@ -53,7 +53,7 @@ from kingbus_node.util.backoff import Backoff
 logger = logging.getLogger(__name__)
 
 _FIRST_RETRY: Final = 0.1
-_SLOWEST_RETRY: Final = 5.0
+_MAX_RETRY: Final = 5.0
 _POLL_INTERVAL: Final = 0.05
 REFUSING: Final = 3.0
 """Seconds of refusals after which a switch to a new source is abandoned."""
@@ -71,7 +71,7 @@ class _Totals:
     connections: int = 0
     acks: int = 0
 
-    def after(self, reader: SourceReader) -> _Totals:
+    def plus(self, reader: SourceReader) -> _Totals:
         status = reader.status()
         return _Totals(
             self.events + status.events,
@@ -95,7 +95,7 @@ class LeaderWork:
         has_quorum: Callable[[], bool] = lambda: True,
     ) -> None:
         """`cluster_id` returns the id of the cluster that writes the log. `has_quorum` returns whether this node is in
-        contact with a majority. For `lend`, see `Cluster.lend`; for `on_ack`, see `SourceReader`.
+        contact with a majority. For `lend`, see `Cluster.attach_feed`; for `on_ack`, see `SourceReader`.
 
         No reader runs until `start` has been called and `lead` has reported a leader term.
         """
@@ -169,7 +169,7 @@ class LeaderWork:
             self._paused = leader_term
             self._restart = True
             self._changed.notify_all()
-            rests = self._changed.wait_for(lambda: self._resting or leader_term.over, timeout)
+            rests = self._changed.wait_for(lambda: self._resting or leader_term.ended, timeout)
         try:
             if rests and leader_term.wait_committed(leader_term.last_index, deadline):
                 return True
@@ -186,7 +186,7 @@ class LeaderWork:
         with self._changed:
             if self._leader_term is not leader_term:  # a new leader term starts with the committed settings
                 return True
-            applied = self._changed.wait_for(lambda: (self._obeys and not self._due) or leader_term.over, timeout)
+            applied = self._changed.wait_for(lambda: (self._obeys and not self._due) or leader_term.ended, timeout)
             rests = self._resting
         try:
             return applied and (not rests or leader_term.wait_committed(leader_term.last_index, deadline))
@@ -261,7 +261,7 @@ class LeaderWork:
         if not change(self._log.state.metadata):
             return 0
         try:
-            return self.metadata.change(leader_term, change, deadline) or 0
+            return self.metadata.update(leader_term, change, deadline) or 0
         except ConsensusError as error:
             logger.debug("cannot record the source's unlogged GTIDs: %s", error)
             return None
@@ -323,7 +323,7 @@ class LeaderWork:
 
     def _run(self) -> None:
         while (leader_term := self._next_term()) is not None:
-            backoff = Backoff(_FIRST_RETRY, _SLOWEST_RETRY)
+            backoff = Backoff(_FIRST_RETRY, _MAX_RETRY)
             while not self._is_over(leader_term):
                 started = time.monotonic()
                 try:
@@ -348,11 +348,11 @@ class LeaderWork:
 
     def _is_over(self, leader_term: LeaderTerm) -> bool:
         with self._changed:
-            return self._closing or leader_term.over
+            return self._closing or leader_term.ended
 
     def _back_off(self, leader_term: LeaderTerm, seconds: float) -> None:
         with self._changed:
-            self._changed.wait_for(lambda: self._closing or leader_term.over or self._restart, seconds)
+            self._changed.wait_for(lambda: self._closing or leader_term.ended or self._restart, seconds)
 
     def _work(self, leader_term: LeaderTerm) -> bool:
         """Run one reader until the term ends, the reader ends or a restart is requested. Return True to restart."""
@@ -376,7 +376,7 @@ class LeaderWork:
         settings = effective(self._config, metadata)
         identity = Replica(settings.server_id, uuid, port=self._config.serve.listen.port)
         refresher = VariableRefresher(
-            settings, lambda: self._log.state.metadata, partial(self.metadata.change, leader_term)
+            settings, lambda: self._log.state.metadata, partial(self.metadata.update, leader_term)
         )
         reader = SourceReader(
             settings,
@@ -392,7 +392,7 @@ class LeaderWork:
         probe = SourceProbe(settings, reader, self._log)
         with self._changed:
             if self._reader is not None:
-                self._past = self._past.after(self._reader)
+                self._past = self._past.plus(self._reader)
             self._reader, self._reading = reader, leader_term
         try:
             reader.start()
@@ -420,7 +420,7 @@ class LeaderWork:
 
     def _wait(self, leader_term: LeaderTerm) -> None:
         with self._changed:
-            self._changed.wait_for(lambda: self._closing or leader_term.over or self._reader_ended or self._restart)
+            self._changed.wait_for(lambda: self._closing or leader_term.ended or self._reader_ended or self._restart)
 
     def _on_reader_end(self) -> None:
         with self._changed:
@@ -443,7 +443,7 @@ class LeaderWork:
                 logger.warning("%s", sentence)
         while self._missing(metadata):
             with contextlib.suppress(DeadlineError):  # retry for as long as the term lasts
-                self.metadata.change(leader_term, self._missing, time.monotonic() + 0.5)
+                self.metadata.update(leader_term, self._missing, time.monotonic() + 0.5)
             self._check(leader_term)
             metadata = self._log.state.metadata
         return str(metadata[KEY_CLUSTER_UUID])

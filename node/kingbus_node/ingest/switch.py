@@ -13,7 +13,7 @@ from typing import Final
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.cluster.cluster import Cluster
-from kingbus_node.cluster.forwarding import undecided
+from kingbus_node.cluster.forwarding import outcome_unknown
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.config.schema import Config
@@ -112,7 +112,7 @@ class Switching:
         """
         self._refuse_bypassing_failover(changes)
         with self.turn.take("the source is being switched"):
-            if self._cluster.awaited_voters:
+            if self._cluster.expected_voters:
                 raise ConsensusError(f"replication has not started yet: {self._cluster.waiting_for}")
             self._ingest.ask_source("untold", MAX_QUEUE_TIME)  # the last chance to query the old source
             with self.left(leader_term):
@@ -268,7 +268,7 @@ def explained() -> Iterator[None]:
     except SourceError as error:
         raise CommandRejected(HTTPStatus.BAD_GATEWAY, str(error)) from error
     except (ConsensusFailedError, ConsensusClosedError) as error:
-        raise undecided(str(error)) from error
+        raise outcome_unknown(str(error)) from error
     except ConsensusError as error:
         raise CommandRejected(HTTPStatus.SERVICE_UNAVAILABLE, str(error)) from error
 

@@ -58,7 +58,7 @@ class VariableRefresher:
         metadata: Callable[[], Mapping[str, Json]],
         propose: Callable[[Change, float], object],
     ) -> None:
-        """`metadata` returns the committed metadata. `propose` is `Metadata.change` for the current term."""
+        """`metadata` returns the committed metadata. `propose` is `Metadata.update` for the current term."""
         self._settings = settings
         self._metadata = metadata
         self._propose = propose

@@ -93,9 +93,9 @@ class SourceService:
                     "could not update the source's Service; retrying",
                     extra={"service": self._name, "error": str(error)},
                 )
-            self._rest(leader_term)
+            self._pause(leader_term)
 
-    def _rest(self, leader_term: LeaderTerm) -> None:
+    def _pause(self, leader_term: LeaderTerm) -> None:
         with self._changed:
             self._changed.wait_for(lambda: self._closed or self._leader_term is not leader_term, _POLL_INTERVAL)
 

@@ -160,9 +160,9 @@ class Configuration:
                 raise ProtocolError(
                     f"unsupported Raft configuration: version {version} (at most {_VERSION}), {count} members"
                 )
-            at, awaited, retired, members = _HEAD.size, 0, _NOT_RECORDED, []
+            at, expected, retired, members = _HEAD.size, 0, _NOT_RECORDED, []
             if version > 1:
-                (awaited,) = _AWAITED.unpack_from(data, at)
+                (expected,) = _AWAITED.unpack_from(data, at)
                 at += _AWAITED.size
             if version > 2:
                 (number,) = _RETIRED.unpack_from(data, at)
@@ -180,7 +180,7 @@ class Configuration:
             raise ProtocolError(f"invalid Raft configuration: {error}") from error
         if at != len(data):
             raise ProtocolError(f"invalid Raft configuration: {len(data) - at} trailing bytes")
-        return Configuration(tuple(members), awaited, retired)
+        return Configuration(tuple(members), expected, retired)
 
 
 NOBODY = Configuration()

@@ -100,12 +100,12 @@ class Role(enum.Enum):
 
 
 class Raft:
-    """The Raft state of the node at `address`. `dice` draws the election timeouts and new incarnations."""
+    """The Raft state of the node at `address`. `rng` draws the election timeouts and new incarnations."""
 
     leadership_class: type[Leadership] = Leadership
     data_dir_class: type[DataDirectory] = DataDirectory
 
-    def __init__(self, address: str, storage: Storage, settings: Settings, dice: random.Random, now: float) -> None:
+    def __init__(self, address: str, storage: Storage, settings: Settings, rng: random.Random, now: float) -> None:
         self.address = address
         self.storage = storage
         self.settings = settings
@@ -120,7 +120,7 @@ class Raft:
         self.peers: set[str] = set()
         self.data_dir = self.data_dir_class(address, storage)
         self.suspended: str | None = None
-        self._dice = dice
+        self._dice = rng
         self._syncing: int | None = None
         self._configurations: list[tuple[int, Configuration]] = [(0, self.data_dir.founders), *storage.configurations()]
         self._votes: dict[str, bool] = {}
@@ -212,7 +212,7 @@ class Raft:
 
         Simulation: ``alone-in-the-past``, plot copied-past.
         """
-        alone = self.data_dir.belongs and self.configuration.voters == (self.address,)
+        alone = self.data_dir.admitted and self.configuration.voters == (self.address,)
         return alone and self.leader in (None, self.address)
 
     # Incarnations: see ``incarnation``
@@ -223,7 +223,7 @@ class Raft:
 
     def is_behind(self, peer: str, greeting: Greeting) -> bool:
         """Return whether the peer's greeting shows that this node's state is rolled back, retired or diverged."""
-        history = greeting.remembered
+        history = greeting.history
         return (
             self.data_dir.is_behind(history, self.term)
             or self.data_dir.is_retired(history)
@@ -239,18 +239,18 @@ class Raft:
         commits without limit, so its log is tested whatever its length.
         Simulation: ``believe-in-length``, plot second-history.
         """
-        by, known = greeting.remembered.both_vote_by, self.configuration
-        if not by or self.data_dir.identity.outdated or known.is_or_was_voter(peer, greeting.incarnation):
+        index, known = greeting.history.both_vote_by, self.configuration
+        if not index or self.data_dir.identity.outdated or known.is_or_was_voter(peer, greeting.incarnation):
             return False
         if 0 in known.retired:  # the list is incomplete, so the peer may have been a voter
-            return self._is_alone and self.configuration_index < by
-        return self._is_alone or self.commit_index >= by
+            return self._is_alone and self.configuration_index < index
+        return self._is_alone or self.commit_index >= index
 
-    def record_progress(self, peer: str, standing: Standing) -> None:
+    def record_progress(self, peer: str, progress: Standing) -> None:
         """Record the durable progress of one of a peer's incarnations."""
         known = self._standings.setdefault(peer, {})
-        before = known.pop(standing.incarnation, standing)
-        known[standing.incarnation] = before.later(standing)
+        before = known.pop(progress.incarnation, progress)
+        known[progress.incarnation] = before.later(progress)
         if len(known) > MAX_INCARNATIONS:
             del known[next(iter(known))]
 
@@ -260,19 +260,19 @@ class Raft:
         It covers all remembered incarnations of the peer, which may have been restored from a backup of an earlier one.
         Simulation: ``tell-of-the-last-disk``, plot backup-of-the-disk-before.
         """
-        if self.leadership is not None and (standing := self.leadership.standing(peer)) is not None:
-            self.record_progress(peer, standing)
+        if self.leadership is not None and (progress := self.leadership.standing(peer)) is not None:
+            self.record_progress(peer, progress)
         # Clamp to what is possible, so that inflated progress reported in the peer's name cannot cost it its vote.
         incarnations = tuple(
             replace(known, term=min(known.term, self.term), committed=min(known.committed, self.known_commit_index))
             for known in self._standings.get(peer, {}).values()
         )
-        by, members = self._settled
+        index, members = self._settled
         identity = self.data_dir.identity
-        both = identity.belongs and members.is_voter(peer) and members.is_voter(self.address)
+        both = identity.admitted and members.is_voter(peer) and members.is_voter(self.address)
         both = both and members.names(self.address, identity.incarnation)
         return Greeting(
-            identity.incarnation, identity.cluster, Remembered(incarnations, members.retired, by if both else 0)
+            identity.incarnation, identity.cluster, Remembered(incarnations, members.retired, index if both else 0)
         )
 
     @property
@@ -311,7 +311,7 @@ class Raft:
     def _is_there(self, voter: str) -> bool:
         """Return whether a voter is connected, with the incarnation that the configuration records."""
         if voter == self.address:
-            return self.data_dir.belongs
+            return self.data_dir.admitted
         greeting = self._greetings.get(voter)
         return greeting is not None and bool(greeting.cluster) and self._is_known(voter)
 
@@ -471,16 +471,16 @@ class Raft:
         self.hurry()
 
     def bootstrap_staged(
-        self, cluster: str, term: int, adopt: Callable[[Identity], tuple[int, Configuration | None]], now: float
+        self, cluster: str, term: int, install: Callable[[Identity], tuple[int, Configuration | None]], now: float
     ) -> None:
         """Bootstrap from a prepared log whose last entry, of `term`, makes this incarnation the sole voter.
 
-        `adopt` atomically installs that log and the given identity, and returns the arguments for `adopted`.
+        `install` atomically installs that log and the given identity, and returns the arguments for `adopted`.
         """
         self._advance(now)
         self.check_new()
         self._follow(term, None)
-        members = adopt(replace(self.data_dir.identity, belongs=True, cluster=cluster))
+        members = install(replace(self.data_dir.identity, admitted=True, cluster=cluster))
         self.data_dir.identity = self.storage.identity()
         self.adopted(*members, now)
         self.hurry()
@@ -600,7 +600,7 @@ class Raft:
         copy.
         """
         others = (voter for voter in self.configuration.voters if voter != self.address)
-        return self.data_dir.belongs and (
+        return self.data_dir.admitted and (
             self.now >= self._listens_until or all(voter in self._met for voter in others)
         )
 
@@ -823,7 +823,7 @@ class Raft:
 
         Either side may be stale: this data directory, or a leader that does not know of its own removal.
         """
-        if not self.data_dir.belongs:
+        if not self.data_dir.admitted:
             return RestoredError(text)
         knows_members = self._settled[0] == self.configuration_index
         if knows_members and self.leader is not None and self.configuration.get(self.leader) is None:
@@ -905,8 +905,8 @@ class Raft:
             hint_index=hint if rejected else int(self.now * 1e6),
             hint_term=self._term_at(hint) if hint else 0,
             incarnation=identity.incarnation,
-            belongs=identity.belongs,
-            full=self.storage.low or not self.storage.writable,
+            admitted=identity.admitted,
+            full=self.storage.low_on_space or not self.storage.writable,
         )
         self.send(leader, reply)
 

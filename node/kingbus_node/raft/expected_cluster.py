@@ -18,18 +18,22 @@ from kingbus_node.raft.incarnation import continues
 _SEE = "see the Degraded condition of its BinlogCluster for what to do"
 
 
-def cluster_mismatch(cluster: str, own: str | None) -> str | None:
+def cluster_mismatch(cluster: str, assigned: str | None) -> str | None:
     """Return why a node with the data of `cluster` may neither lead nor serve, or None if it may."""
-    if not own or not cluster or continues(cluster, own):
+    if not assigned or not cluster or continues(cluster, assigned):
         return None
-    return f"this data directory belongs to cluster {cluster}, but this node is assigned to cluster {own}"
+    return f"this data directory belongs to cluster {cluster}, but this node is assigned to cluster {assigned}"
 
 
-def check_bootstrap(cluster: str | None, own: str | None) -> None:
+def check_bootstrap(cluster: str | None, assigned: str | None) -> None:
     """Raise ChangeRefusedError if the operator does not let this node bootstrap `cluster`; None stands for any id."""
-    if own is None or (cluster is not None and cluster_mismatch(cluster, own) is None):
+    if assigned is None or (cluster is not None and cluster_mismatch(cluster, assigned) is None):
         return
-    awaited = f"is assigned to cluster {own}, and waits for its log" if own else "gets its cluster from the operator"
+    awaited = (
+        f"is assigned to cluster {assigned}, and waits for its log"
+        if assigned
+        else "gets its cluster from the operator"
+    )
     raise ChangeRefusedError(f"cannot bootstrap: this node {awaited}; {_SEE}")
 
 
@@ -52,6 +56,6 @@ def _service(address: str) -> str:
     return address.rpartition(":")[0].partition(".")[2]
 
 
-def waits(own: str) -> str:
+def waits(assigned: str) -> str:
     """Return the status message of an operator-managed node with a new data directory."""
-    return f"this data directory is new: waiting for {f'cluster {own}' if own else 'the operator'} to add this node"
+    return f"this data directory is new: waiting for {f'cluster {assigned}' if assigned else 'the operator'} to add this node"

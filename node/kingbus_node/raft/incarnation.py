@@ -3,7 +3,7 @@
 Raft is safe only if servers remember their votes and acknowledgements (3.8). A node that returns at its old address
 with an empty data directory has forgotten them. If it voted, the loss of that one disk could elect a leader that lacks
 committed entries. So each new data directory gets a random number, its *incarnation*. Until a cluster *admits* that
-incarnation (``belongs``), the node neither votes nor campaigns, and its acknowledgements do not count. It is admitted
+incarnation (``admitted``), the node neither votes nor campaigns, and its acknowledgements do not count. It is admitted
 by:
 
 - **Bootstrap.** A command to one node (``bootstrap``) persists, in one write, the cluster id and that incarnation
@@ -88,12 +88,12 @@ class Greeting:
 
     :param incarnation: the peer's incarnation; 0 if it sent none
     :param cluster: the peer's cluster id; empty if it has none
-    :param remembered: the peer's knowledge of *this* node's incarnations
+    :param history: the peer's knowledge of *this* node's incarnations
     """
 
     incarnation: int = 0
     cluster: str = ""
-    remembered: Remembered = NOTHING_REMEMBERED
+    history: Remembered = NOTHING_REMEMBERED
 
 
 EMPTY_GREETING = Greeting()
@@ -128,12 +128,12 @@ class DataDirectory:
     @property
     def is_new(self) -> bool:
         """Whether this data directory has no log and has never been part of a cluster."""
-        return not (self.belongs or self.identity.cluster or self._storage.last_index)
+        return not (self.admitted or self.identity.cluster or self._storage.last_index)
 
     @property
-    def belongs(self) -> bool:
+    def admitted(self) -> bool:
         """Whether this incarnation is admitted: it may vote, and its acknowledgements count."""
-        return self.identity.belongs
+        return self.identity.admitted
 
     @property
     def founders(self) -> Configuration:
@@ -143,7 +143,7 @@ class DataDirectory:
     def bootstrap(self, cluster: str, name: str, awaited: int) -> None:
         """Bootstrap a cluster on this data directory, which must be new. Durable on return."""
         only = Member(self._address, incarnation=self.identity.incarnation, name=name)
-        self._save(replace(self.identity, belongs=True, founders=Configuration((only,), awaited), cluster=cluster))
+        self._save(replace(self.identity, admitted=True, founders=Configuration((only,), awaited), cluster=cluster))
 
     def enter(self, cluster: str) -> None:
         """Persist the id of a joined or forced cluster. Simulation: ``keep-the-old-id``, plot majority-lost."""
@@ -151,17 +151,17 @@ class DataDirectory:
         logger.info("%s: this data directory now has cluster id %s", node_label(self._address), cluster)
 
     def configured(self, configuration: Configuration) -> None:
-        """Update `belongs` for a new configuration, which may record this incarnation or another at this address."""
+        """Update `admitted` for a new configuration, which may record this incarnation or another at this address."""
         member = configuration.get(self._address)
         if member is None or not member.incarnation:
             return
-        belongs = member.incarnation == self.identity.incarnation
-        if belongs != self.belongs:
-            self._save(replace(self.identity, belongs=belongs, outdated=self.identity.outdated and not belongs))
-            change = "was admitted to its cluster" if belongs else "is not the one that the cluster expects here"
+        admitted = member.incarnation == self.identity.incarnation
+        if admitted != self.admitted:
+            self._save(replace(self.identity, admitted=admitted, outdated=self.identity.outdated and not admitted))
+            change = "was admitted to its cluster" if admitted else "is not the one that the cluster expects here"
             logger.info("%s: this data directory %s", node_label(self._address), change)
 
-    def is_behind(self, remembered: Remembered, term: int) -> bool:
+    def is_behind(self, history: Remembered, term: int) -> bool:
         """Return whether this incarnation once had more progress than it has now. `term` is its current term.
 
         Simulation: ``believe-restored-disks``, plot restored-disk.
@@ -169,23 +169,23 @@ class DataDirectory:
         last, number = self._storage.last_index, self.identity.incarnation
         return any(
             last < seen.committed or (term, last) < (seen.term, seen.acknowledged)
-            for seen in remembered.incarnations
+            for seen in history.incarnations
             if seen.incarnation == number
         )
 
-    def is_retired(self, remembered: Remembered) -> bool:
+    def is_retired(self, history: Remembered) -> bool:
         """Return whether this incarnation has lost its vote, because it was removed or replaced.
 
         Simulation: ``ignore-successors``, plot removed-majority; ``believe-any-log``, plot second-history.
         """
-        return self.identity.incarnation in remembered.retired
+        return self.identity.incarnation in history.retired
 
     def forget(self, number: int) -> None:
         """Continue as the new incarnation `number`, which is not admitted, and mark the log as outdated.
 
         The log may be a prefix of the cluster's, or an indistinguishable second history with the same terms.
         """
-        self._save(replace(self.identity, incarnation=number, belongs=False, outdated=True))
+        self._save(replace(self.identity, incarnation=number, admitted=False, outdated=True))
 
     def _save(self, identity: Identity) -> None:
         self._storage.save_identity(identity)

@@ -68,7 +68,7 @@ class Leadership:
         self.noop_index = 0
         self.committed = raft.commit_index
         """The commit index as of this leadership. Unlike `Raft.commit_index`, it stays fixed after a step-down."""
-        self.successor: str | None = None
+        self.transfer_target: str | None = None
         self._handover_deadline = 0.0
         self._handover_sent = False
         self._must_go = False
@@ -119,7 +119,7 @@ class Leadership:
         if progress.incarnation not in (0, reply.incarnation):
             progress.replaced(reply.incarnation)
         progress.incarnation = reply.incarnation
-        progress.belongs = reply.belongs
+        progress.admitted = reply.admitted
         sent = reply.clock / 1e6
         if sent > progress.contact:
             progress.contact = sent
@@ -163,10 +163,10 @@ class Leadership:
         followers still get the existing entries, and short new ones. Simulation: ``spare-the-full``, plot all-full.
         """
         raft = self._raft
-        if not self._storage.low and not any(progress.full for progress in self.progress.values()):
+        if not self._storage.low_on_space and not any(progress.full for progress in self.progress.values()):
             return False
         there = [voter for voter in raft.configuration.voters if self.counts(voter) and not self._is_unreachable(voter)]
-        roomy = [v for v in there if not (self._storage.low if v == raft.address else self.progress[v].full)]
+        roomy = [v for v in there if not (self._storage.low_on_space if v == raft.address else self.progress[v].full)]
         return len(roomy) < min(len(there), raft.configuration.quorum)
 
     def quorum_lost(self) -> bool:
@@ -261,7 +261,7 @@ class Leadership:
                     self._send_entries(progress)
                 if announce:
                     self._send_commit(progress)
-        if self.successor is not None:
+        if self.transfer_target is not None:
             self._send_timeout_now()
 
     def _send_entries(self, progress: Progress) -> None:
@@ -455,7 +455,7 @@ class Leadership:
         if (
             not self.ready
             or raft.configuration_index > raft.commit_index
-            or self.successor
+            or self.transfer_target
             or not self._storage.writable
         ):
             return
@@ -473,7 +473,7 @@ class Leadership:
             if member.role is not MemberRole.LEARNER and member.incarnation != progress.incarnation:
                 self.change(configuration.with_role(member.address, member.role, progress.incarnation))
                 return
-            if member.role is MemberRole.JOINING and progress.belongs:
+            if member.role is MemberRole.JOINING and progress.admitted:
                 progress.update_keeps_up(self._storage.last_index, raft.now, raft.settings.election_timeout)
                 if progress.keeps_up:
                     fit.append(member)
@@ -520,7 +520,7 @@ class Leadership:
             raise ChangeRefusedError(f"{chosen} is not connected to the leader")
         if not self.counts(chosen):
             raise ChangeRefusedError(f"{chosen} has an empty data directory: wait until it has caught up")
-        self.successor = chosen
+        self.transfer_target = chosen
         self._handover_deadline = raft.now + raft.settings.election_timeout
         # Decide now: after a refused write, `writable` is False only briefly, although the disk stays full.
         self._must_go = not self._storage.writable
@@ -553,25 +553,25 @@ class Leadership:
         return max(candidates)[3] if candidates else None
 
     def _send_timeout_now(self) -> None:
-        progress = self.progress.get(self.successor or "")
+        progress = self.progress.get(self.transfer_target or "")
         if progress is not None and not self._handover_sent and progress.match == self._storage.last_index:
             self._handover_sent = True
             self._raft.send(progress.address, TimeoutNow(self._raft.term))
 
     def _hand_over(self) -> None:
         raft = self._raft
-        if self.successor is not None and raft.now >= self._handover_deadline:
-            logger.warning("leadership transfer to %s timed out", self.successor)
-            self.successor = None
+        if self.transfer_target is not None and raft.now >= self._handover_deadline:
+            logger.warning("leadership transfer to %s timed out", self.transfer_target)
+            self.transfer_target = None
             if raft.suspended is not None or self._must_go:
                 raft.step_down()
                 return
-        if self.successor is None and (raft.suspended is not None or self._storage.low):
+        if self.transfer_target is None and (raft.suspended is not None or self._storage.low_on_space):
             if self._best_voter() is not None:
                 self.transfer(None)
             elif raft.suspended is not None:
                 raft.step_down()
-        elif self.successor is None and self.ready:
+        elif self.transfer_target is None and self.ready:
             self._drift()
 
     def _drift(self) -> None:
@@ -602,8 +602,8 @@ class Leadership:
     # Helpers
 
     def _check_writable(self) -> None:
-        if self.successor is not None:
-            raise ChangeRefusedError(f"leadership is being transferred to {self.successor}: try again shortly")
+        if self.transfer_target is not None:
+            raise ChangeRefusedError(f"leadership is being transferred to {self.transfer_target}: try again shortly")
         if self._raft.suspended is not None or not self._storage.writable:
             raise ChangeRefusedError(f"the leader cannot write: {self._raft.suspended or 'its disk is full'}")
 

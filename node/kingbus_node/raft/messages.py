@@ -125,7 +125,7 @@ class AppendReply(NamedTuple):
         sender's clock in microseconds; 0 from release 0.1.0
     :param hint_term: after a rejection, the term at `hint_index`
     :param incarnation: the sender's incarnation
-    :param belongs: the cluster has admitted that incarnation: see ``incarnation``
+    :param admitted: the cluster has admitted that incarnation: see ``incarnation``
     :param full: the sender has no space for entries from the source, or cannot write at all
     """
 
@@ -137,7 +137,7 @@ class AppendReply(NamedTuple):
     hint_index: int
     hint_term: int
     incarnation: int
-    belongs: bool
+    admitted: bool
     full: bool
 
     @property

@@ -30,7 +30,7 @@ class Progress:
         was none on this connection
     :param commit_sent: the last commit index sent to the follower
     :param incarnation: the incarnation that the follower reports; 0 before its first response
-    :param belongs: the follower reports that this incarnation is admitted
+    :param admitted: the follower reports that this incarnation is admitted
     :param named: the incarnation that the configuration records; 0 if none
     :param full: the follower reports that it is low on space, or cannot write
     :param tried: when the follower was last sent an entry although it was full
@@ -47,7 +47,7 @@ class Progress:
     probe_sent: bool = False
     commit_sent: int = 0
     incarnation: int = 0
-    belongs: bool = False
+    admitted: bool = False
     named: int = 0
     full: bool = False
     tried: float = float("-inf")
@@ -62,7 +62,7 @@ class Progress:
     @property
     def counts(self) -> bool:
         """Whether the follower's acknowledgements count: its incarnation is admitted, and is the recorded one."""
-        return self.belongs and self.named in (0, self.incarnation)
+        return self.admitted and self.named in (0, self.incarnation)
 
     def connect(self, last_index: int) -> None:
         """Start probing on a new connection. The follower may have lost the entries that it had not synced.
@@ -123,7 +123,7 @@ class Progress:
     def replaced(self, incarnation: int) -> None:
         """Forget what the previous incarnation acknowledged. Simulation: ``trust-lost-disk``, seed 9."""
         self.incarnation = incarnation
-        self.belongs = False
+        self.admitted = False
         self.match = self.received = 0
         self._round_end = 0
         self.keeps_up = False

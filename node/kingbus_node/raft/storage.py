@@ -24,7 +24,7 @@ class Identity:
     """The identity of a data directory: see ``incarnation``.
 
     :param incarnation: a random number, chosen when the data directory is created
-    :param belongs: the incarnation is admitted: it may vote, and its acknowledgements count
+    :param admitted: the incarnation is admitted: it may vote, and its acknowledgements count
     :param founders: the bootstrap configuration, if this node took part in it. It has only this node, except in
         clusters from release 0.1.0, which bootstrapped several members together
     :param cluster: the cluster id; empty for a new data directory
@@ -32,7 +32,7 @@ class Identity:
     """
 
     incarnation: int
-    belongs: bool = False
+    admitted: bool = False
     founders: Configuration = NOBODY
     cluster: str = ""
     outdated: bool = False
@@ -75,7 +75,7 @@ class Storage(Protocol):
         """Whether entries can be appended."""
 
     @property
-    def low(self) -> bool:
+    def low_on_space(self) -> bool:
         """Whether the remaining space is reserved for short entries, such as a purge, and those the leader has."""
 
     def term_at(self, index: int) -> int | None:

@@ -38,7 +38,7 @@ class RequiredIndexes:
     def _ask(self, member: MemberStatus) -> list[int]:
         try:
             response = rpc.call(self._cluster, member, STREAM, None, _SECONDS)
-        except rpc.UnansweredError as error:
+        except rpc.RpcError as error:
             logger.info("not purging, because node %s did not report its replicas' positions: %s", member.name, error)
             return [EVERYTHING]
         return [response] if isinstance(response, int) else []

@@ -267,7 +267,7 @@ class RetentionController:
     def _all_known(self) -> LeaderTerm:
         """Wait until this leader has caught up. A new one may not yet know a file name that another node has shown."""
         leader_term = self._cluster.leader_term()
-        leader_term.catch_up(time.monotonic() + _TIMEOUT)
+        leader_term.barrier(time.monotonic() + _TIMEOUT)
         return leader_term
 
     def _run_requested(

@@ -30,7 +30,7 @@ class ClusterCapacity:
         responses: list[object] = [self._own()]
         for member in voters:
             if member.address != self._cluster.address and member.reachable:
-                with contextlib.suppress(rpc.UnansweredError):
+                with contextlib.suppress(rpc.RpcError):
                     responses.append(rpc.call(self._cluster, member, _STREAM, None, _SECONDS))
         sizes = sorted((item for item in responses if isinstance(item, int)), reverse=True)
         return next(iter(sizes[len(voters) // 2 :]), None)

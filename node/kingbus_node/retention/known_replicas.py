@@ -45,5 +45,5 @@ class KnownReplicas:
         """Yield the replica records of the other reachable nodes."""
         for member in self._cluster.members():
             if member.reachable and member.address != self._cluster.address:
-                with contextlib.suppress(rpc.UnansweredError):
+                with contextlib.suppress(rpc.RpcError):
                     yield rpc.call(self._cluster, member, _RPC, None, _RPC_TIMEOUT)

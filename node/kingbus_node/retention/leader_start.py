@@ -31,7 +31,7 @@ class LeaderStart:
         self._next_poll = time.monotonic() + _POLL_INTERVAL
         try:
             first = rpc.call_leader(self._cluster, _RPC, None, _RPC_TIMEOUT)
-        except rpc.UnansweredError as error:
+        except rpc.RpcError as error:
             logger.debug("cannot get the first log index from the leader: %s", error)
             return 0
         return first if isinstance(first, int) else 0

@@ -228,17 +228,17 @@ class Supervisor:
             self._call_soon(lambda: self._kill_connection(connection_id, None))
         return found
 
-    def stop(self, seconds: float = 10.0) -> None:
+    def stop(self, timeout: float = 10.0) -> None:
         """Stop accepting, end the dumps with EOF as a MySQL source does at shutdown, and wait for the workers to exit.
 
-        Workers still running after `seconds` are killed. Safe to call twice, or without `start`.
+        Workers still running after `timeout` are killed. Safe to call twice, or without `start`.
         """
         if not self._thread.is_alive():
             return
 
         def begin() -> None:
             if self._stopping is None:
-                self._stopping = time.monotonic() + seconds
+                self._stopping = time.monotonic() + timeout
                 self._pause()
                 for worker in self._workers:
                     worker.restart_at = float("inf")

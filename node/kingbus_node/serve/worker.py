@@ -443,16 +443,16 @@ class Worker:
             logger.debug("the core process is gone: message %s not sent", message.get("op"))
 
     def request(
-        self, what: str, seconds: float = _REQUEST_SECONDS, *, late: str = "try again", **more: Json
+        self, what: str, timeout: float = _REQUEST_SECONDS, *, late: str = "try again", **more: Json
     ) -> Message:
         """Send a request to the core and return its response.
 
         :param late: advice to add to the timeout error
         :raises MySQLError: on timeout, which must not be mistaken for an empty result
         """
-        response = self._requests.request(what, seconds, **more)
+        response = self._requests.request(what, timeout, **more)
         if response is None:
-            raise error(ErrorCode.UNKNOWN_ERROR, f"The node's core process did not answer within {seconds:g} s: {late}")
+            raise error(ErrorCode.UNKNOWN_ERROR, f"The node's core process did not answer within {timeout:g} s: {late}")
         return response
 
 
@@ -500,13 +500,13 @@ class _Neighbours:
         return [replica for replica in found if replica is not None]
 
     def processes(self) -> Sequence[Process]:
-        own = self._worker.own_processes()
+        local = self._worker.own_processes()
         rows = self._worker.request("processes").get("rows")
         for row in rows if isinstance(rows, list) else []:
             process = process_from_json(row)
             if process is not None:
-                own.setdefault(process.connection_id, process)
-        return [own[number] for number in sorted(own)]
+                local.setdefault(process.connection_id, process)
+        return [local[number] for number in sorted(local)]
 
     def kill(self, connection_id: int, owner: str | None, *, query_only: bool) -> KillOutcome:
         outcome = self._worker.kill_own(connection_id, owner, query_only=query_only)

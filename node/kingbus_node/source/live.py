@@ -23,7 +23,7 @@ from kingbus_node.source.scalar import SCALAR_BYTES
 from kingbus_node.store.entry import Entry
 
 Lender: TypeAlias = Callable[["LiveIngest"], AbstractContextManager[None]]
-"""Has the Raft loop drive a `LiveIngest` for the length of a `with` block: `cluster.cluster.Cluster.lend`."""
+"""Has the Raft loop drive a `LiveIngest` for the length of a `with` block: `cluster.cluster.Cluster.attach_feed`."""
 
 
 class LiveIngest:

@@ -583,7 +583,7 @@ class Log:
         self._watermark.publish(state.visible_index, state.index)
         self.on_drop()
 
-    def adopt(self, firsts: Sequence[int], state: LogState) -> None:
+    def install(self, firsts: Sequence[int], state: LogState) -> None:
         """Durably replace this log with the one in the directory ``incoming``; see `transfer.Intake.complete`.
 
         `firsts` are the new segments' first indexes, and `state` is the state after their last entry. All of it counts

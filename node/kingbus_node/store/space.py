@@ -71,14 +71,14 @@ class DiskSpace:
         return full, used_up
 
     def _judge(self, now: float, free: int, was_full: bool) -> bool:
-        least = self.min_free_bytes
-        if free >= least:
+        minimum = self.min_free_bytes
+        if free >= minimum:
             self._low_since = None
-            return was_full and free < least * 5 // 4
+            return was_full and free < minimum * 5 // 4
         since = self._low_since
         if since is None:
             since = self._low_since = now
-        return was_full or free < least // 2 or now - since >= self._grace
+        return was_full or free < minimum // 2 or now - since >= self._grace
 
     def describe(self) -> str:
         return (

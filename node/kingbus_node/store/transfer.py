@@ -4,7 +4,7 @@ Only sealed, fully committed segments are offered: they never change, and all no
 collects them in its directory ``incoming``. Each file is fully verified before it gets its final name, so after a crash
 every ``.log`` there is good, and a partial file is resumed. When all have arrived, the directory is opened as a log of
 its own. That builds the indexes and the catalogue, and checks that each segment begins with the state in which the
-previous one ends. `Log.adopt` then replaces the local log with it (see `store.install`).
+previous one ends. `Log.install` then replaces the local log with it (see `store.install`).
 
 A copy keeps the original's modification time. Otherwise retention by age would start over on each new disk.
 """
@@ -191,7 +191,7 @@ class Intake:
 
 
 def stage(log: Log) -> Staged:
-    """Seal (so that peers can copy it), commit and sync a local log for `Log.adopt`. Raises StoreError or OSError."""
+    """Seal (so that peers can copy it), commit and sync a local log for `Log.install`. Raises StoreError or OSError."""
     log.seal()
     _commit(log, log.last_index)
     for path in log.directory.iterdir():

@@ -126,13 +126,13 @@ class PendingRequests:
         self._numbers = itertools.count(1)
         self._waiting: dict[int, tuple[threading.Event, list[Message]]] = {}
 
-    def request(self, what: str, seconds: float, **more: Json) -> Message | None:
-        """Send a request and return the response, or None after `seconds`."""
+    def request(self, what: str, timeout: float, **more: Json) -> Message | None:
+        """Send a request and return the response, or None after `timeout`."""
         number, event, responses = next(self._numbers), threading.Event(), list[Message]()
         self._waiting[number] = event, responses
         try:
             self._send({"op": "ask", "n": number, "what": what, **more})
-            event.wait(seconds)
+            event.wait(timeout)
         finally:
             del self._waiting[number]
         return responses[0] if responses else None

@@ -66,10 +66,10 @@ def main() -> int:
     for number in (signal.SIGTERM, signal.SIGINT):  # unwind, which stops the servers and nodes
         signal.signal(number, signal.default_int_handler)
     start = time.monotonic()
-    dice = random.Random(chosen.seed)
+    rng = random.Random(chosen.seed)
     if not root:
         log("skipping network partitions: only root can create network namespaces")
-    plan = deck(dice, names, pairs=not (chosen.only or chosen.kills or chosen.rounds))
+    plan = deck(rng, names, pairs=not (chosen.only or chosen.kills or chosen.rounds))
 
     def is_over() -> bool:
         if chosen.rounds is None:
@@ -77,7 +77,7 @@ def main() -> int:
         return len(run.rounds) >= chosen.rounds * len(names)
 
     while not is_over():
-        for result in _rounds(plan, dice, chosen, log, is_over):
+        for result in _rounds(plan, rng, chosen, log, is_over):
             run.rounds.append(result)
             run.seconds = time.monotonic() - start
             if chosen.report:
@@ -87,17 +87,17 @@ def main() -> int:
 
 
 def _rounds(
-    plan: Iterator[list[str]], dice: random.Random, chosen: argparse.Namespace, log: Report, is_over: Callable[[], bool]
+    plan: Iterator[list[str]], rng: random.Random, chosen: argparse.Namespace, log: Report, is_over: Callable[[], bool]
 ) -> Iterator[Round]:
     """Yield the rounds of one cluster, up to the first that fails."""
     with ExitStack() as stack:
         pool = stack.enter_context(own_pool("chaos"))
         sites = stack.enter_context(Sites("abcdefg"[: chosen.nodes])) if os.geteuid() == 0 else None
-        stage = Stage(pool, chosen.flavor, chosen.nodes, seed=dice.randrange(1 << 30), log=log, sites=sites)
+        stage = Stage(pool, chosen.flavor, chosen.nodes, seed=rng.randrange(1 << 30), log=log, sites=sites)
         stack.callback(stage.close)
         for number, names in enumerate(itertools.islice(plan, _ROUNDS_OF_A_CLUSTER), 1):
             log(" + ".join(names))
-            result = play(stage, names, number, dice)
+            result = play(stage, names, number, rng)
             counts = result.verdict
             log(
                 f"    {counts.acknowledged} acknowledged, {counts.unknown} unknown, {counts.refused} refused;"

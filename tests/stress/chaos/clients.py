@@ -49,8 +49,8 @@ class Clients:
         """Write during the block. On exit, each client waits for its last response."""
         self._stop.clear()
         threads = [
-            threading.Thread(target=self._run, args=(client, dice), name=f"client-{client}")
-            for client, dice in zip(self.numbers, self._dice, strict=True)
+            threading.Thread(target=self._run, args=(client, rng), name=f"client-{client}")
+            for client, rng in zip(self.numbers, self._dice, strict=True)
         ]
         for thread in threads:
             thread.start()
@@ -69,7 +69,7 @@ class Clients:
         """Whether the clients are still writing."""
         return not self._stop.is_set()
 
-    def _run(self, client: int, dice: random.Random) -> None:
+    def _run(self, client: int, rng: random.Random) -> None:
         number = 0
         connection: Connection[Cursor] | None = None
         while not self._stop.wait(_PAUSE):
@@ -78,23 +78,23 @@ class Clients:
             except _GONE:
                 continue
             number += 1
-            self.record.append(_write(connection, client, number, dice))
+            self.record.append(_write(connection, client, number, rng))
             if not connection.open:
                 connection = None
         if connection is not None:
             connection.close()
 
 
-def _write(connection: Connection[Cursor], client: int, number: int, dice: random.Random) -> Transaction:
+def _write(connection: Connection[Cursor], client: int, number: int, rng: random.Random) -> Transaction:
     """Write one transaction of a few rows. After a connection error, `connection` is left closed."""
-    size = dice.choice((10, 100, 1_000))
-    rows = tuple(Row(client, number, part, dice.randbytes(size).hex()) for part in range(dice.choice((1, 1, 2, 5))))
+    size = rng.choice((10, 100, 1_000))
+    rows = tuple(Row(client, number, part, rng.randbytes(size).hex()) for part in range(rng.choice((1, 1, 2, 5))))
     outcome, sent = Outcome.REFUSED, time.monotonic()
     try:
         with connection.cursor() as cursor:
             cursor.execute("BEGIN")
             cursor.executemany("INSERT INTO told VALUES (%s, %s, %s, %s)", rows)
-            if dice.random() < 0.05:
+            if rng.random() < 0.05:
                 with suppress(pymysql.err.DataError):
                     cursor.execute(f"INSERT INTO told VALUES (%s, %s, 9, {_TOO_LONG})", (client, number))
                 cursor.execute("ROLLBACK")

@@ -23,20 +23,20 @@ def empty(node: NodeProcess) -> None:
     node.data.mkdir()
 
 
-def random_file(node: NodeProcess, pattern: str, dice: random.Random) -> Path:
+def random_file(node: NodeProcess, pattern: str, rng: random.Random) -> Path:
     """Choose a non-empty file in the node's log directory that matches `pattern`."""
-    return dice.choice(sorted(path for path in (node.data / "log").glob(pattern) if path.stat().st_size))
+    return rng.choice(sorted(path for path in (node.data / "log").glob(pattern) if path.stat().st_size))
 
 
-def flipped(data: bytes, dice: random.Random) -> bytes:
+def flipped(data: bytes, rng: random.Random) -> bytes:
     """Return `data` with one random bit flipped."""
-    at = dice.randrange(len(data))
-    return data[:at] + bytes([data[at] ^ 1 << dice.randrange(8)]) + data[at + 1 :]
+    at = rng.randrange(len(data))
+    return data[:at] + bytes([data[at] ^ 1 << rng.randrange(8)]) + data[at + 1 :]
 
 
-def halved(data: bytes, dice: random.Random) -> bytes:
+def halved(data: bytes, rng: random.Random) -> bytes:
     """Return `data` truncated at a random point."""
-    return data[: dice.randrange(len(data))]
+    return data[: rng.randrange(len(data))]
 
 
 @contextmanager

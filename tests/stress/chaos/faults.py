@@ -54,18 +54,18 @@ class Scene:
     """The roles at the start of a round, and the clean-up to run after all its faults have ended."""
 
     stage: Stage
-    dice: random.Random
+    rng: random.Random
     leader: NodeProcess
     followers: list[NodeProcess]
     afterwards: list[Callable[[], None]] = field(default_factory=list)
 
     @classmethod
-    def now(cls, stage: Stage, dice: random.Random) -> Scene:
+    def now(cls, stage: Stage, rng: random.Random) -> Scene:
         """Capture the current leader and followers."""
         leader = stage.ensemble.leader
         followers = stage.ensemble.cluster.followers(leader)
-        dice.shuffle(followers)
-        return cls(stage, dice, leader, followers)
+        rng.shuffle(followers)
+        return cls(stage, rng, leader, followers)
 
     @property
     def nodes(self) -> list[NodeProcess]:
@@ -73,7 +73,7 @@ class Scene:
 
     def someone(self) -> NodeProcess:
         """Choose the leader or a follower, with equal probability."""
-        return self.dice.choice((self.leader, self.followers[0]))
+        return self.rng.choice((self.leader, self.followers[0]))
 
 
 Play = Callable[[Scene], AbstractContextManager[None]]
@@ -141,7 +141,7 @@ def _source_and_leader_killed(scene: Scene) -> Iterator[None]:
     """Kill both at once, and check that the other nodes have every acknowledged commit before either returns."""
     stage = scene.stage
     victims = [stage.ensemble.source.kill, scene.leader.kill]
-    scene.dice.shuffle(victims)
+    scene.rng.shuffle(victims)
     for kill in victims:
         kill()
     yield
@@ -198,7 +198,7 @@ def _flapping(scene: Scene) -> Iterator[None]:
 
     def once() -> None:
         with _leader_parted(scene):
-            lasting.wait(scene.dice.uniform(0.1, 1.5))
+            lasting.wait(scene.rng.uniform(0.1, 1.5))
 
     with repeating(once, 0.5):
         yield
@@ -213,7 +213,7 @@ def _source_and_leader_lost_to_the_others(scene: Scene) -> Iterator[None]:
     arrives after it is killed.
     """
     with _leader_parted(scene):
-        time.sleep(scene.dice.uniform(0.2, 2.0))  # let the clients write for a while
+        time.sleep(scene.rng.uniform(0.2, 2.0))  # let the clients write for a while
         with _source_and_leader_killed(scene):
             yield
 
@@ -225,7 +225,7 @@ def _source_and_leader_lost_to_the_others(scene: Scene) -> Iterator[None]:
 def _source_connection_cut(scene: Scene) -> Iterator[None]:
     """Cut the connections to the source at random byte offsets."""
     proxy = scene.stage.proxy
-    proxy.cut_after([scene.dice.randrange(1, 100_000) for _ in range(1_000)])
+    proxy.cut_after([scene.rng.randrange(1, 100_000) for _ in range(1_000)])
     proxy.cut_now()
     yield
     proxy.cut_after([])
@@ -260,8 +260,8 @@ def _corrupted(pattern: str, corrupt: Callable[[bytes, random.Random], bytes]) -
     def play(scene: Scene) -> Iterator[None]:
         node = scene.someone()
         node.kill()
-        path = disks.random_file(node, pattern, scene.dice)
-        path.write_bytes(corrupt(path.read_bytes(), scene.dice))
+        path = disks.random_file(node, pattern, scene.rng)
+        path.write_bytes(corrupt(path.read_bytes(), scene.rng))
         node.launch()
         yield
         scene.afterwards.append(lambda: _comes_back(scene, node))

@@ -29,35 +29,35 @@ def select(only: str = "", *, kills: bool = False, root: bool = True) -> list[st
     ]
 
 
-def deck(dice: random.Random, names: Sequence[str], *, pairs: bool = True) -> Iterator[list[str]]:
+def deck(rng: random.Random, names: Sequence[str], *, pairs: bool = True) -> Iterator[list[str]]:
     """Yield rounds without end: every fault in turn, and after each a pair of faults that may occur together."""
     allowed = [[a, b] for a in names for b in names if a != b and FAULTS[a].may_meet(FAULTS[b])]
     order = list(names)
     while order:
-        dice.shuffle(order)
+        rng.shuffle(order)
         for name in order:
             yield [name]
             if pairs:
-                yield dice.choice(allowed)
+                yield rng.choice(allowed)
 
 
-def play(stage: Stage, names: Sequence[str], number: int, dice: random.Random) -> Round:
+def play(stage: Stage, names: Sequence[str], number: int, rng: random.Random) -> Round:
     """Run round `number` on this testbed. A failure is recorded in the result, and leaves the testbed unusable."""
     result = Round(list(names), 0.0)
     try:
-        _play(stage, result, number, dice)
+        _play(stage, result, number, rng)
     except Exception as error:  # noqa: BLE001 - every failure belongs in the report
         result.failure = f"{type(error).__name__}: {error}"
         result.verdict = _judged(stage)  # what has not arrived by now counts as lost
     return result
 
 
-def _play(stage: Stage, result: Round, number: int, dice: random.Random) -> None:
+def _play(stage: Stage, result: Round, number: int, rng: random.Random) -> None:
     stage.wait_strict()
     source, clients, arrivals = stage.ensemble.source, stage.clients, stage.arrivals
     source.sql("TRUNCATE TABLE chaos.told", "FLUSH BINARY LOGS")
     since = source.binary_logs()[-1]
-    scene = Scene.now(stage, dice)
+    scene = Scene.now(stage, rng)
     clients.begin(number * 100)
     with arrivals.watched(clients.numbers):
         with clients.writing():
@@ -66,8 +66,8 @@ def _play(stage: Stage, result: Round, number: int, dice: random.Random) -> None
             with ExitStack() as faults:
                 for name in sorted(result.faults, key=lambda name: Touches.RUNNING not in FAULTS[name].touches):
                     faults.enter_context(FAULTS[name].play(scene))
-                    time.sleep(dice.uniform(0.0, 1.0))  # stagger the faults
-                time.sleep(dice.choice(_HOLD))
+                    time.sleep(rng.uniform(0.0, 1.0))  # stagger the faults
+                time.sleep(rng.choice(_HOLD))
             result.lasted = time.monotonic() - started
             for work in scene.afterwards:
                 work()

@@ -61,32 +61,32 @@ def killed_and_back(stage: Stage, source: Server, _dice: random.Random) -> None:
     stage.wait_source()
 
 
-def frozen(stage: Stage, source: Server, dice: random.Random) -> None:
+def frozen(stage: Stage, source: Server, rng: random.Random) -> None:
     """Freeze the source with SIGSTOP, and resume it after the failover."""
     os.kill(source.pid, signal.SIGSTOP)
     try:
-        time.sleep(dice.uniform(0, 1))
+        time.sleep(rng.uniform(0, 1))
         promoted(stage)
     finally:
         os.kill(source.pid, signal.SIGCONT)
-    time.sleep(dice.uniform(0, 1))
+    time.sleep(rng.uniform(0, 1))
 
 
-def restarted_while_cut_off(stage: Stage, source: Server, dice: random.Random) -> None:
+def restarted_while_cut_off(stage: Stage, source: Server, rng: random.Random) -> None:
     """Restart the source while its clients can reach it and the cluster cannot."""
     stage.cut_off(source)
-    time.sleep(dice.uniform(0, 0.5))  # commits wait
+    time.sleep(rng.uniform(0, 0.5))  # commits wait
     source.kill()
     source.start()
     promoted(stage)
-    time.sleep(dice.uniform(0, 0.5))
+    time.sleep(rng.uniform(0, 0.5))
     stage.heal()
 
 
-def deleted_while_commits_wait(stage: Stage, source: Server, dice: random.Random) -> None:
+def deleted_while_commits_wait(stage: Stage, source: Server, rng: random.Random) -> None:
     """Stop the source as Kubernetes would: preStop fences it, and SIGTERM follows."""
     stage.cut_off(source)
-    time.sleep(dice.uniform(0, 0.5))
+    time.sleep(rng.uniform(0, 0.5))
     prestop(source)
     source.stop()
     promoted(stage)
@@ -99,10 +99,10 @@ def prestop(source: Server) -> None:
         source.sql("SET GLOBAL offline_mode = ON")
 
 
-def read_by_a_stranger(stage: Stage, source: Server, dice: random.Random) -> None:
+def read_by_a_stranger(stage: Stage, source: Server, rng: random.Random) -> None:
     """Let another replica try to acknowledge the commits that wait on a partitioned former source."""
     stage.cut_off(source)
-    time.sleep(dice.uniform(0, 0.5))
+    time.sleep(rng.uniform(0, 0.5))
     promoted(stage)
     assert not acknowledges(source, APPLICATION, "")
     stage.heal()
@@ -128,27 +128,27 @@ def killed_with_the_leader(stage: Stage, source: Server, _dice: random.Random) -
     leader.start()
 
 
-def leader_killed_meanwhile(stage: Stage, source: Server, dice: random.Random) -> None:
+def leader_killed_meanwhile(stage: Stage, source: Server, rng: random.Random) -> None:
     """Kill the leader at a random point of a promotion. The next leader resumes it."""
-    _meanwhile(stage, source, dice, lambda leader: leader.kill(), lambda leader: leader.start())
+    _meanwhile(stage, source, rng, lambda leader: leader.kill(), lambda leader: leader.start())
 
 
-def leader_paused_meanwhile(stage: Stage, source: Server, dice: random.Random) -> None:
+def leader_paused_meanwhile(stage: Stage, source: Server, rng: random.Random) -> None:
     """Pause the leader during a promotion, and resume it after the others have moved on."""
-    _meanwhile(stage, source, dice, lambda leader: leader.pause(), lambda leader: leader.resume())
+    _meanwhile(stage, source, rng, lambda leader: leader.pause(), lambda leader: leader.resume())
 
 
 def _meanwhile(
     stage: Stage,
     source: Server,
-    dice: random.Random,
+    rng: random.Random,
     hit: Callable[[NodeProcess], None],
     recover: Callable[[NodeProcess], object],
 ) -> None:
     leader = stage.cluster.wait_leader()
     other = next(node for node in stage.cluster.running if node is not leader)
     target = stage.name(stage.other(source))
-    if dice.random() < 0.5:
+    if rng.random() < 0.5:
         source.kill()
 
     def begin() -> None:
@@ -157,7 +157,7 @@ def _meanwhile(
 
     ordering = threading.Thread(target=begin, daemon=True)
     ordering.start()
-    time.sleep(dice.uniform(0, 0.5))
+    time.sleep(rng.uniform(0, 0.5))
     hit(leader)
     try:
         stage.cluster.wait_leader(among=[node for node in stage.cluster.running if node is not leader])
@@ -190,12 +190,12 @@ def _try_promote(_stage: Stage, node: NodeProcess) -> bool:
     return True
 
 
-def candidate_killed_meanwhile(stage: Stage, source: Server, dice: random.Random) -> None:
+def candidate_killed_meanwhile(stage: Stage, source: Server, rng: random.Random) -> None:
     """Kill the candidate during its promotion."""
     candidate = next(server for server in stage.servers if server is not source)
     ordering = threading.Thread(target=lambda: _try_promote_to(stage, candidate), daemon=True)
     ordering.start()
-    time.sleep(dice.uniform(0, 0.3))
+    time.sleep(rng.uniform(0, 0.3))
     candidate.kill()
     ordering.join(120)
     candidate.start()

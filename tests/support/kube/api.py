@@ -154,7 +154,7 @@ class Namespace:
     def get(self, kind: str, name: str) -> Json | None:
         return self.run(lambda api: api.get(kind, self.name, name))
 
-    def refusal(self, body: Json) -> str:
+    def rejection(self, body: Json) -> str:
         """Assert that the object is rejected as invalid, and return the message."""
         with pytest.raises(ApiError) as caught:
             self.update(body)

@@ -90,7 +90,7 @@ def test_it_has_the_whole_transactions_and_none_of_the_members(lost: Lost) -> No
         assert node.start(ORDER) == founded
         assert "ends at 2023-11-14 22:13:40 UTC" in founded.warnings[0]
         assert (str(log.state.executed), log.state.file, log.state.open_index) == (executed(20), end.file, None)
-        assert (cluster.cluster_id, len(cluster.members()), cluster.awaited_voters) == ("new", 1, 3)
+        assert (cluster.cluster_id, len(cluster.members()), cluster.expected_voters) == ("new", 1, 3)
         assert offers(log)[-1].last_index > end.index, "others can copy it"
         assert not is_stopped(log.state.metadata)
         with pytest.raises(CommandRejected, match="already belongs to a running cluster"):
@@ -200,9 +200,9 @@ def test_a_kill_leaves_an_empty_disk_or_the_whole_cluster(lost: Lost, monkeypatc
     found = set()
     for name in left:
         with lost.node(name) as (node, log, cluster):
-            found.add((cluster.cluster_id, cluster.votes, log.last_index > 0))
+            found.add((cluster.cluster_id, cluster.is_voter, log.last_index > 0))
             assert node.start(ORDER).cluster_id == "new"
-            assert (str(log.state.executed), cluster.awaited_voters) == (executed(20), 3)
+            assert (str(log.state.executed), cluster.expected_voters) == (executed(20), 3)
     assert found == {("", False, False), ("new", True, True)}
     with lost.node(left[-1]) as (_, _, cluster):
         wait_until(lambda: cluster.is_leader, 60, "it to lead without another order")

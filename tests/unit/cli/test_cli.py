@@ -250,7 +250,7 @@ def test_the_token_comes_from_the_environment_or_a_file(admin: Admin, tmp_path: 
 
 @in_every_encoding
 def test_token_and_ca_files_are_read_in_every_encoding(tmp_path: Path, encode) -> None:
-    certificates.make(tmp_path, ["127.0.0.1"])
+    certificates.create_certificates(tmp_path, ["127.0.0.1"])
     (tmp_path / "node-token").write_text("s€cret")
     (tmp_path / "token").write_bytes(encode("s€cret\n"))
     (tmp_path / "ca").write_bytes(encode((tmp_path / "ca.crt").read_text()))

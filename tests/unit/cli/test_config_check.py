@@ -55,7 +55,7 @@ def public_key():
 @pytest.fixture
 def folder(tmp_path, public_key, monkeypatch):
     monkeypatch.setattr(socket, "socket", lambda *_, **__: pytest.fail("a socket was opened"))
-    certificates.make(tmp_path, ["raft", "serve", "admin", "source", "archive"])
+    certificates.create_certificates(tmp_path, ["raft", "serve", "admin", "source", "archive"])
     (tmp_path / "source.pem").write_bytes(public_key)
     for name, content in FILES.items():
         (tmp_path / name).write_text(content)

@@ -39,7 +39,7 @@ def soon() -> float:
 
 def in_touch(consensus: Cluster) -> None:
     """What its loop says of it counts for an election timeout: a loop that stood still has to say it again first."""
-    wait_until(lambda: consensus.in_touch, 30, "it to be in touch with itself")
+    wait_until(lambda: consensus.has_quorum_contact, 30, "it to be in touch with itself")
 
 
 @pytest.fixture

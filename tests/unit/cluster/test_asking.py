@@ -75,7 +75,7 @@ def test_who_ends_without_an_answer_may_have_done_what_was_asked(pair: Pair) -> 
         connection.recv(1000)
 
     pair.handler = leave
-    with pytest.raises(rpc.UnfinishedError, match="node-1"):
+    with pytest.raises(rpc.NoResponseError, match="node-1"):
         pair.ask("?")
 
 
@@ -85,7 +85,7 @@ def test_half_an_answer_is_none(pair: Pair) -> None:
         connection.sendall(b"[1, 2")
 
     pair.handler = stammer
-    with pytest.raises(rpc.UnfinishedError, match="node-1"):
+    with pytest.raises(rpc.NoResponseError, match="node-1"):
         pair.ask("?")
 
 
@@ -102,5 +102,5 @@ def test_a_question_or_an_answer_that_makes_no_sense_ends_nothing(pair: Pair, li
         connection.sendall(line + b"\n")
 
     pair.handler = nonsense
-    with pytest.raises(rpc.UnansweredError, match="node-1"):
+    with pytest.raises(rpc.RpcError, match="node-1"):
         pair.ask("?")

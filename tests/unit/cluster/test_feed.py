@@ -72,7 +72,7 @@ def feed() -> Iterator[Texts]:
 
 def test_entries_in_quick_succession_reach_every_node(lab: Lab, feed: Texts) -> None:
     leader = lab.write("before")
-    with leader.cluster.lend(leader.cluster.leader_term(), feed):
+    with leader.cluster.attach_feed(leader.cluster.leader_term(), feed):
         for _ in range(200):
             feed.writer.send(b"x")
             threading.Event().wait(0.0005)  # paces the load; nothing depends on it
@@ -91,7 +91,7 @@ def test_nothing_is_acknowledged_before_a_majority_has_synced(
     lab.check_equal()
     releases = [disks.hang(first), disks.hang(second if hanging == "both followers" else leader)]
     term = leader.cluster.term
-    with leader.cluster.lend(leader.cluster.leader_term(), feed):
+    with leader.cluster.attach_feed(leader.cluster.leader_term(), feed):
         try:
             index = feed.write("one")
             until(lambda: all(node.log.last_index == index for node in lab.up()), "every node has written it")
@@ -114,7 +114,7 @@ def test_nothing_is_acknowledged_before_a_majority_has_synced(
 
 def test_a_feed_is_dropped_with_the_leadership(lab: Lab, feed: Texts) -> None:
     leader = lab.write("before")
-    with leader.cluster.lend(leader.cluster.leader_term(), feed):
+    with leader.cluster.attach_feed(leader.cluster.leader_term(), feed):
         index = feed.write("mine")
         until(lambda: feed.acknowledged == index, "it is acknowledged")
         leader.cluster.suspend("the test says so")

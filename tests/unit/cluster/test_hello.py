@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kingbus_node.cluster.transport import hello
-from kingbus_node.cluster.transport.hello import PREAMBLE_SIZE, Hello, Purpose, Refusal, agree
+from kingbus_node.cluster.transport.hello import PREAMBLE_SIZE, Hello, Purpose, Refusal, negotiate_version
 from kingbus_node.raft.errors import ProtocolError
 from kingbus_node.raft.incarnation import Remembered, Standing
 
@@ -104,10 +104,10 @@ def test_what_a_later_version_appends_is_not_looked_at() -> None:
 
 
 def test_both_use_the_newest_version_that_both_know() -> None:
-    assert agree(replace(HELLO, oldest=1, newest=3), replace(HELLO, oldest=2, newest=5)) == 3
-    assert agree(replace(HELLO, oldest=1, newest=1), replace(HELLO, oldest=1, newest=2)) == 1
+    assert negotiate_version(replace(HELLO, oldest=1, newest=3), replace(HELLO, oldest=2, newest=5)) == 3
+    assert negotiate_version(replace(HELLO, oldest=1, newest=1), replace(HELLO, oldest=1, newest=2)) == 1
     with pytest.raises(ProtocolError, match=r"a:1 speaks versions 3 to 4 .* upgrade one release at a time"):
-        agree(replace(HELLO, sender="b:2", oldest=1, newest=2), replace(HELLO, oldest=3, newest=4))
+        negotiate_version(replace(HELLO, sender="b:2", oldest=1, newest=2), replace(HELLO, oldest=3, newest=4))
 
 
 def test_texts_that_are_too_long_are_not_sent() -> None:

@@ -263,7 +263,7 @@ def test_configurations_survive_restarts_purges_and_truncations(disk: Disk) -> N
 def test_term_vote_and_identity_are_durable_when_saved(tmp_path: Path) -> None:
     disk = Disk(tmp_path / "one")
     identity = disk.journal.identity()
-    assert (identity.belongs, identity.founders, identity.cluster) == (False, Configuration(), "")
+    assert (identity.admitted, identity.founders, identity.cluster) == (False, Configuration(), "")
     assert identity.incarnation != Disk(tmp_path / "two").journal.identity().incarnation
     disk.journal.save_hard_state(HardState(7, "b:1"))
     disk.restart(kill=True)
@@ -665,7 +665,7 @@ def test_three_nodes_over_real_journals_agree_after_a_crash(tmp_path: Path, who:
         return leader.raft.propose([Draft(entry) for entry in entries], cluster.now)
 
     leader = cluster.led()
-    assert all(member.disk.journal.identity().belongs for member in cluster.members.values())
+    assert all(member.disk.journal.identity().admitted for member in cluster.members.values())
     propose(leader, source.flavor(), source.file(), *(source.transaction() for _ in range(60)))
     cluster.run(cluster.settled)
     victim = leader if who == "leader" else next(m for m in cluster.members.values() if m is not leader)
@@ -806,11 +806,11 @@ def test_leadership_does_not_drift_to_who_has_no_room(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
     preferred = next(m for m in cluster.members.values() if m is not cluster.led())
     leader = prioritized(cluster, {preferred.address: 5})
-    preferred.disk.journal.held = True  # as if its disk were full
+    preferred.disk.journal.copying = True  # as if its disk were full
     preferred.raft.suspend("its disk is full", cluster.now)
     with pytest.raises(AssertionError, match="did not get there"):
-        cluster.run(lambda: leader.raft.leadership is None or leader.raft.leadership.successor is not None)
-    preferred.disk.journal.held = False
+        cluster.run(lambda: leader.raft.leadership is None or leader.raft.leadership.transfer_target is not None)
+    preferred.disk.journal.copying = False
     preferred.raft.suspend(None, cluster.now)
     cluster.run(lambda: preferred.raft.is_leader)
 

@@ -12,14 +12,14 @@ import numpy as np
 import pytest
 
 from kingbus_node.cluster.loop import (
-    LONGEST_SCALING,
-    Turnstile,
+    MAX_SCALING,
+    FairLock,
     election_timeout,
 )
 from kingbus_node.cluster.transport.frames import Framed, Ping, Pong, encode_frame
 from kingbus_node.cluster.transport.hello import Hello, Purpose
 from kingbus_node.cluster.transport.links import Lane, Link, LinkError
-from kingbus_node.cluster.transport.transport import Connected
+from kingbus_node.cluster.transport.transport import NewLink
 from kingbus_node.raft.errors import ProtocolError
 from kingbus_node.raft.messages import Append, Entry, Install, Kind, TimeoutNow
 from kingbus_node.store.durable import FileHandle, FileSlice
@@ -98,9 +98,9 @@ def test_a_lane_refuses_nonsense(pair: tuple[socket.socket, socket.socket]) -> N
         drain(lane(pair[1]))
 
 
-def _connected(control: socket.socket, bulk: socket.socket | None = None) -> Connected:
+def _connected(control: socket.socket, bulk: socket.socket | None = None) -> NewLink:
     theirs, ours = Hello(Purpose.CONTROL, 1, 2, "b:1", "a:1", "b"), Hello(Purpose.CONTROL, 1, 3, "a:1", "b:1", "a")
-    return Connected(theirs, ours, 1, control, bulk or control)
+    return NewLink(theirs, ours, 1, control, bulk or control)
 
 
 def test_entries_and_snapshots_do_not_hold_up_what_is_short(pair: tuple[socket.socket, socket.socket]) -> None:
@@ -113,9 +113,9 @@ def test_entries_and_snapshots_do_not_hold_up_what_is_short(pair: tuple[socket.s
 
 def test_the_round_trip_is_smoothed(pair: tuple[socket.socket, socket.socket]) -> None:
     link = Link(_connected(*pair), 1000, 0.0)
-    link.measured(0.080)
+    link.add_round_trip(0.080)
     assert link.round_trip == 0.080
-    link.measured(0.160)
+    link.add_round_trip(0.160)
     assert link.round_trip == pytest.approx(0.090)
 
 
@@ -129,7 +129,7 @@ def test_the_round_trip_is_smoothed(pair: tuple[socket.socket, socket.socket]) -
         ([0.0, 0.060, 0.150], 2, 0.150, 1.5),
         ([0.0, 0.060, 0.120, 0.150, 0.300], 3, 0.0, 1.2),
         ([0.0], 2, 0.0, 1.0),  # nobody else was heard yet
-        ([0.0, 60.0, 60.0], 2, 60.0, LONGEST_SCALING * 1.0),
+        ([0.0, 60.0, 60.0], 2, 60.0, MAX_SCALING * 1.0),
     ],
 )
 def test_election_timeouts_cover_ten_round_trips(
@@ -139,7 +139,7 @@ def test_election_timeouts_cover_ten_round_trips(
 
 
 def test_a_thread_that_takes_the_lock_again_and_again_keeps_nobody_out() -> None:
-    lock = Turnstile()
+    lock = FairLock()
     over = threading.Event()
     turns = [0, 0]
 

@@ -16,7 +16,7 @@ from unit.store.samples import Source
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.loop import Loop
 from kingbus_node.cluster.transport.hello import Hello, Purpose
-from kingbus_node.cluster.transport.transport import Connected
+from kingbus_node.cluster.transport.transport import NewLink
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.store.catalogue import Catalogue, FileInfo
 from kingbus_node.store.log import Log
@@ -43,7 +43,7 @@ class Peer:
             one.setblocking(False)
         hello = Hello(Purpose.CONTROL, number, incarnation=7, sender=PEER, receiver="alone", name="z")
         ours = cluster._greeting(Purpose.CONTROL, number, PEER)
-        self.connected = Connected(hello, ours, number, control, bulk)
+        self.connected = NewLink(hello, ours, number, control, bulk)
 
     def close(self) -> None:
         self.control.close()

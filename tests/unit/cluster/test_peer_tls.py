@@ -13,7 +13,7 @@ from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from kingbus_node.cluster.options import TlsFiles
-from kingbus_node.cluster.transport.tls import PeerTls, check_names, check_purposes
+from kingbus_node.cluster.transport.tls import PeerTls, check_key_usages, check_names
 from kingbus_node.raft.errors import ProtocolError
 from kingbus_node.serve.keys import CA_CERTIFICATE, SERVER_CERTIFICATE, SERVER_KEY, ensure_keys
 from kingbus_node.util.pki import BOTH_SIDES, NODE
@@ -65,7 +65,7 @@ SERVER, CLIENT = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUT
 def test_a_certificate_is_that_of_a_node(
     theirs: frozenset[x509.ObjectIdentifier], own: frozenset[x509.ObjectIdentifier]
 ) -> None:
-    check_purposes(theirs, own)
+    check_key_usages(theirs, own)
 
 
 @pytest.mark.parametrize(
@@ -82,7 +82,7 @@ def test_a_certificate_is_for_something_else(
     theirs: frozenset[x509.ObjectIdentifier], own: frozenset[x509.ObjectIdentifier]
 ) -> None:
     with pytest.raises(ProtocolError, match="not a node certificate"):
-        check_purposes(theirs, own)
+        check_key_usages(theirs, own)
 
 
 def test_a_certificate_that_could_not_be_read_at_first_is_tried_again(

@@ -25,15 +25,15 @@ class Consensus(Protocol):
 
 
 class FakeLeaderTerm(LeaderTerm):
-    """A leader term that ends when the test sets `over`."""
+    """A leader term that ends when the test sets `ended`."""
 
     def __init__(self, consensus: Consensus, term: int = 1) -> None:
         self.consensus = consensus
         self.term = term
-        self.over = False
+        self.ended = False
 
     def check(self) -> None:
-        if self.over:
+        if self.ended:
             raise NotLeaderError(None)
 
     def check_free_space(self) -> None:
@@ -55,7 +55,7 @@ class FakeLeaderTerm(LeaderTerm):
         self.check()
         return self.consensus.wait_committed(index, deadline)
 
-    def catch_up(self, deadline: float) -> None:
+    def barrier(self, deadline: float) -> None:
         self.check()
         if not self.wait_committed(self.last_index, deadline):
             raise DeadlineError("it is not committed yet")

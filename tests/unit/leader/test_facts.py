@@ -55,12 +55,12 @@ def test_nobody_reads_a_fact_while_somebody_else_changes_it() -> None:
 
     def slow(latest: Mapping[str, Json]) -> dict[str, Json]:
         with ThreadPoolExecutor(1) as other, pytest.raises(DeadlineError):
-            other.submit(facts.change, leader_term, lambda now: adds("b", now), time.monotonic()).result()
+            other.submit(facts.update, leader_term, lambda now: adds("b", now), time.monotonic()).result()
         return adds("a", latest)
 
-    facts.change(leader_term, slow, soon())
-    facts.change(leader_term, lambda now: adds("b", now), soon())
-    leader_term.catch_up(0)
+    facts.update(leader_term, slow, soon())
+    facts.update(leader_term, lambda now: adds("b", now), soon())
+    leader_term.barrier(0)
     assert log.state.metadata["names"] == ["a", "b"]
 
 
@@ -68,8 +68,8 @@ def test_a_change_that_was_given_up_waiting_for_counts_for_the_next_one() -> Non
     log = Lazy()
     facts, leader_term = Metadata(log), FakeLeaderTerm(log)
     for name in "abc":
-        facts.change(leader_term, lambda now, name=name: adds(name, now), soon())  # type: ignore[misc]
-    leader_term.catch_up(0)
+        facts.update(leader_term, lambda now, name=name: adds(name, now), soon())  # type: ignore[misc]
+    leader_term.barrier(0)
     assert log.state.metadata["names"] == ["a", "b", "c"]
 
 
@@ -78,17 +78,17 @@ def test_what_was_read_in_one_reign_is_not_proposed_in_another() -> None:
     leader_term = FakeLeaderTerm(log)
 
     def overtaken(latest: Mapping[str, Json]) -> dict[str, Json]:
-        leader_term.over = True
+        leader_term.ended = True
         return adds("a", latest)
 
     with pytest.raises(NotLeaderError):
-        Metadata(log).change(leader_term, overtaken, soon())
+        Metadata(log).update(leader_term, overtaken, soon())
     assert log.waiting == []
 
 
 def test_nothing_is_proposed_when_nothing_changes() -> None:
     log = Lazy()
-    assert Metadata(log).change(FakeLeaderTerm(log), lambda _: {}, soon()) is None
+    assert Metadata(log).update(FakeLeaderTerm(log), lambda _: {}, soon()) is None
     assert log.waiting == []
 
 
@@ -106,17 +106,17 @@ def test_a_leader_knows_the_latest_facts_when_all_that_it_holds_is_committed(
     cluster = lead_alone(log)
     facts, leader_term = Metadata(log), cluster.leader_term()
     monkeypatch.setattr(durable, "fdatasync", slow)
-    facts.change(leader_term, lambda now: adds("a", now), soon())
+    facts.update(leader_term, lambda now: adds("a", now), soon())
     with pytest.raises(DeadlineError, match="not committed in time: check that the cluster has a quorum"):
-        facts.change(leader_term, lambda now: adds("b", now), time.monotonic() + 0.05)
+        facts.update(leader_term, lambda now: adds("b", now), time.monotonic() + 0.05)
     let.set()
-    index = facts.change(leader_term, lambda now: adds("b", now), soon())
+    index = facts.update(leader_term, lambda now: adds("b", now), soon())
     assert index is not None
     assert leader_term.wait_committed(index, soon())
     assert log.state.metadata["names"] == ["a", "b"]
     cluster.close()
     with pytest.raises(ConsensusClosedError):
-        leader_term.catch_up(soon())
+        leader_term.barrier(soon())
     log.close()
 
 

@@ -234,7 +234,7 @@ def test_a_new_leader_learns_of_the_latest_files_before_it_says_that_there_is_no
     def catch_up(_reign: FakeLeaderTerm, _deadline: float) -> None:
         node.log.commit(last)
 
-    monkeypatch.setattr(FakeLeaderTerm, "catch_up", catch_up)
+    monkeypatch.setattr(FakeLeaderTerm, "barrier", catch_up)
     assert node.controller(RetentionPolicy()).purge("binlog.000011", None) == PurgeOutcome("binlog.000011", 10, 0)
 
 

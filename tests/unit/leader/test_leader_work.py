@@ -69,7 +69,7 @@ class MemoryCluster(MemoryLog):
 
     def lose(self) -> None:
         if self.current is not None:
-            self.current.over = True
+            self.current.ended = True
         self.current = None
         self.tell()
 

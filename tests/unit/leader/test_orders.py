@@ -58,7 +58,7 @@ class Cluster:
     commits: bool = True
     refusal: Exception | None = None
     told: list[tuple[object, ...]] = field(default_factory=list)
-    awaited_voters = 0
+    expected_voters = 0
     cluster_id = "a-cluster"
 
     def __post_init__(self) -> None:
@@ -138,7 +138,7 @@ class Work:
     def take(self, switch: Switch, leader_term: FakeLeaderTerm, _timeout: float) -> str | None:
         self.told.append("take")
         if self.why_not is None:
-            self.metadata.change(leader_term, lambda _: {KEY_SETTINGS: dict(switch.settings)}, 0.0)
+            self.metadata.update(leader_term, lambda _: {KEY_SETTINGS: dict(switch.settings)}, 0.0)
         return self.why_not
 
     def resume(self) -> None:
@@ -347,7 +347,7 @@ def test_a_new_source_that_was_asked_under_another_leader_is_not_switched_to(ben
     """The other leader may have read transactions from the old source that the new one lacks."""
 
     def overtaken() -> None:
-        bench.cluster.current.over = True
+        bench.cluster.current.ended = True
 
     before, bench.meanwhile = bench.settings, overtaken
     with pytest.raises(LeaderlessError):

@@ -28,7 +28,7 @@ class Disk:
 class Member:
     """A voter, or a learner awaiting promotion. `incarnation`: its incarnation, once the leader has heard from it."""
 
-    votes: bool = False
+    is_voter: bool = False
     incarnation: int | None = None
 
 
@@ -46,7 +46,7 @@ class Raft:
 
     @property
     def voters(self) -> set[str]:
-        return {own for own, member in self.members.items() if member.votes}
+        return {own for own, member in self.members.items() if member.is_voter}
 
 
 class RefusedError(Exception):
@@ -87,10 +87,10 @@ class Rafts:
         if raft is None:
             return NodeView("learner", 0, None, quorum=False, incarnation=str(disk.number), empty=True)
         there, member = self.counting(raft), raft.members.get(own)
-        roles = {name: "follower" if found.votes else "learner" for name, found in raft.members.items()}
+        roles = {name: "follower" if found.is_voter else "learner" for name, found in raft.members.items()}
         roles |= {raft.leader: "leader"} if raft.leader is not None else {}
         members = [
-            MemberView(name, roles[name], connected=name in there, index=7, joining=not found.votes)
+            MemberView(name, roles[name], connected=name in there, index=7, joining=not found.is_voter)
             for name, found in sorted(raft.members.items())
         ]
         return NodeView(
@@ -120,7 +120,7 @@ class Rafts:
         raft = self.of(disk)
         if raft is None:
             disk.cluster = cluster
-            raft = Raft(cluster, {own: Member(votes=True, incarnation=disk.number)}, voters)
+            raft = Raft(cluster, {own: Member(is_voter=True, incarnation=disk.number)}, voters)
             self.clusters.append(raft)
         raft.awaited = min(raft.awaited, voters)
         self._check_awaited(raft)
@@ -178,7 +178,7 @@ class Rafts:
         for own, member in raft.members.items():
             disk = disks.get(own)
             if disk is not None and disk.cluster in ("", raft.id) and member.incarnation != disk.number:
-                member.votes, member.incarnation = False, disk.number  # an unknown incarnation has no vote
+                member.is_voter, member.incarnation = False, disk.number  # an unknown incarnation has no vote
                 disk.cluster = raft.id
                 if not self.has_quorum(raft):
                     return
@@ -191,7 +191,7 @@ class Rafts:
         together = 2 if len(raft.voters) == 1 else 1
         if len(caught_up) >= together:
             for own in caught_up[:together]:
-                raft.members[own].votes = True
+                raft.members[own].is_voter = True
         self._check_awaited(raft)
 
     @staticmethod

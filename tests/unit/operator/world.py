@@ -100,7 +100,7 @@ class Claim:
     uid: str
     size: str
     incarnation: Disk
-    made: int
+    created: int
     kept: bool = False
     """Its volume is older than the claim."""
     lost: bool = False
@@ -124,7 +124,7 @@ class World:
     rafts: Rafts = field(init=False)
     written: str = ""
     """The cluster id in the BinlogCluster's status."""
-    made: int = 0
+    created: int = 0
     """When the BinlogCluster was created."""
     endpoints: tuple[str, ...] = ("db:3306",)
     settings: Json = field(
@@ -174,7 +174,7 @@ class World:
             owned=claim.owned,
             terminating=claim.terminating,
             removed=claim.removed,
-            young=claim.made >= self.made and not claim.kept,
+            young=claim.created >= self.created and not claim.kept,
             cluster=claim.cluster,
             chosen=claim.chosen,
             expandable=True,
@@ -392,8 +392,8 @@ class World:
         size = str(dig(live, "spec", "volumeClaimTemplates", 0, "spec", "resources", "requests", "storage"))
         for ordinal in range(self.replicas):
             if ordinal not in self.claims:
-                made = next(self._numbers)
-                self.claims[ordinal] = Claim(f"claim-{made}", size, Disk(made), made)
+                created = next(self._numbers)
+                self.claims[ordinal] = Claim(f"claim-{created}", size, Disk(created), created)
             if ordinal not in self.pods:
                 release = str(dig(live, "spec", "template", "metadata", "annotations", RELEASE_ANNOTATION))
                 asked = str(dig(live, "spec", "template", "metadata", "annotations", SPEC_ANNOTATION))
@@ -467,7 +467,7 @@ class World:
         for ordinal in list(self.pods):
             self.stop(ordinal)
         self.objects.clear()
-        self.written, self.made = "", next(self._numbers)
+        self.written, self.created = "", next(self._numbers)
         self.change(replicas=replicas)
 
     def turn(self) -> Plan:

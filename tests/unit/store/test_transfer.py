@@ -80,7 +80,7 @@ def test_an_adopted_copy_is_the_log(tmp_path: Path, purge: int) -> None:
     log.set_hard_state(HardState(7, "me"))
     staged = copy(origin, tmp_path / "new")
     assert log.last_index == 0
-    log.adopt(staged.firsts, staged.state)
+    log.install(staged.firsts, staged.state)
     same_segments(origin, log)
     last = offers(origin)[-1].last_index
     assert (log.first_index, log.last_index, log.commit_index, log.durable_index) == (origin.first_index, *[last] * 3)
@@ -116,7 +116,7 @@ def test_a_copy_whose_catalogue_finds_no_room_is_not_adopted(tmp_path: Path, mon
     done = Intake(tmp_path / "new", offers(origin))
     assert done.next() is None  # nothing needs to be fetched again
     staged = done.complete(4096)
-    log.adopt(staged.firsts, staged.state)
+    log.install(staged.firsts, staged.state)
     reader = LogReader(tmp_path / "new")
     assert [file.id for file in reader.files()] == [1, 2, 3, 4]
     log.close()
@@ -205,7 +205,7 @@ def test_a_log_that_is_as_long_is_not_replaced(tmp_path: Path) -> None:
     write(log, *[NOOP] * origin.last_index)
     staged = copy(origin, tmp_path / "new")
     with pytest.raises(StoreError, match="cannot replace"):
-        log.adopt(staged.firsts, staged.state)
+        log.install(staged.firsts, staged.state)
     assert log.last_index > origin.last_index
     assert source.number == 0
     log.close()
@@ -241,7 +241,7 @@ def test_a_kill_at_any_system_call_of_an_adoption_leaves_one_log_or_the_other(
         before = log.state.copy()
         staged = copy(origin, directory)
         adopted = staged.state
-        adopt = partial(log.adopt, staged.firsts, staged.state)
+        adopt = partial(log.install, staged.firsts, staged.state)
         finished += ends_before_kill(adopt, number, monkeypatch, also=("replace",))
         abandon(log)
         log = Log.open(directory, segment_bytes=4096)
@@ -278,7 +278,7 @@ def test_a_copy_may_begin_with_the_end_of_a_cancelled_transaction(tmp_path: Path
     assert origin.first_index > 1
     log = Log.open(tmp_path / "new", segment_bytes=4096)
     staged = copy(origin, tmp_path / "new")
-    log.adopt(staged.firsts, staged.state)
+    log.install(staged.firsts, staged.state)
     same_segments(origin, log)
     assert log.state == origin.state_at(log.last_index)
     log.close()
@@ -314,7 +314,7 @@ def test_any_log_can_be_copied_from_any_peer_in_any_pieces(data: st.DataObject) 
         if offers(origin):
             log = Log.open(directory / "new", segment_bytes=4096)
             staged = copy(origin, directory / "new", data.draw(st.sampled_from([100, 999, 4096, 1 << 20])))
-            log.adopt(staged.firsts, staged.state)
+            log.install(staged.firsts, staged.state)
             same_segments(origin, log)
             assert log.state == origin.state_at(log.last_index)
             while log.last_index < origin.last_index:
@@ -336,7 +336,7 @@ def test_a_copied_log_is_as_old_as_the_original(tmp_path: Path) -> None:
         os.utime(log_path(origin.directory, offer.first_index), (written, written))
     log = Log.open(tmp_path / "new", segment_bytes=4096)
     staged = copy(origin, tmp_path / "new")
-    log.adopt(staged.firsts, staged.state)
+    log.install(staged.firsts, staged.state)
     copied = [file.modified for file in log.segment_files()]
     # The last segment is opened as the active one, which rewrites it.
     for number, modified in enumerate(copied[:-1]):

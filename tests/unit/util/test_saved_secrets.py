@@ -25,7 +25,7 @@ from kingbus_node.util.tokens import TokenError, TokenFile
 
 @pytest.fixture
 def host(tmp_path):
-    certificates.make(tmp_path, ["localhost"])
+    certificates.create_certificates(tmp_path, ["localhost"])
     return tmp_path / "localhost"
 
 
@@ -76,12 +76,12 @@ def test_certificates_and_keys_are_read_in_every_encoding(host, encode):
     for context in (served, source, PeerTls(TlsFiles(ca, cert, key)).client()):
         assert context.get_ca_certs(binary_form=True) == [authority]
     assert first_end([cert]) == end
-    certificates.make(host.parent, ["other"])
+    certificates.create_certificates(host.parent, ["other"])
     assert ssl.PEM_cert_to_DER_cert((host.parent / "other" / "ca.crt").read_text()) == authority
 
 
 def test_bundle_of_files_with_byte_order_marks_keeps_every_ca(host, tmp_path):
-    certificates.make(tmp_path / "second", ["localhost"])
+    certificates.create_certificates(tmp_path / "second", ["localhost"])
     parts = [(directory / "ca.crt").read_bytes() for directory in (host, tmp_path / "second")]
     (tmp_path / "bundle").write_bytes(b"".join(codecs.BOM_UTF8 + part for part in parts))
     assert len(tls_context(SourceTls(mode="verify-ca", ca=tmp_path / "bundle")).get_ca_certs()) == 2

@@ -212,7 +212,7 @@ def write(directory: Path, hosts: Sequence[str], shared: SharedSettings) -> None
         for host, document in documents.items():
             home = Path(staging) / host
             home.mkdir(mode=0o700)
-            certificates.make(directory / _CERTIFICATES, [host])
+            certificates.create_certificates(directory / _CERTIFICATES, [host])
             (directory / _CERTIFICATES / host).rename(home / _PEER)
             text = yaml.safe_dump(document, sort_keys=False, default_flow_style=None, width=1000)
             for file, content in {**shared.files, _CONFIGURATION: text.encode()}.items():

@@ -38,7 +38,7 @@ class CertificatesError(RaftError):
     """Certificates cannot be created. The message gives the reason."""
 
 
-def purposes(certificate: x509.Certificate) -> frozenset[x509.ObjectIdentifier]:
+def key_usages(certificate: x509.Certificate) -> frozenset[x509.ObjectIdentifier]:
     """Return the extended key usages; empty means unrestricted. Raises ValueError or x509.DuplicateExtension."""
     try:
         return frozenset(certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value)
@@ -46,18 +46,18 @@ def purposes(certificate: x509.Certificate) -> frozenset[x509.ObjectIdentifier]:
         return frozenset()
 
 
-def make(directory: Path, hosts: Sequence[str]) -> datetime.datetime:
+def create_certificates(directory: Path, hosts: Sequence[str]) -> datetime.datetime:
     """Create a certificate for each of `hosts`, signed by the CA in `directory`, and return their expiry time.
 
     The CA is created if it is missing. Raises OSError, or CertificatesError if the CA is unusable or a host is invalid
     or already has a directory; nothing is written for such a host or any other.
     """
     names = [_name(host) for host in dict.fromkeys(hosts)]
-    there = [host for host in hosts if (directory / host).exists()]
-    if there:
-        raise CertificatesError(f"{directory / there[0]} already exists: move it away to create a new certificate")
+    existing = [host for host in hosts if (directory / host).exists()]
+    if existing:
+        raise CertificatesError(f"{directory / existing[0]} already exists: move it away to create a new certificate")
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    authority = _Authority.of(directory)
+    authority = _Authority.load_or_create(directory)
     for host, name in zip(dict.fromkeys(hosts), names, strict=True):
         key = ec.generate_private_key(ec.SECP256R1())
         certificate = pki.issue_node_certificate(host, name, key, authority.certificate, authority.key)
@@ -85,15 +85,15 @@ class _Authority:
     key: ec.EllipticCurvePrivateKey
 
     @classmethod
-    def of(cls, directory: Path) -> Self:
+    def load_or_create(cls, directory: Path) -> Self:
         """Load the CA from `directory`, or create it there."""
         certificate_file, key_file = directory / CA_CERTIFICATE, directory / CA_KEY
         if not certificate_file.exists() and not key_file.exists():
             ca_key = ec.generate_private_key(ec.SECP256R1())
-            made = cls(pki.issue_node_ca(ca_key), ca_key)
-            _write(key_file, _key_pem(made.key))
-            _write(certificate_file, pki.to_pem(made.certificate))
-            return made
+            created = cls(pki.issue_node_ca(ca_key), ca_key)
+            _write(key_file, _key_pem(created.key))
+            _write(certificate_file, pki.to_pem(created.certificate))
+            return created
         try:
             certificate = x509.load_pem_x509_certificate(read_pem(certificate_file))
             key = serialization.load_pem_private_key(read_pem(key_file), None)

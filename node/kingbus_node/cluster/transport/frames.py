@@ -29,21 +29,21 @@ MAX_TAIL: Final = 160 << 20
 """One entry may have 64 MiB of events, a packet table and a meta field."""
 
 _FRAME = struct.Struct("<III")
-_BEAT = struct.Struct("<BQ")
-_TELLING = struct.Struct("<BQQQQ")
-_PING, _PONG, _TELLING_PING = 0xF0, 0xF1, 0xF2
+_KEEPALIVE = struct.Struct("<BQ")
+_PROGRESS = struct.Struct("<BQQQQ")
+_PING, _PONG, _PROGRESS_PING = 0xF0, 0xF1, 0xF2
 _LONG = 64 << 10
-_JOINED = 8 << 10  # a frame with at most this many bytes of entries is copied into one buffer
-_KEPT = 17 << 20  # the largest buffer to keep for reuse; it fits an entry with a maximum packet of 16 MiB
+_MAX_JOINED = 8 << 10  # a frame with at most this many bytes of entries is copied into one buffer
+_MAX_KEPT = 17 << 20  # the largest buffer to keep for reuse; it fits an entry with a maximum packet of 16 MiB
 _KEEP_READS = 256  # the number of reads without a long frame after which that buffer is freed
 
 
 @dataclass(frozen=True, slots=True)
 class Ping:
-    """A keepalive whose `Pong` echoes `clock` (microseconds). A peer of protocol version 1 gets no `standing`."""
+    """A keepalive whose `Pong` echoes `clock` (microseconds). A peer of protocol version 1 gets no `progress`."""
 
     clock: int
-    standing: Standing | None = None
+    progress: Standing | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,18 +64,18 @@ def encode_frame(message: Framed) -> list[Part]:
         case Append() | AppendReply():
             first, *tail = encode(message)
             head = bytes(first)
-        case Ping(clock, standing):
-            head = _BEAT.pack(_PING, clock)
-            if standing is not None:
-                numbers = standing.incarnation, standing.term, standing.committed
-                head = _TELLING.pack(_TELLING_PING, clock, *numbers)
+        case Ping(clock, progress):
+            head = _KEEPALIVE.pack(_PING, clock)
+            if progress is not None:
+                numbers = progress.incarnation, progress.term, progress.committed
+                head = _PROGRESS.pack(_PROGRESS_PING, clock, *numbers)
         case Pong(clock):
-            head = _BEAT.pack(_PONG, clock)
+            head = _KEEPALIVE.pack(_PONG, clock)
         case _:
             head = b"".join(map(bytes, encode(message)))
     length = sum(map(len, tail))
     head = _FRAME.pack(len(head), length, crc32(head)) + head
-    if length <= _JOINED and FileSlice not in map(type, tail):
+    if length <= _MAX_JOINED and FileSlice not in map(type, tail):
         return [head + b"".join(tail)]  # type: ignore[arg-type]
     return [head, *tail]
 
@@ -84,10 +84,10 @@ def decode_frame(frame: memoryview, head_length: int) -> Framed:
     """Decode a frame without its first `FRAME_SIZE` bytes; entries are views of it. Raises ProtocolError."""
     if head_length and frame[0] >= 0x80:
         try:
-            if frame[0] == _TELLING_PING:
-                _, clock, *standing = _TELLING.unpack(frame)
-                return Ping(clock, Standing(*standing))
-            kind, clock = _BEAT.unpack(frame)
+            if frame[0] == _PROGRESS_PING:
+                _, clock, *progress = _PROGRESS.unpack(frame)
+                return Ping(clock, Standing(*progress))
+            kind, clock = _KEEPALIVE.unpack(frame)
         except struct.error as error:
             raise ProtocolError(f"cannot decode a frame of {len(frame)} bytes: {error}") from error
         if kind not in (_PING, _PONG):
@@ -111,38 +111,38 @@ class FrameReader:
 
     def __init__(self, size: int) -> None:
         self._size = size
-        self._whole = _memory(size)
+        self._buffer = _allocate(size)
         self._start = self._end = 0
         self._reads_left = 0
 
     def space(self) -> memoryview:
         """Return the buffer to receive into. It is never empty."""
-        held = self._end - self._start
-        if not held and not self._reads_left and len(self._whole) == self._size:  # the common case: short messages
+        pending = self._end - self._start
+        if not pending and not self._reads_left and len(self._buffer) == self._size:  # the common case: short messages
             self._start = self._end = 0
-            return self._whole
-        wanted, size = self._wanted(), len(self._whole)
+            return self._buffer
+        wanted, size = self._frame_size(), len(self._buffer)
         if wanted > self._size:
             self._reads_left = _KEEP_READS
             size = max(size, wanted)
-        elif self._reads_left and size <= _KEPT:
+        elif self._reads_left and size <= _MAX_KEPT:
             self._reads_left -= 1
-        elif held < self._size:
+        elif pending < self._size:
             size = self._size
-        if size != len(self._whole):
-            self._move(held, _memory(size))
-        elif held == 0:
+        if size != len(self._buffer):
+            self._move(pending, _allocate(size))
+        elif pending == 0:
             self._start = self._end = 0
         elif self._start + wanted > size or self._start > size // 2:
-            self._move(held, self._whole)
+            self._move(pending, self._buffer)
         # Stop at the end of a long frame, so that the following bytes need not be moved.
         end = self._start + wanted
-        return self._whole[self._end : end if held >= _LONG and end <= size else None]
+        return self._buffer[self._end : end if pending >= _LONG and end <= size else None]
 
-    def _move(self, held: int, whole: memoryview) -> None:
-        """Move the `held` pending bytes to the start of `whole`, which becomes the buffer."""
-        whole[:held] = self._whole[self._start : self._end]
-        self._whole, self._start, self._end = whole, 0, held
+    def _move(self, pending: int, buffer: memoryview) -> None:
+        """Move the `pending` pending bytes to the start of `buffer`, which becomes the buffer."""
+        buffer[:pending] = self._buffer[self._start : self._end]
+        self._buffer, self._start, self._end = buffer, 0, pending
 
     def received(self, count: int) -> None:
         """Record that `count` bytes were written to ``space``."""
@@ -152,21 +152,21 @@ class FrameReader:
         """Return the next complete message, or None. Raises ProtocolError if the frame is invalid."""
         if self._end - self._start < FRAME_SIZE:
             return None
-        wanted = self._wanted()
+        wanted = self._frame_size()
         if self._end - self._start < wanted:
             return None
-        head_length, _, crc = _FRAME.unpack_from(self._whole, self._start)
-        frame = self._whole[self._start + FRAME_SIZE : self._start + wanted]
+        head_length, _, crc = _FRAME.unpack_from(self._buffer, self._start)
+        frame = self._buffer[self._start + FRAME_SIZE : self._start + wanted]
         if crc32(frame[:head_length]) != crc:
             raise ProtocolError("a frame does not match its checksum")
         self._start += wanted
         return decode_frame(frame, head_length)
 
-    def _wanted(self) -> int:
+    def _frame_size(self) -> int:
         """Return the size of the next frame, or `FRAME_SIZE` until its lengths have arrived."""
         if self._end - self._start < FRAME_SIZE:
             return FRAME_SIZE
-        head, tail, _ = _FRAME.unpack_from(self._whole, self._start)
+        head, tail, _ = _FRAME.unpack_from(self._buffer, self._start)
         if not 0 < head <= MAX_HEAD or tail > MAX_TAIL:
             raise ProtocolError(
                 f"invalid frame lengths {head} and {tail}: expected 1 to {MAX_HEAD} and 0 to {MAX_TAIL}"
@@ -174,6 +174,6 @@ class FrameReader:
         return FRAME_SIZE + int(head) + int(tail)
 
 
-def _memory(size: int) -> memoryview:
+def _allocate(size: int) -> memoryview:
     """Allocate a zeroed buffer. Only written pages use memory, so it is safe to allocate an announced length."""
     return memoryview(mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS))

@@ -41,11 +41,11 @@ def connect(address: str, deadline: float, opened: Callable[[socket.socket], Non
     `opened` receives each socket before it connects, so that another thread can interrupt and close it.
     """
     try:
-        place = Address.parse(address)
+        parsed = Address.parse(address)
     except ValueError as error:
         raise ProtocolError(str(error)) from error
     problem: OSError | None = None
-    for family, kind, protocol, _, where in _resolve(place, deadline):
+    for family, kind, protocol, _, sockaddr in _resolve(parsed, deadline):
         try:
             connection = socket.socket(family, kind, protocol)
         except OSError as error:  # for example, an IPv6 address on a kernel without IPv6
@@ -53,17 +53,17 @@ def connect(address: str, deadline: float, opened: Callable[[socket.socket], Non
             continue
         try:
             opened(connection)
-            connection.settimeout(_left(deadline))
-            connection.connect(where)
+            connection.settimeout(_time_left(deadline))
+            connection.connect(sockaddr)
         except OSError as error:
             connection.close()
             problem = error
         else:
             return connection
-    raise problem or OSError(f"{place.host} has no address")
+    raise problem or OSError(f"{parsed.host} has no address")
 
 
-def _resolve(place: Address, deadline: float) -> list[tuple[Any, ...]]:
+def _resolve(parsed: Address, deadline: float) -> list[tuple[Any, ...]]:
     """Resolve a host name by `deadline`. Raises OSError.
 
     The lookup runs in its own thread, because getaddrinfo has no timeout. It blocks for half a minute if a DNS server
@@ -73,18 +73,18 @@ def _resolve(place: Address, deadline: float) -> list[tuple[Any, ...]]:
 
     def resolve() -> None:
         try:
-            future.set_result(list(socket.getaddrinfo(place.host, place.port, type=socket.SOCK_STREAM)))
+            future.set_result(list(socket.getaddrinfo(parsed.host, parsed.port, type=socket.SOCK_STREAM)))
         except (OSError, UnicodeError) as error:
             future.set_exception(error)
 
     try:
         threading.Thread(target=resolve, name="raft-name", daemon=True).start()
     except RuntimeError as error:  # the thread limit is temporary
-        raise OSError(f"cannot start a DNS lookup for {place.host}: {error}") from error
+        raise OSError(f"cannot start a DNS lookup for {parsed.host}: {error}") from error
     try:
-        return future.result(_left(deadline))
+        return future.result(_time_left(deadline))
     except TimeoutError as error:
-        raise TimeoutError(f"DNS lookup for {place.host} timed out") from error
+        raise TimeoutError(f"DNS lookup for {parsed.host} timed out") from error
 
 
 def tune(connection: socket.socket, timeout: float) -> None:
@@ -96,13 +96,13 @@ def tune(connection: socket.socket, timeout: float) -> None:
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(timeout * 1000))
 
 
-def secure(
+def start_tls(
     connection: socket.socket, tls: PeerTls, deadline: float, opened: Callable[[socket.socket], None], *, server: bool
 ) -> ssl.SSLSocket:
     """Run the TLS handshake and return the socket that replaces `connection`. `opened`: see ``connect``."""
     forget_tls_errors()  # left by an earlier connection in this thread
     context = tls.server() if server else tls.client()
-    connection.settimeout(_left(deadline))
+    connection.settimeout(_time_left(deadline))
     secured = context.wrap_socket(connection, server_side=server, do_handshake_on_connect=False)
     opened(secured)
     secured.do_handshake()
@@ -126,7 +126,7 @@ def receive_hello(connection: socket.socket, deadline: float) -> Hello:
 
 
 def send(connection: socket.socket, greeting: Hello | Refusal, deadline: float) -> None:
-    connection.settimeout(_left(deadline))
+    connection.settimeout(_time_left(deadline))
     connection.sendall(hello.encode(greeting))
 
 
@@ -138,7 +138,7 @@ def refuse(connection: socket.socket, reason: str, deadline: float) -> None:
 
 def check(local: Hello, remote: Hello) -> None:
     """Raise ProtocolError, whose message both sides log, unless the two greetings are compatible."""
-    hello.agree(local, remote)
+    hello.negotiate_version(local, remote)
     if remote.receiver != local.sender:
         raise ProtocolError(f"this node is {local.sender}, not {remote.receiver}: check DNS and raft.advertise")
     if remote.sender == local.sender:
@@ -153,7 +153,7 @@ def _read_exactly(connection: socket.socket, size: int, deadline: float) -> byte
     """Read `size` bytes, or fewer if the peer closes the connection."""
     data = b""
     while len(data) < size:
-        connection.settimeout(_left(deadline))
+        connection.settimeout(_time_left(deadline))
         more = connection.recv(size - len(data))
         if not more:
             break
@@ -161,7 +161,7 @@ def _read_exactly(connection: socket.socket, size: int, deadline: float) -> byte
     return data
 
 
-def _left(deadline: float) -> float:
+def _time_left(deadline: float) -> float:
     left = deadline - time.monotonic()
     if left <= 0:
         raise TimeoutError("timed out")

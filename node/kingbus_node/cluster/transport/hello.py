@@ -32,8 +32,8 @@ MAX_TEXT: Final = 4096
 
 _PREAMBLE = struct.Struct("<4sBBHI")
 _HELLO = struct.Struct("<HHBQQhHHHHH")
-_REMEMBERED = struct.Struct("<QHH")
-_STANDING = struct.Struct("<4Q")
+_HISTORY = struct.Struct("<QHH")
+_PROGRESS = struct.Struct("<4Q")
 _HINTS = {
     b"\x16\x03": "it uses TLS, but raft.tls is not configured on this node",
     b"GET ": "it speaks HTTP",
@@ -69,7 +69,7 @@ class Hello:
     :param priority: the sender's configured priority
     :param cluster: the sender's cluster id; empty if it has none yet
     :param info: the sender's `ClusterOptions.info`, or the parameters of a stream
-    :param remembered: the sender's knowledge of the receiver's incarnations; sent from version 2 on
+    :param history: the sender's knowledge of the receiver's incarnations; sent from version 2 on
     """
 
     purpose: Purpose
@@ -83,7 +83,7 @@ class Hello:
     info: Mapping[str, str] = field(default_factory=dict)
     oldest: int = OLDEST_VERSION
     newest: int = NEWEST_VERSION
-    remembered: Remembered = NOTHING_REMEMBERED
+    history: Remembered = NOTHING_REMEMBERED
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,23 +103,23 @@ def encode(greeting: Hello | Refusal) -> bytes:
     if max(map(len, encoded)) > MAX_TEXT:
         raise ValueError(f"greeting fields are limited to {MAX_TEXT} bytes each, found {list(map(len, encoded))}")
     numbers = (g.oldest, g.newest, g.purpose, g.link, g.incarnation, g.priority, *map(len, encoded))
-    return _framed(_Kind.HELLO, _HELLO.pack(*numbers) + b"".join(encoded) + _encode_remembered(g.remembered))
+    return _framed(_Kind.HELLO, _HELLO.pack(*numbers) + b"".join(encoded) + _encode_history(g.history))
 
 
-def _encode_remembered(known: Remembered) -> bytes:
+def _encode_history(history: Remembered) -> bytes:
     """Encode `both_vote_by` u64, two counts u16, four u64 for each of `rows`, and a u64 for each of `retired`."""
-    head = _REMEMBERED.pack(known.both_vote_by, len(known.incarnations), len(known.retired))
-    rows = [_STANDING.pack(d.incarnation, d.term, d.committed, d.acknowledged) for d in known.incarnations]
-    return b"".join([head, *rows, struct.pack(f"<{len(known.retired)}Q", *known.retired)])
+    head = _HISTORY.pack(history.both_vote_by, len(history.incarnations), len(history.retired))
+    rows = [_PROGRESS.pack(d.incarnation, d.term, d.committed, d.acknowledged) for d in history.incarnations]
+    return b"".join([head, *rows, struct.pack(f"<{len(history.retired)}Q", *history.retired)])
 
 
-def _decode_remembered(data: bytes) -> Remembered:
+def _decode_history(data: bytes) -> Remembered:
     if not data:
         return NOTHING_REMEMBERED  # from release 0.1.0
-    by, count, retired = _REMEMBERED.unpack_from(data)
-    at = _REMEMBERED.size + count * _STANDING.size
-    known = tuple(Standing(*numbers) for numbers in _STANDING.iter_unpack(data[_REMEMBERED.size : at]))
-    return Remembered(known, struct.unpack_from(f"<{retired}Q", data, at), by)
+    index, count, retired = _HISTORY.unpack_from(data)
+    at = _HISTORY.size + count * _PROGRESS.size
+    known = tuple(Standing(*numbers) for numbers in _PROGRESS.iter_unpack(data[_HISTORY.size : at]))
+    return Remembered(known, struct.unpack_from(f"<{retired}Q", data, at), index)
 
 
 def _framed(kind: _Kind, body: bytes) -> bytes:
@@ -166,13 +166,13 @@ def _decode_hello(data: bytes) -> Hello:
     info = json.loads(encoded)
     if not isinstance(info, dict) or not all(isinstance(value, str) for value in info.values()):
         raise ProtocolError("the info field of a greeting is not a map of strings")
-    remembered = _decode_remembered(data[at:])
+    history = _decode_history(data[at:])
     return Hello(
-        Purpose(purpose), link, incarnation, sender, receiver, name, priority, cluster, info, oldest, newest, remembered
+        Purpose(purpose), link, incarnation, sender, receiver, name, priority, cluster, info, oldest, newest, history
     )
 
 
-def agree(local: Hello, remote: Hello) -> int:
+def negotiate_version(local: Hello, remote: Hello) -> int:
     """Return the protocol version to use. Raises ProtocolError if there is no common one."""
     version = min(local.newest, remote.newest)
     if version < max(local.oldest, remote.oldest):

@@ -15,7 +15,7 @@ from itertools import islice
 from typing import Final
 
 from kingbus_node.cluster.transport.frames import Framed, FrameReader
-from kingbus_node.cluster.transport.transport import Connected
+from kingbus_node.cluster.transport.transport import NewLink
 from kingbus_node.raft.errors import RaftError
 from kingbus_node.raft.messages import Append, Install, Part
 from kingbus_node.store.durable import FileSlice
@@ -24,9 +24,9 @@ from kingbus_node.util.tls_errors import forget_tls_errors
 CONTROL_BUFFER: Final = 64 << 10
 BULK_BUFFER: Final = 2 << 20
 MAX_CONTROL_QUEUE: Final = 4 << 20
-_BUFFERS_AT_ONCE: Final = 256  # sendmsg(2) takes at most 1024
-_BYTES_AT_ONCE: Final = 4 << 20
-_READ_AT_ONCE: Final = 1 << 20
+_MAX_BUFFERS: Final = 256  # sendmsg(2) takes at most 1024
+_MAX_RECEIVE: Final = 4 << 20
+_MAX_FILE_READ: Final = 1 << 20
 _TLS_RECORD: Final = 16 << 10  # a full record is usually followed by another one
 
 
@@ -39,17 +39,17 @@ class Lane:
 
     def __init__(self, connection: socket.socket, *, buffer: int, limit: int) -> None:
         self.connection = connection
-        self.number = connection.fileno()
+        self.fd = connection.fileno()
         self._tls = isinstance(connection, ssl.SSLSocket)
         # One thread may send while another receives, but a TLS connection is not thread-safe.
-        self._exclusive = threading.Lock()
+        self._lock = threading.Lock()
         self._reader = FrameReader(buffer)
         self._limit = limit
         self._queue: deque[memoryview | FileSlice] = deque()
         self.queued = 0
         self.blocked = False
         """Whether the socket's send buffer is full."""
-        self.awaited = False
+        self.polling_writable = False
         """Whether the loop is polling the socket for writability. The loop maintains it."""
         self.unread = False
         """Whether there may be buffered input that epoll will not report."""
@@ -65,7 +65,7 @@ class Lane:
         if self._queue or len(frame) > 1 or type(data) is not bytes:
             return frame
         try:
-            with self._exclusive:
+            with self._lock:
                 count = self.connection.send(data)
         except OSError:
             forget_tls_errors()
@@ -82,8 +82,8 @@ class Lane:
             self.queued += len(part)
             if not isinstance(part, FileSlice):
                 queue.append(memoryview(part))
-            elif queue and isinstance(last := queue[-1], FileSlice) and (both := last.joined(part)) is not None:
-                queue[-1] = both
+            elif queue and isinstance(last := queue[-1], FileSlice) and (joined := last.joined(part)) is not None:
+                queue[-1] = joined
             else:
                 queue.append(part)
         if self.queued > self._limit:
@@ -94,7 +94,7 @@ class Lane:
         self.blocked = False
         while self._queue and not self.blocked:
             try:
-                with self._exclusive:
+                with self._lock:
                     count = self._send()
             except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
                 self.blocked = True
@@ -110,14 +110,14 @@ class Lane:
         if isinstance(first, FileSlice):
             if not self._tls:
                 return first.send(self.connection.fileno())
-            if len(first) > _READ_AT_ONCE:
-                first, rest = first.split(_READ_AT_ONCE)
+            if len(first) > _MAX_FILE_READ:
+                first, rest = first.split(_MAX_FILE_READ)
                 self._queue.insert(1, rest)
             first = self._queue[0] = memoryview(bytes(first))
         if self._tls or len(self._queue) == 1:
             return self.connection.send(first)
         buffers: list[memoryview] = []
-        for part in islice(self._queue, _BUFFERS_AT_ONCE):
+        for part in islice(self._queue, _MAX_BUFFERS):
             if isinstance(part, FileSlice):
                 return self.connection.sendmsg(buffers, (), socket.MSG_MORE)
             buffers.append(part)
@@ -141,10 +141,10 @@ class Lane:
         Raises OSError, ProtocolError, or LinkError if the peer has closed the connection.
         """
         self.unread = False
-        got = 0
-        while got < _BYTES_AT_ONCE:
+        total = 0
+        while total < _MAX_RECEIVE:
             try:
-                with self._exclusive:
+                with self._lock:
                     count = self.connection.recv_into(self._reader.space())
             except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
                 return
@@ -154,7 +154,7 @@ class Lane:
             if count == 0:
                 forget_tls_errors()  # OpenSSL answers an unexpected end with an alert, which can hit a broken pipe
                 raise LinkError("the peer closed the connection")
-            got += count
+            total += count
             self.received_bytes += count
             self._reader.received(count)
             while (message := self._reader.next()) is not None:
@@ -173,7 +173,7 @@ class Lane:
 class Link:
     """Both connections to one peer. `window` is the maximum bytes of entries that Raft keeps in flight."""
 
-    def __init__(self, connected: Connected, window: int, now: float) -> None:
+    def __init__(self, connected: NewLink, window: int, now: float) -> None:
         self.peer = connected.peer
         self.address = connected.peer.sender
         self.number = connected.number
@@ -189,7 +189,7 @@ class Link:
         bulk = message.entries if isinstance(message, Append) else isinstance(message, Install)
         return self.bulk if bulk else self.control
 
-    def measured(self, round_trip: float) -> None:
+    def add_round_trip(self, round_trip: float) -> None:
         """Add a round-trip sample in seconds, smoothed as in RFC 6298."""
         before = self.round_trip
         self.round_trip = round_trip if before is None else before + (round_trip - before) / 8

@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 from cryptography import x509
 
 from kingbus_node.cluster.options import PeerTlsError, TlsFiles
-from kingbus_node.cluster.transport.certificates import purposes
+from kingbus_node.cluster.transport.certificates import key_usages
 from kingbus_node.raft.errors import ProtocolError
 from kingbus_node.util import pem
 from kingbus_node.util.addresses import Address
@@ -30,10 +30,10 @@ from kingbus_node.util.reloading import Followed
 logger = logging.getLogger(__name__)
 
 
-class _Made(NamedTuple):
+class _Contexts(NamedTuple):
     client: ssl.SSLContext
     server: ssl.SSLContext
-    purposes: frozenset[x509.ObjectIdentifier]
+    key_usages: frozenset[x509.ObjectIdentifier]
 
 
 class PeerTls:
@@ -41,29 +41,29 @@ class PeerTls:
 
     def __init__(self, files: TlsFiles) -> None:
         self._files = files
-        self._made = Followed(
+        self._contexts = Followed(
             (files.cert, files.key, files.ca), self._load, PeerTlsError, "the certificate for peers", logger
         )
 
     def client(self) -> ssl.SSLContext:
-        return self._made.get().client
+        return self._contexts.get().client
 
     def server(self) -> ssl.SSLContext:
-        return self._made.get().server
+        return self._contexts.get().server
 
     def check(self, connection: socket.socket, address: str) -> None:
         """Check that the peer's certificate is that of the node at `address` (``host:port``). Raises ProtocolError."""
         if not isinstance(connection, ssl.SSLSocket):
             raise ProtocolError("the peer presented no certificate")
         check_names(_names(connection), address)
-        shown = connection.getpeercert(binary_form=True)
+        der = connection.getpeercert(binary_form=True)
         try:
-            remote = purposes(x509.load_der_x509_certificate(shown or b""))
+            remote = key_usages(x509.load_der_x509_certificate(der or b""))
         except (ValueError, x509.DuplicateExtension) as error:
             raise ProtocolError(f"cannot parse the peer's certificate: {error}") from error
-        check_purposes(remote, self._made.get().purposes)
+        check_key_usages(remote, self._contexts.get().key_usages)
 
-    def _load(self) -> _Made:
+    def _load(self) -> _Contexts:
         files = self._files
         contexts = []
         for protocol in (ssl.PROTOCOL_TLS_CLIENT, ssl.PROTOCOL_TLS_SERVER):
@@ -83,12 +83,12 @@ class PeerTls:
                     f"key in PEM: {error}"
                 ) from error
             contexts.append(context)
-        return _Made(contexts[0], contexts[1], self._purposes())
+        return _Contexts(contexts[0], contexts[1], self._key_usages())
 
-    def _purposes(self) -> frozenset[x509.ObjectIdentifier]:
+    def _key_usages(self) -> frozenset[x509.ObjectIdentifier]:
         path = self._files.cert
         try:
-            return purposes(x509.load_pem_x509_certificate(pem.read_pem(path)))
+            return key_usages(x509.load_pem_x509_certificate(pem.read_pem(path)))
         except (OSError, ValueError, x509.DuplicateExtension) as error:
             raise PeerTlsError(f"raft.tls.cert {path}: expected a certificate in PEM: {error}") from error
 
@@ -99,9 +99,9 @@ def _names(connection: ssl.SSLSocket) -> list[str]:
     return [name for kind, name in certificate.get("subjectAltName", ()) if kind in ("DNS", "IP Address")]
 
 
-def check_purposes(remote: frozenset[x509.ObjectIdentifier], own: frozenset[x509.ObjectIdentifier]) -> None:
-    """Raise ProtocolError unless the extended key usages `remote` are acceptable to a node that has `own`."""
-    if (remote or own) and not remote >= own | BOTH_SIDES:
+def check_key_usages(remote: frozenset[x509.ObjectIdentifier], local: frozenset[x509.ObjectIdentifier]) -> None:
+    """Raise ProtocolError unless the extended key usages `remote` are acceptable to a node that has `local`."""
+    if (remote or local) and not remote >= local | BOTH_SIDES:
         raise ProtocolError("the peer's certificate is not a node certificate: create one with `kingbus certs`")
 
 

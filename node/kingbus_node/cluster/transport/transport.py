@@ -44,25 +44,25 @@ MAX_STREAMS: Final = 32
 _STREAM_KIND: Final = "stream"
 _GREETING: Final = "greeting"
 """The stream kind that ends after the greeting."""
-_REACHING: Final = "reaching"
+_CALLBACK: Final = "reaching"
 """The stream kind that asks a node whether it can connect back to the caller."""
-_FOR_ANYBODY: Final = (_GREETING, _REACHING)
+_OPEN_TO_NON_MEMBERS: Final = (_GREETING, _CALLBACK)
 """The stream kinds that are open to non-members, because they are needed to add a member."""
-_LONGEST_PROBLEM: Final = 1000
-_RIGHT_OF_WAY: Final = 0.3
-_YOUNG: Final = 1.0
+_MAX_ERROR_BYTES: Final = 1000
+_DIAL_DELAY: Final = 0.3
+_DIAL_RACE_SECONDS: Final = 1.0
 _FIRST_RETRY: Final = 0.05
-UNSERVED: Final = "this node serves no streams of kind"  # peers match on this text
-_SLOWEST_RETRY: Final = 1.0
+UNKNOWN_STREAM_KIND: Final = "this node serves no streams of kind"  # peers match on this text
+_MAX_RETRY: Final = 1.0
 _BUSY: Final = "a connection is being made the other way round"  # peers match on this text
-_COMPLAINTS_PER_MINUTE: Final = 30
+_WARNINGS_PER_MINUTE: Final = 30
 
 Greeting = Callable[[Purpose, int, str], Hello]
 StreamHandler = Callable[[socket.socket, Hello], None]
 
 
 @dataclass(frozen=True, slots=True)
-class Connected:
+class NewLink:
     """A new link after its handshake, with the greetings of the peer and of this node. `number` is `Hello.link`."""
 
     peer: Hello
@@ -94,7 +94,7 @@ class _Peer:
 
 
 @dataclass(slots=True)
-class _Half:
+class _HalfOpenLink:
     """The control connection of an incoming link whose bulk connection has not arrived yet."""
 
     peer: Hello
@@ -142,7 +142,7 @@ class Transport:
     :param greeting: creates this node's greeting, given the purpose, link number and receiver
     :param on_link: receives each new link, in any thread, and then owns it
     :param timeout: seconds without a response after which the kernel drops a connection
-    :param serves: returns whether the node at an address may use the stream handlers
+    :param is_member: returns whether the node at an address may use the stream handlers
     """
 
     def __init__(
@@ -150,11 +150,11 @@ class Transport:
         listener: socket.socket | None,
         address: str,
         greeting: Greeting,
-        on_link: Callable[[Connected], None],
+        on_link: Callable[[NewLink], None],
         *,
         tls: PeerTls | None,
         timeout: float,
-        serves: Callable[[str], bool] = lambda _address: True,
+        is_member: Callable[[str], bool] = lambda _address: True,
     ) -> None:
         self._listener = listener
         self._address = address
@@ -162,20 +162,20 @@ class Transport:
         self._on_link = on_link
         self._tls = tls
         self._timeout = timeout
-        self._serves = serves
+        self._is_member = is_member
         self._changed = threading.Condition()
         self._peers: dict[str, _Peer] = {}
-        self._halves: dict[int, _Half] = {}
+        self._half_open: dict[int, _HalfOpenLink] = {}
         self._handlers: dict[str, StreamHandler] = {
             _GREETING: lambda _connection, _peer: None,
-            _REACHING: self._reach_back,
+            _CALLBACK: self._call_back,
         }
         self._streams = 0
         self._attempts: set[_Attempt] = set()
         self._threads: set[threading.Thread] = set()
         self._handshakes: dict[_Attempt, str] = {}  # remote hosts of unfinished handshakes, oldest first
         self._closing = False
-        self._complaints = _Complaints()
+        self._warnings = _WarningLimiter()
         self._acceptors: list[threading.Thread] = []
         if listener is not None:
             acceptor = threading.Thread(target=self._accept, args=(listener,), name="raft-accept", daemon=True)
@@ -203,12 +203,12 @@ class Transport:
                 thread = threading.Thread(target=self._dial, args=(address, peer), name=name, daemon=True)
                 try:
                     thread.start()
-                except RuntimeError as error:  # thread limit; `tidy` tries again
-                    self._complaints.warn("cannot connect to %s: %s", address, error)
+                except RuntimeError as error:  # thread limit; `maintain` tries again
+                    self._warnings.warn("cannot connect to %s: %s", address, error)
                 else:
                     peer.thread = thread
 
-    def is_down(self, address: str, number: int) -> None:
+    def link_closed(self, address: str, number: int) -> None:
         with self._changed:
             peer = self._peers.get(address)
             if peer is not None and peer.link == number:
@@ -217,10 +217,10 @@ class Transport:
                     del self._peers[address]
                 self._changed.notify_all()
 
-    def tidy(self) -> None:
+    def maintain(self) -> None:
         """Drop half-open links that have timed out, and start missing dialing threads. Call it periodically."""
         with self._changed:
-            self._expire_halves(time.monotonic())
+            self._expire_half_open(time.monotonic())
             self._start_dialers()
 
     def close(self) -> None:
@@ -233,7 +233,7 @@ class Transport:
                     self._listener.shutdown(socket.SHUT_RDWR)
             for attempt in self._attempts:
                 attempt.interrupt()
-            halves, self._halves = self._halves, {}
+            halves, self._half_open = self._half_open, {}
             threads = [*self._acceptors, *self._threads, *(p.thread for p in self._peers.values() if p.thread)]
         for half in halves.values():
             half.control.close()
@@ -265,7 +265,7 @@ class Transport:
         """
         with self._attempt() as attempt:
             request = {**(info or {}), _STREAM_KIND: kind}
-            connection, _, _ = self._reach(attempt, address, address, Purpose.STREAM, 0, deadline, request)
+            connection, _, _ = self._open(attempt, address, address, Purpose.STREAM, 0, deadline, request)
             connection.settimeout(None)
             yield connection
             attempt.close()
@@ -274,33 +274,33 @@ class Transport:
         """Return the greeting of the node at `address`. Raises the errors of ``open_stream``."""
         with self._attempt() as attempt:
             request = {_STREAM_KIND: _GREETING}
-            _, _, remote = self._reach(attempt, address, address, Purpose.STREAM, 0, deadline, request)
+            _, _, remote = self._open(attempt, address, address, Purpose.STREAM, 0, deadline, request)
             attempt.close()
             return remote
 
-    def check_way_back(self, address: str, deadline: float) -> None:
+    def check_callback(self, address: str, deadline: float) -> None:
         """Raise OSError or RaftError unless the node at `address` can connect to this node's advertised address."""
-        with self.open_stream(address, _REACHING, deadline) as connection:
+        with self.open_stream(address, _CALLBACK, deadline) as connection:
             connection.settimeout(max(0.1, deadline - time.monotonic()))
             with connection.makefile("rb") as response:
-                problem = response.read(_LONGEST_PROBLEM).decode(errors="replace")
+                problem = response.read(_MAX_ERROR_BYTES).decode(errors="replace")
         if problem:
             raise RaftError(f"it cannot connect back to this node at {self._address}: {problem}")
 
-    def _reach_back(self, connection: socket.socket, peer: Hello) -> None:
-        """Handle ``check_way_back``: connect to the caller, and send the error if that fails."""
+    def _call_back(self, connection: socket.socket, peer: Hello) -> None:
+        """Handle ``check_callback``: connect to the caller, and send the error if that fails."""
         try:
             self.fetch_greeting(peer.sender, time.monotonic() + handshake.CONNECT_SECONDS)
         except (OSError, RaftError) as error:
-            connection.sendall(_text(error).encode()[:_LONGEST_PROBLEM])
+            connection.sendall(_text(error).encode()[:_MAX_ERROR_BYTES])
 
     # Connecting
 
     def _dial(self, address: str, peer: _Peer) -> None:
-        backoff = Backoff(_FIRST_RETRY, _SLOWEST_RETRY)
+        backoff = Backoff(_FIRST_RETRY, _MAX_RETRY)
         last_error = ""
         wait = 0.0
-        while self._is_to_be_dialed(peer, wait, yields=self._address > address):
+        while self._wait_to_dial(peer, wait, yields=self._address > address):
             wait = backoff.next()
             try:
                 link = self._connect(address, peer)
@@ -319,37 +319,37 @@ class Transport:
                 with self._changed:
                     peer.dialing = None
 
-    def _is_to_be_dialed(self, peer: _Peer, wait: float, *, yields: bool) -> bool:
+    def _wait_to_dial(self, peer: _Peer, wait: float, *, yields: bool) -> bool:
         """Wait until the peer should be dialed. Return False if it is no longer wanted, or the transport is closing."""
 
-        def over() -> bool:
+        def is_done() -> bool:
             return self._closing or not peer.wanted
 
         with self._changed:
-            self._changed.wait_for(over, wait)
-            while not over():
+            self._changed.wait_for(is_done, wait)
+            while not is_done():
                 if peer.link is not None:
-                    self._changed.wait_for(lambda: over() or peer.link is None)
+                    self._changed.wait_for(lambda: is_done() or peer.link is None)
                 elif not yields:
                     return True
                 else:
-                    pause = random.uniform(_RIGHT_OF_WAY / 2, _RIGHT_OF_WAY)
-                    if not self._changed.wait_for(lambda: over() or peer.link is not None, pause):
+                    pause = random.uniform(_DIAL_DELAY / 2, _DIAL_DELAY)
+                    if not self._changed.wait_for(lambda: is_done() or peer.link is not None, pause):
                         return True
             peer.thread = None
             return False
 
-    def _connect(self, address: str, peer: _Peer) -> Connected:
+    def _connect(self, address: str, peer: _Peer) -> NewLink:
         deadline = time.monotonic() + HANDSHAKE_SECONDS
         number = secrets.randbits(63) | 1
         with self._attempt() as attempt:
-            control, local, remote = self._reach(
+            control, local, remote = self._open(
                 attempt, address, address, Purpose.CONTROL, number, deadline, None, peer
             )
             ip, port = control.getpeername()[:2]
-            where = str(Address(ip, port))  # reuse the IP: the name may resolve to another node by now
-            bulk, _, again = self._reach(attempt, where, address, Purpose.BULK, number, deadline, None, peer)
-            if again.incarnation != remote.incarnation:
+            target = str(Address(ip, port))  # reuse the IP: the name may resolve to another node by now
+            bulk, _, second = self._open(attempt, target, address, Purpose.BULK, number, deadline, None, peer)
+            if second.incarnation != remote.incarnation:
                 raise ProtocolError("two different nodes respond at that address")
             with self._changed:
                 self._check_link(peer)
@@ -357,10 +357,10 @@ class Transport:
                 attempt.release()
             return _ready(remote, local, number, control, bulk)
 
-    def _reach(
+    def _open(
         self,
         attempt: _Attempt,
-        where: str,
+        target: str,
         address: str,
         purpose: Purpose,
         number: int,
@@ -368,15 +368,15 @@ class Transport:
         info: Mapping[str, str] | None,
         peer: _Peer | None = None,
     ) -> tuple[socket.socket, Hello, Hello]:
-        """Connect to the node `address` at `where`. Return the socket, this node's greeting and the peer's."""
-        connection = handshake.connect(where, min(deadline, time.monotonic() + handshake.CONNECT_SECONDS), attempt.add)
+        """Connect to the node `address` at `target`. Return the socket, this node's greeting and the peer's."""
+        connection = handshake.connect(target, min(deadline, time.monotonic() + handshake.CONNECT_SECONDS), attempt.add)
         handshake.tune(connection, self._timeout)
         if peer is not None:
             with self._changed:
                 self._check_link(peer)
                 peer.dialing = time.monotonic()
         if self._tls is not None:
-            connection = handshake.secure(connection, self._tls, deadline, server=False, opened=attempt.add)
+            connection = handshake.start_tls(connection, self._tls, deadline, server=False, opened=attempt.add)
             self._tls.check(connection, address)  # before the greeting reveals anything
         local = self._greeting(purpose, number, address)
         if info is not None:
@@ -405,25 +405,25 @@ class Transport:
     def _accept(self, listener: socket.socket) -> None:
         while not self._closing:
             try:
-                connection, where = listener.accept()
+                connection, origin = listener.accept()
             except OSError as error:
                 if not self._closing:  # temporary, such as too many open files
                     logger.error("cannot accept connections from peers: %s", error)
                     with self._changed:
-                        self._changed.wait_for(lambda: self._closing, _SLOWEST_RETRY)
+                        self._changed.wait_for(lambda: self._closing, _MAX_RETRY)
                 continue
             attempt = _Attempt()
             attempt.add(connection)
-            name = f"raft-greet-{where[0]}"
-            thread = threading.Thread(target=self._greet, args=(attempt, connection, where[0]), name=name, daemon=True)
+            name = f"raft-greet-{origin[0]}"
+            thread = threading.Thread(target=self._greet, args=(attempt, connection, origin[0]), name=name, daemon=True)
             with self._changed:
                 self._evict_handshake()
-                self._handshakes[attempt] = where[0]
+                self._handshakes[attempt] = origin[0]
                 self._threads.add(thread)
             try:
                 thread.start()
             except RuntimeError as error:  # the thread limit is temporary
-                self._complaints.warn("closed a connection from %s: %s", where[0], error)
+                self._warnings.warn("closed a connection from %s: %s", origin[0], error)
                 with self._changed:
                     self._threads.discard(thread)
                     self._handshakes.pop(attempt, None)
@@ -439,13 +439,13 @@ class Transport:
         del self._handshakes[oldest]
         oldest.interrupt()
 
-    def _greet(self, attempt: _Attempt, connection: socket.socket, where: str) -> None:
+    def _greet(self, attempt: _Attempt, connection: socket.socket, host: str) -> None:
         try:
             with self._attempt(attempt):
                 deadline = time.monotonic() + HANDSHAKE_SECONDS
                 handshake.tune(connection, self._timeout)
                 if self._tls is not None:
-                    connection = handshake.secure(connection, self._tls, deadline, server=True, opened=attempt.add)
+                    connection = handshake.start_tls(connection, self._tls, deadline, server=True, opened=attempt.add)
                 remote = handshake.receive_hello(connection, deadline)
                 try:
                     if self._tls is not None:
@@ -459,16 +459,16 @@ class Transport:
                 try:
                     handshake.send(connection, local, deadline)
                 except OSError:
-                    self._take_back(remote)
+                    self._undo_admit(remote)
                     raise
                 with self._changed:
                     self._handshakes.pop(attempt, None)
                 proceed()
         except (EmptyConnectionError, _BusyError) as error:
-            logger.debug("closed a connection from %s: %s", where, error)
+            logger.debug("closed a connection from %s: %s", host, error)
         except (OSError, RaftError) as error:
             if not self._closing:
-                self._complaints.warn("closed a connection from %s: %s", where, _text(error))
+                self._warnings.warn("closed a connection from %s: %s", host, _text(error))
         finally:
             with self._changed:
                 self._handshakes.pop(attempt, None)
@@ -486,16 +486,16 @@ class Transport:
                 raise RefusedError(f"the limit of {MAX_LINKS} peers is reached, and {remote.sender} is not a member")
             now = time.monotonic()
             started = None if peer is None else peer.dialing if peer.link is None else peer.since
-            if started is not None and self._address < remote.sender and now - started < _YOUNG:
+            if started is not None and self._address < remote.sender and now - started < _DIAL_RACE_SECONDS:
                 raise _BusyError(_BUSY)
             if remote.purpose is Purpose.CONTROL:
-                self._expire_halves(now)
-                if len(self._halves) >= MAX_HANDSHAKES:
+                self._expire_half_open(now)
+                if len(self._half_open) >= MAX_HANDSHAKES:
                     raise RefusedError("too many handshakes are in progress")
-                self._halves[remote.link] = _Half(remote, local, connection, now + HANDSHAKE_SECONDS)
+                self._half_open[remote.link] = _HalfOpenLink(remote, local, connection, now + HANDSHAKE_SECONDS)
                 attempt.release()
                 return lambda: None
-            half = self._halves.pop(remote.link, None)
+            half = self._half_open.pop(remote.link, None)
             if half is None or half.peer.sender != remote.sender:
                 raise ProtocolError("the control connection of this link is closed or has timed out")
             peer = self._peers.setdefault(remote.sender, _Peer())
@@ -509,10 +509,10 @@ class Transport:
 
         return proceed
 
-    def _take_back(self, remote: Hello) -> None:
+    def _undo_admit(self, remote: Hello) -> None:
         """Undo `_admit` after the response could not be sent."""
         if remote.purpose is not Purpose.STREAM:
-            self.is_down(remote.sender, remote.link)
+            self.link_closed(remote.sender, remote.link)
             return
         with self._changed:
             self._streams -= 1
@@ -522,8 +522,8 @@ class Transport:
         kind = remote.info.get(_STREAM_KIND, "")
         handler = self._handlers.get(kind)
         if handler is None:
-            raise RefusedError(f"{UNSERVED} {kind!r}")
-        if kind not in _FOR_ANYBODY and not self._serves(remote.sender):
+            raise RefusedError(f"{UNKNOWN_STREAM_KIND} {kind!r}")
+        if kind not in _OPEN_TO_NON_MEMBERS and not self._is_member(remote.sender):
             raise RefusedError(f"{remote.sender} is not a member, as far as this node knows")
         if self._streams >= MAX_STREAMS:
             raise RefusedError(f"this node has reached its limit of {MAX_STREAMS} streams")
@@ -540,10 +540,10 @@ class Transport:
 
         return proceed
 
-    def _expire_halves(self, now: float) -> None:
+    def _expire_half_open(self, now: float) -> None:
         """Close the half-open links that have timed out. The caller holds ``_changed``."""
-        for number in [number for number, half in self._halves.items() if half.deadline < now]:
-            self._halves.pop(number).control.close()
+        for number in [number for number, half in self._half_open.items() if half.deadline < now]:
+            self._half_open.pop(number).control.close()
 
     @contextlib.contextmanager
     def _attempt(self, attempt: _Attempt | None = None) -> Iterator[_Attempt]:
@@ -562,17 +562,17 @@ class Transport:
                 self._attempts.discard(attempt)
 
 
-def _ready(peer: Hello, local: Hello, number: int, control: socket.socket, bulk: socket.socket) -> Connected:
+def _ready(peer: Hello, local: Hello, number: int, control: socket.socket, bulk: socket.socket) -> NewLink:
     control.setblocking(False)
     bulk.setblocking(False)
-    return Connected(peer, local, number, control, bulk)
+    return NewLink(peer, local, number, control, bulk)
 
 
 def _text(error: Exception) -> str:
     return str(error) or type(error).__name__
 
 
-class _Complaints:
+class _WarningLimiter:
     """A rate limit for warnings that unauthenticated peers can cause. It also logs how many were suppressed."""
 
     def __init__(self) -> None:
@@ -584,9 +584,9 @@ class _Complaints:
         with self._lock:
             now = time.monotonic()
             if now - self._since >= 60:
-                if self._count > _COMPLAINTS_PER_MINUTE:
-                    logger.warning("suppressed %d more connection warnings", self._count - _COMPLAINTS_PER_MINUTE)
+                if self._count > _WARNINGS_PER_MINUTE:
+                    logger.warning("suppressed %d more connection warnings", self._count - _WARNINGS_PER_MINUTE)
                 self._since, self._count = now, 0
             self._count += 1
-            shown = self._count <= _COMPLAINTS_PER_MINUTE
+            shown = self._count <= _WARNINGS_PER_MINUTE
         logger.log(logging.WARNING if shown else logging.DEBUG, text, *values)

@@ -108,8 +108,8 @@ def _call(session: SessionState, call: Call) -> UserValue:
     if name in ("GTID_SUBSET", "GTID_SUBTRACT") and not session.view.mariadb:
         return _of_two_sets(session, call, name)
     if name in _FUNCTIONS_OF_VALUES:
-        least, most, apply = _FUNCTIONS_OF_VALUES[name]
-        if not least <= len(call.arguments) <= most:
+        minimum, most, apply = _FUNCTIONS_OF_VALUES[name]
+        if not minimum <= len(call.arguments) <= most:
             raise _wrong_count(call.name)
         value_of = _string_argument if apply in (_concat, _concat_ws, _replace) else evaluate
         return apply(session, [value_of(session, argument) for argument in call.arguments])

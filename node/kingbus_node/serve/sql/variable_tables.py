@@ -41,13 +41,13 @@ Source = Callable[[ServerView], VariableValue]
 
 @dataclass(frozen=True, slots=True)
 class Variable:
-    """A system variable. `value` is fixed or computed from the node's state. SET allows `least` to `most`."""
+    """A system variable. `value` is fixed or computed from the node's state. SET allows `minimum` to `most`."""
 
     name: str
     scope: Scope
     value: VariableValue | Source
     only: Only = Only.EITHER
-    least: int = 0
+    minimum: int = 0
     most: int = (1 << 64) - 1
 
     def read(self, view: ServerView) -> VariableValue:
@@ -130,10 +130,10 @@ OWN: Final = (
     _g("max_connections", lambda view: view.max_connections),
     _g("max_user_connections", 0, Only.AS_SOURCE),
     _g("connect_timeout", 10, Only.AS_SOURCE),
-    Variable("net_read_timeout", Scope.BOTH, 60, least=1, most=MAX_NET_TIMEOUT),
-    Variable("net_write_timeout", Scope.BOTH, 60, least=1, most=MAX_NET_TIMEOUT),
-    Variable("wait_timeout", Scope.BOTH, MAX_WAIT_TIMEOUT, least=1, most=MAX_WAIT_TIMEOUT),
-    Variable("interactive_timeout", Scope.BOTH, MAX_WAIT_TIMEOUT, least=1),
+    Variable("net_read_timeout", Scope.BOTH, 60, minimum=1, most=MAX_NET_TIMEOUT),
+    Variable("net_write_timeout", Scope.BOTH, 60, minimum=1, most=MAX_NET_TIMEOUT),
+    Variable("wait_timeout", Scope.BOTH, MAX_WAIT_TIMEOUT, minimum=1, most=MAX_WAIT_TIMEOUT),
+    Variable("interactive_timeout", Scope.BOTH, MAX_WAIT_TIMEOUT, minimum=1),
     # State of one session
     Variable("timestamp", Scope.SESSION, lambda _: time.time(), Only.AS_SOURCE),
     Variable("pseudo_thread_id", Scope.SESSION, None, Only.AS_SOURCE),  # `variables` puts in the connection's id

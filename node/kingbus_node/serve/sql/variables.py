@@ -250,7 +250,7 @@ def _converted(variable: Variable, value: VariableValue, now: VariableValue) -> 
     if isinstance(now, int | float):
         if not isinstance(value, int | float) or (isinstance(value, float) and isinstance(now, int)):
             raise error(ErrorCode.WRONG_TYPE_FOR_VAR, f"Incorrect argument type to variable '{variable.name}'")
-        return type(now)(min(max(value, min(now, variable.least)), variable.most))
+        return type(now)(min(max(value, min(now, variable.minimum)), variable.most))
     if value is None and (now is None or variable.name in _NULLABLE):
         return None
     if value is None or len(str(value)) > limits.SYSTEM_VARIABLE:
