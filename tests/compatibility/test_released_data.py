@@ -15,7 +15,7 @@ from compatibility.observe import MYSQL, TIMEOUT, binlog_digests, call, has_copi
 from compatibility.recording import ARCHIVES, SOURCE_PORT, UTC, Manifest, archive_settings, extract, recorded_nodes
 from compatibility.versions import Version, cluster_of
 from kingbus_node.archive.verify import walk
-from kingbus_node.config.loader import load_reading
+from kingbus_node.config.loader import load_archive_config
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
@@ -64,7 +64,7 @@ def test_released_archive_lists_verifies_and_restores(pool: Pool, kind: str) -> 
         yaml.safe_dump([{"user": REPLICATION_USER, "password": REPLICATION_PASSWORD}])
     )
 
-    objects = list(walk(open_archive(load_reading(config).archive), 1))
+    objects = list(walk(open_archive(load_archive_config(config).archive), 1))
     assert [problem for problem in objects if isinstance(problem, str)] == []
     assert len(objects) == expected.archive_objects[kind]
 

@@ -9,7 +9,7 @@ import yaml
 from support.kube.api import Namespace, changed, plain
 from support.servers.documents import ROOT, blocks
 
-from kingbus_node.config.loader import load_reading
+from kingbus_node.config.loader import load_archive_config
 from kingbus_operator.api.types import Cluster
 from kingbus_operator.build.common import Certificates, Inputs
 from kingbus_operator.build.configmap import FILE, node_config
@@ -43,6 +43,6 @@ def test_it_mounts_all_that_reading_the_archive_needs(
             mounts[volume["name"]].mkdir(parents=True)
             (mounts[volume["name"]] / file).write_text(text)
     options = dict(one.split("=") for one in container["args"][1:])
-    settings = load_reading(Path(f"{tmp_path}{options['--config']}")).archive
+    settings = load_archive_config(Path(f"{tmp_path}{options['--config']}")).archive
     assert settings.url == archive["url"]
     assert settings.tls.ca.is_file()

@@ -81,12 +81,12 @@ def verify(context: click.Context, path: Path, name: str | None) -> None:
     """
     with needs_node_extra():
         from kingbus_node.archive.verify import Verification
-        from kingbus_node.config.loader import ConfigError, load_reading
+        from kingbus_node.config.loader import ConfigError, load_archive_config
         from kingbus_node.restore.select_archive import open_archive
         from kingbus_node.store.errors import StoreError
     check = Verification()
     try:
-        for line in check.run(open_archive(load_reading(path).archive, name)):
+        for line in check.run(open_archive(load_archive_config(path).archive, name)):
             click.echo(line)
     except (ConfigError, StoreError, OSError) as error:
         raise click.ClickException(str(error)) from error

@@ -69,7 +69,7 @@ def restore(
         raise click.UsageError("give only one of --until, --until-gtid and --before-gtid")
     cache_dir = cache_dir or old_dir
     with needs_node_extra():
-        from kingbus_node.config.loader import ConfigError, load_reading
+        from kingbus_node.config.loader import ConfigError, load_archive_config
         from kingbus_node.restore.select_archive import open_archive
         from kingbus_node.restore.server import Restore, start_serving
         from kingbus_node.restore.target import Until
@@ -94,7 +94,7 @@ def restore(
         before=before_gtid is not None,
     )
     try:
-        config, address = load_reading(path), Address.parse(listen, _PORT)
+        config, address = load_archive_config(path), Address.parse(listen, _PORT)
         logging_setup.configure("warning", "text")
         if config.archive.url is None:
             raise click.ClickException(f"{path} does not set archive.url")

@@ -12,7 +12,7 @@ from typing import TypeVar
 from pydantic import BaseModel, ValidationError
 from pydantic_core import ErrorDetails
 
-from kingbus_node.config.schema import CONTRADICTION, Config, RaftSettings, Reading, SourceSettings
+from kingbus_node.config.schema import CONFLICT, ArchiveReaderConfig, Config, RaftSettings, SourceSettings
 from kingbus_node.config.warnings import find_warnings
 from kingbus_node.util import text_files, units
 from kingbus_node.util.addresses import Address, is_ip_address
@@ -39,7 +39,7 @@ class ConfigError(Exception):
         super().__init__(f"{where}: {problems[0]}" if len(problems) == 1 else "\n  ".join([f"{where}:", *problems]))
 
 
-_Whole = TypeVar("_Whole", Config, Reading)
+_ConfigT = TypeVar("_ConfigT", Config, ArchiveReaderConfig)
 
 
 def load(
@@ -62,9 +62,9 @@ def load(
     return config
 
 
-def load_reading(path: Path) -> Reading:
+def load_archive_config(path: Path) -> ArchiveReaderConfig:
     """Load the settings needed to read the archive. Only the files named in ``archive`` have to exist."""
-    config = _checked(Reading, read_document(path), path.absolute().parent, os.environ, str(path))
+    config = _validate(ArchiveReaderConfig, read_document(path), path.absolute().parent, os.environ, str(path))
     if unreadable := list(_unreadable_files(config.archive, ("archive",))):
         raise ConfigError(str(path), unreadable)
     return config
@@ -111,10 +111,12 @@ def effective_settings(section: BaseModel) -> dict[str, object]:
 
 def parse(document: object, base: Path, environment: Mapping[str, str], *, where: str = "configuration") -> Config:
     """Validate a parsed document without reading any file. Relative paths start at the directory ``base``."""
-    return _checked(Config, document, base, environment, where)
+    return _validate(Config, document, base, environment, where)
 
 
-def _checked(model: type[_Whole], document: object, base: Path, environment: Mapping[str, str], where: str) -> _Whole:
+def _validate(
+    model: type[_ConfigT], document: object, base: Path, environment: Mapping[str, str], where: str
+) -> _ConfigT:
     if document is None:
         document = {}
     if not isinstance(document, dict):
@@ -134,8 +136,8 @@ def with_source(config: Config, changes: Mapping[str, object]) -> SourceSettings
     """
     source: dict[str, object] = dict(config.source)
     for name, value in changes.items():
-        now = source.get(name)
-        section = dict(now) if isinstance(now, BaseModel) and isinstance(value, Mapping) else None
+        current = source.get(name)
+        section = dict(current) if isinstance(current, BaseModel) and isinstance(value, Mapping) else None
         source[name] = value if section is None or not isinstance(value, Mapping) else {**section, **value}
     try:
         return Config.model_validate({**dict(config), "source": source}).source
@@ -185,7 +187,7 @@ def _problem(details: ErrorDetails, names: Mapping[tuple[str, ...], str]) -> str
     path = ".".join(str(part) for part in location)
     name = names.get(tuple(str(part) for part in location))
     at = f"{path} (from {name})" if name else path
-    if kind == CONTRADICTION:
+    if kind == CONFLICT:
         return details["msg"]
     if kind == "extra_forbidden":
         return f"{at}: unknown key; {_known_keys(location)}"  # without its value, which may be a misplaced password

@@ -35,8 +35,8 @@ from kingbus_node.config.values import (
 )
 from kingbus_node.util.addresses import ADMIN_PORT, MYSQL_PORT, RAFT_PORT, Address
 
-_EVERYWHERE = ("0.0.0.0", "::")
-CONTRADICTION = "kingbus_contradiction"
+_WILDCARD_HOSTS = ("0.0.0.0", "::")
+CONFLICT = "kingbus_contradiction"
 
 
 def host_name() -> str:
@@ -55,7 +55,7 @@ class _Section(BaseModel):
 
     @model_validator(mode="before")
     @classmethod
-    def _nothing_is_the_defaults(cls, value: object) -> object:
+    def _default_empty_sections(cls, value: object) -> object:
         """Treat a null section as omitted, and validate the defaults too, so that their file names become absolute."""
         if value is None:
             value = {}
@@ -99,7 +99,7 @@ class RaftSettings(_Section):
 
     @field_validator("advertise", mode="before")
     @classmethod
-    def _advertise_the_listening_port(cls, value: object, info: ValidationInfo) -> Address | None:
+    def _default_advertise_port(cls, value: object, info: ValidationInfo) -> Address | None:
         """Default the port to that of ``listen``."""
         listen = info.data.get("listen")
         return (
@@ -287,14 +287,14 @@ class Config(_Section):
     log: LogSettings = LogSettings()
 
     @model_validator(mode="after")
-    def _no_contradictions(self) -> Self:
-        found = list(_contradictions(self))
+    def _check_conflicts(self) -> Self:
+        found = list(_conflicts(self))
         if found:
-            raise PydanticCustomError(CONTRADICTION, "{text}", {"text": "\n".join(found)})
+            raise PydanticCustomError(CONFLICT, "{text}", {"text": "\n".join(found)})
         return self
 
 
-class Reading(_Section):
+class ArchiveReaderConfig(_Section):
     """The part of the configuration that commands need to read the archive."""
 
     model_config = ConfigDict(extra="ignore")
@@ -303,7 +303,7 @@ class Reading(_Section):
     archive: ArchiveSettings = ArchiveSettings()
 
 
-def _contradictions(config: Config) -> Iterator[str]:
+def _conflicts(config: Config) -> Iterator[str]:
     """Yield a message for each combination of keys that conflict, although each is valid alone."""
     source, serve, storage, raft, admin = config.source, config.serve, config.storage, config.raft, config.admin
     if source.server_id == serve.server_id:
@@ -358,7 +358,7 @@ def _contradictions(config: Config) -> Iterator[str]:
         if listen.port and listen in seen:
             yield f"{seen[listen]} and {path} are both {listen}: expected two different ports"
         seen.setdefault(listen, path)
-    if raft.listen is not None and raft.advertise is None and raft.listen.host in _EVERYWHERE:
+    if raft.listen is not None and raft.advertise is None and raft.listen.host in _WILDCARD_HOSTS:
         yield (
             f"raft.listen is {raft.listen}, a wildcard address: expected raft.advertise, the address at which other "
             "nodes reach this one"
@@ -379,18 +379,18 @@ def _insecure_raft_problems(raft: RaftSettings) -> Iterator[str]:
     """Reject an unauthenticated Raft port: any peer can become the leader, and so obtain the source's password."""
     if raft.insecure and raft.tls.cert is not None:
         yield "raft.insecure is true, but raft.tls is set: expected one of them"
-    reached = [
+    exposed = [
         f"{path} is {address}"
         for path, address in (("raft.listen", raft.listen), ("raft.advertise", raft.advertise))
         if address is not None and not address.is_loopback
     ]
-    if not reached or raft.listen is None or raft.insecure or raft.tls.cert is not None:
+    if not exposed or raft.listen is None or raft.insecure or raft.tls.cert is not None:
         return
     host = (raft.advertise or raft.listen).host
-    if host in _EVERYWHERE:
+    if host in _WILDCARD_HOSTS:
         host = "THIS-HOST"
     yield (
-        f"{' and '.join(reached)}, which other hosts can reach, but raft.tls is not set: any client could pose as a "
+        f"{' and '.join(exposed)}, which other hosts can reach, but raft.tls is not set: any client could pose as a "
         "node and become the leader. Create certificates once, for the hosts of all nodes:\n"
         f"  kingbus certs {host} OTHER-HOST OTHER-HOST\n"
         "Then copy each host's directory to that host, as `peer` beside this file, and add to `raft`:\n"

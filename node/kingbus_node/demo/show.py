@@ -185,10 +185,12 @@ class _Demo:
         behind = None
         replica = Party("replica", self._replica.port, "", "")
         if self._replicating:
-            now = status(self._replica)
-            if now is not None and now.broken:
-                raise ReplicationBroken(f"{self._replica!r}: {now.broken}")
-            replica = Party("replica", self._replica.port, "", now.gtids.replace("\n", "") if now is not None else None)
+            current = status(self._replica)
+            if current is not None and current.broken:
+                raise ReplicationBroken(f"{self._replica!r}: {current.broken}")
+            replica = Party(
+                "replica", self._replica.port, "", current.gtids.replace("\n", "") if current is not None else None
+            )
             pulse = self._pulse()
             behind = None if not pulse else time.time() - pulse
         states = self._cluster.states()

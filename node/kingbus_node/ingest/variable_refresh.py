@@ -86,11 +86,11 @@ class VariableRefresher:
     def _run(self, status: Callable[[], SourceStatus]) -> None:
         pause, failing = INTERVAL, False
         while self._sleep(pause):
-            pause, now = INTERVAL, status()
-            if now.state is not SourceState.CONNECTED:
+            pause, current = INTERVAL, status()
+            if current.state is not SourceState.CONNECTED:
                 continue
             try:
-                self._store(str(now.identity), self._read(now))
+                self._store(str(current.identity), self._read(current))
                 failing = False
             except ConsensusError as error:
                 logger.debug("cannot store the source's variables now: %s", error)

@@ -411,11 +411,11 @@ class Worker:
     def _report_dumps(self, dumps: Sequence[Dump], known: _Places, state: LogState | None) -> _Places:
         end = self._reader.visible_index if state is None else state.index
         self._registry.live.advance()  # every dump in the shared loop is now at `end` or past it
-        now: _Places = {}
+        current: _Places = {}
         failure: Exception | None = None
         for dump in dumps:
             index = dump.index
-            where = now[dump.id] = (dump.file, dump.position, index, dump.acknowledged.count, min(index, end))
+            where = current[dump.id] = (dump.file, dump.position, index, dump.acknowledged.count, min(index, end))
             if known.get(dump.id) == where:
                 continue
             gtid_sent = ""
@@ -423,11 +423,11 @@ class Worker:
                 gtid_sent = dump.gtid_sent()[:_MAX_GTID_REPORT]
             except Exception as problem:  # noqa: BLE001 - this and the other dumps' positions must still be reported
                 failure = problem
-                del now[dump.id]  # retry at the next report
+                del current[dump.id]  # retry at the next report
             self._try_send({**_progress(dump), "gtid_sent": gtid_sent})
         if failure is not None:
             logger.warning("cannot compute a replica's GTID set for the status; will retry", exc_info=failure)
-        return now
+        return current
 
     # -- the core
 

@@ -91,8 +91,10 @@ def effective(config: Config, metadata: Metadata) -> SourceSettings:
 
 def managed(config: Config, metadata: Metadata) -> SourceSettings:
     """Return the settings for all managed servers: those in this node's file, and the current source."""
-    now = effective(config, metadata)
-    return now.model_copy(update={"endpoints": tuple(dict.fromkeys((*config.source.endpoints, *now.endpoints)))})
+    current = effective(config, metadata)
+    return current.model_copy(
+        update={"endpoints": tuple(dict.fromkeys((*config.source.endpoints, *current.endpoints)))}
+    )
 
 
 def wants_semi_sync(metadata: Metadata) -> bool:

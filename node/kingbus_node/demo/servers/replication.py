@@ -147,11 +147,11 @@ def wait_caught_up(source: Server, replica: Server, timeout: float = 120.0) -> N
     target = executed(source)
 
     def reached() -> bool:
-        now = status(replica)
-        if now is None:
+        current = status(replica)
+        if current is None:
             raise ReplicationBroken(f"{replica!r} is not a replica")
-        if now.broken:
-            raise ReplicationBroken(f"{replica!r}: {now.broken}")
+        if current.broken:
+            raise ReplicationBroken(f"{replica!r}: {current.broken}")
         return caught_up(replica, target)
 
     wait_until(reached, timeout, f"{replica!r} to execute {target}", interval=0.1, found=lambda: repr(status(replica)))

@@ -140,9 +140,9 @@ class SystemVariables:
 
     def prepare(self, changes: Changes, variable: Variable, value: VariableValue) -> None:
         """Check an assignment and add it to `changes`."""
-        name, now = variable.name, variable.read(self._view)
-        new = _converted(variable, value, now)
-        if variable.scope is Scope.SESSION and name not in _SETTABLE_SESSION_ONLY and new != now:
+        name, current = variable.name, variable.read(self._view)
+        new = _converted(variable, value, current)
+        if variable.scope is Scope.SESSION and name not in _SETTABLE_SESSION_ONLY and new != current:
             # After 1193, and only then, a MariaDB replica goes on and filters the marked events itself.
             code = ErrorCode.UNKNOWN_SYSTEM_VARIABLE if name == "skip_replication" else ErrorCode.NOT_SUPPORTED_YET
             raise error(code, f"Kingbus does not support setting the variable '{name}'")
@@ -240,18 +240,18 @@ def _wrong_value(name: str, value: VariableValue) -> MySQLError:
     return error(ErrorCode.WRONG_VALUE_FOR_VAR, f"Variable '{name}' can't be set to the value of '{text}'")
 
 
-def _converted(variable: Variable, value: VariableValue, now: VariableValue) -> VariableValue:
-    """Convert `value` to the type of `now`. A number is clamped to the variable's range, as on real servers."""
-    if isinstance(now, bool):
+def _converted(variable: Variable, value: VariableValue, current: VariableValue) -> VariableValue:
+    """Convert `value` to the type of `current`. A number is clamped to the variable's range, as on real servers."""
+    if isinstance(current, bool):
         truth = _TRUTHS.get(str(value).lower())
         if truth is None:
             raise _wrong_value(variable.name, value)
         return truth
-    if isinstance(now, int | float):
-        if not isinstance(value, int | float) or (isinstance(value, float) and isinstance(now, int)):
+    if isinstance(current, int | float):
+        if not isinstance(value, int | float) or (isinstance(value, float) and isinstance(current, int)):
             raise error(ErrorCode.WRONG_TYPE_FOR_VAR, f"Incorrect argument type to variable '{variable.name}'")
-        return type(now)(min(max(value, min(now, variable.minimum)), variable.most))
-    if value is None and (now is None or variable.name in _NULLABLE):
+        return type(current)(min(max(value, min(current, variable.minimum)), variable.most))
+    if value is None and (current is None or variable.name in _NULLABLE):
         return None
     if value is None or len(str(value)) > limits.SYSTEM_VARIABLE:
         raise _wrong_value(variable.name, value)
