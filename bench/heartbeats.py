@@ -33,7 +33,7 @@ from support.servers.workload import Workload
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.options import ClusterOptions
-from kingbus_node.demo.nodes.node_process import NodeProcess, Place
+from kingbus_node.demo.nodes.node_process import NodeProcess, Placement
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
 from kingbus_node.demo.waiting import wait_until
@@ -118,9 +118,9 @@ class Stage:
             source,
             directory / "leader",
             settings={"raft": {"election_timeout": election_timeout}},
-            place=Place(priority=10),
+            place=Placement(priority=10),
         )
-        self.node.alone = False
+        self.node.standalone = False
         self.node.start(ready=False)
         self.node.command("POST", "/v1/init", {})
         wait_until(self._leads, _TIMEOUT, "the node to lead", found=self.node.log_tail)

@@ -18,7 +18,7 @@ from pathlib import Path
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server
-from kingbus_node.demo.servers.managed import APPLICATION, Managed, accounts
+from kingbus_node.demo.servers.managed import APPLICATION, FailoverTopology, accounts
 from kingbus_node.demo.servers.releases import ServerBinaries, ensure
 from kingbus_node.demo.servers.replication import Upstream, replicate
 from kingbus_node.demo.waiting import wait_until
@@ -35,10 +35,10 @@ def log(text: str) -> None:
     sys.stdout.flush()
 
 
-def promotions(managed: Managed, rounds: int) -> None:
+def promotions(managed: FailoverTopology, rounds: int) -> None:
     """Switch over back and forth under load, and print the duration of each step."""
     steps: dict[str, list[float]] = defaultdict(list)
-    with Ledger(managed.way, APPLICATION) as ledger:
+    with Ledger(managed.app_port, APPLICATION) as ledger:
         for _ in range(rounds):
             managed.wait_protected()
             source = managed.source()
@@ -99,7 +99,7 @@ def main() -> int:
     release = "mysql-9.7" if chosen.flavor is Flavor.MYSQL else "mariadb-10.11"
     with tempfile.TemporaryDirectory(prefix="kingbus-bench-") as name, ExitStack() as cleanup:
         directory, binaries = Path(name), ensure(release)
-        managed = Managed(binaries, directory, "manual", cleanup)
+        managed = FailoverTopology(binaries, directory, "manual", cleanup)
         Ledger.create(managed.servers[0])
         promotions(managed, chosen.rounds)
         if chosen.flavor is Flavor.MYSQL:

@@ -27,7 +27,7 @@ from support.sites.router import Line
 from support.sites.sites import Sites
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.nodes.node_process import NodeProcess, Place
+from kingbus_node.demo.nodes.node_process import NodeProcess, Placement
 from kingbus_node.demo.servers.instance import text
 from kingbus_node.demo.servers.replication import executed
 from kingbus_node.demo.waiting import wait_until
@@ -57,7 +57,7 @@ def ensemble(pool: Pool, sites: Sites) -> Ensemble:
     """Start a semi-sync source and a node in each site. The election timeout is too short for these distances, so the
     nodes must raise it themselves.
     """
-    places: list[Place] = [replace(sites.places[name], priority=PRIORITIES[name]) for name in NAMES]
+    places: list[Placement] = [replace(sites.places[name], priority=PRIORITIES[name]) for name in NAMES]
     options = {**OPTIONS[Flavor.MYSQL], "bind-address": f"127.0.0.1,{sites.source_address}"}
     settings: Mapping[str, Mapping[str, object]] = {
         "raft": {"election_timeout": "300ms"},

@@ -159,7 +159,7 @@ def test_tool_with_one_address_survives_leader_loss_switchover_and_failover(case
         with closing(Forwarder(leader_address)) as address, closing(kind(pool, second, tmp_path)) as tool:
             recipes = Recipes(address.port, NODE_PASSWORD)
             faults = (kill_leader, switch_over, fail_over)
-            run_scenario(tool, recipes, shop, stage.wait_source, stage.way.port, crash_nodes_in_use, faults)
+            run_scenario(tool, recipes, shop, stage.wait_source, stage.app_proxy.port, crash_nodes_in_use, faults)
     works(str(tool), "a node as its only host, through a killed leader and promotions", name_of(first))
 
 

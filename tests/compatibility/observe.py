@@ -70,7 +70,7 @@ def has_copied_log(node: NodeProcess, log_offset: int = 0) -> bool:
 
 def verify_log(node: NodeProcess) -> dict[str, Any]:
     """Have the node verify its log, assert that it finds no corruption, and return the report."""
-    with urllib.request.urlopen(node._request("/v1/verify", "POST"), timeout=TIMEOUT) as response:
+    with urllib.request.urlopen(node._build_request("/v1/verify", "POST"), timeout=TIMEOUT) as response:
         report: dict[str, Any] = json.loads(response.readlines()[-1])
     assert report.get("damages") == [], f"{node!r}: {report}"
     return report

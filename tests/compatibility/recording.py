@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from compatibility.versions import RELEASE, Version, VersionedNode
-from kingbus_node.demo.nodes.node_process import Listening, Place
+from kingbus_node.demo.nodes.node_process import Placement, SourceServer
 
 TARBALL = Path(__file__).parent / "data" / f"release-{RELEASE}.tar.xz"
 MANIFEST = TARBALL.with_name(f"release-{RELEASE}.json")
@@ -67,7 +67,7 @@ def archive_settings(directory: Path, kind: str) -> dict[str, object]:
     return settings
 
 
-def recorded_nodes(source: Listening, directory: Path, version: Version) -> list[VersionedNode]:
+def recorded_nodes(source: SourceServer, directory: Path, version: Version) -> list[VersionedNode]:
     """Return the three nodes of the recorded cluster, which writes the plain archive."""
     settings: dict[str, dict[str, object]] = {
         "storage": {"segment_bytes": "64KiB", "retention": {"max_age": None}},  # the data gets older every day
@@ -75,6 +75,6 @@ def recorded_nodes(source: Listening, directory: Path, version: Version) -> list
     }
     nodes = [VersionedNode(source, directory / f"node-{number}", version, settings) for number in (1, 2, 3)]
     for number, node in enumerate(nodes, 1):
-        node.place = Place(address=f"127.78.0.{number}", source=SOURCE_HOST)
+        node.place = Placement(address=f"127.78.0.{number}", source=SOURCE_HOST)
         node.raft_port = _RAFT_PORT
     return nodes

@@ -17,7 +17,7 @@ from support.servers.processes import children
 from support.tools import cache_directory
 
 from kingbus_node.demo.nodes.cluster_process import ClusterProcess
-from kingbus_node.demo.nodes.node_process import Listening, NodeProcess, Settings
+from kingbus_node.demo.nodes.node_process import NodeProcess, Settings, SourceServer
 from kingbus_node.demo.servers.releases import locked
 from kingbus_node.demo.waiting import wait_until
 
@@ -69,11 +69,11 @@ def released_code() -> Path:
 class VersionedNode(NodeProcess):
     """A cluster node on loopback. A change of `version` takes effect at its next start."""
 
-    def __init__(self, source: Listening, directory: Path, version: Version, settings: Settings) -> None:
+    def __init__(self, source: SourceServer, directory: Path, version: Version, settings: Settings) -> None:
         """Name the node after `directory`."""
         super().__init__(source, directory, name=directory.name, settings=settings)
         self.version = version
-        self.alone = False
+        self.standalone = False
 
     def __repr__(self) -> str:
         return f"<{self.name} ({self.version} code) port={self.port} admin={self.admin_port} {self.directory}>"
@@ -100,7 +100,7 @@ class VersionedNode(NodeProcess):
         wait_until(lambda: versions() == {self.version}, 60, what, found=lambda: str(versions()))
 
 
-def cluster_of(pool: Pool, source: Listening, nodes: list[VersionedNode]) -> ClusterProcess:
+def cluster_of(pool: Pool, source: SourceServer, nodes: list[VersionedNode]) -> ClusterProcess:
     """Return a cluster of `nodes`, not started yet. The pool kills them and reports their logs."""
     cluster = ClusterProcess(source, pool.directory, size=0)
     cluster.nodes += nodes

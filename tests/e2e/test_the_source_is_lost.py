@@ -21,8 +21,8 @@ from e2e.world import PASSWORD, READER, Refused, Stage, delete_namespace, enviro
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
 from kingbus_node.demo.servers.managed import (
-    ADMINISTRATOR,
-    ADMINISTRATORS_PASSWORD,
+    ADMIN_PASSWORD,
+    ADMIN_USER,
     APPLICATION,
     START_FENCED,
     accounts,
@@ -137,7 +137,7 @@ def test_an_application_survives_the_loss_of_the_source_s_pod(stage: Stage, data
     databases.sql(1, *accounts(ensure("mysql-8.4")), "CREATE DATABASE ledger")
     databases.sql(1, f"CREATE TABLE {TABLE} (list INT, entry BIGINT, PRIMARY KEY (list, entry))")
     stage.secret("orders-source", username=REPLICATION_USER, password=REPLICATION_PASSWORD, publicKey=databases.key)
-    stage.secret("orders-source-admin", username=ADMINISTRATOR, password=ADMINISTRATORS_PASSWORD)
+    stage.secret("orders-source-admin", username=ADMIN_USER, password=ADMIN_PASSWORD)
     manifest = changed(stage.manifest(), "spec.source.endpoints", [{"host": databases.host(1)}])
     failover = {
         "mode": "Automatic",
@@ -165,7 +165,7 @@ def test_an_application_survives_the_loss_of_the_source_s_pod(stage: Stage, data
 
     held = databases.sql(0, f"SELECT list, MAX(entry), COUNT(*) FROM {TABLE} GROUP BY list")
     rows = [tuple(map(int, line.split())) for line in held.splitlines()]
-    assert ledger.compared(ledger.known, rows) == []
+    assert ledger.compare(ledger.confirmed, rows) == []
 
     restart_behind_a_service_that_hides_fenced_servers(stage, databases)
 

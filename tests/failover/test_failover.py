@@ -35,7 +35,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.node_process import TOKEN
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, connect
-from kingbus_node.demo.servers.managed import ADMINISTRATOR, APPLICATION, accounts
+from kingbus_node.demo.servers.managed import ADMIN_USER, APPLICATION, accounts
 from kingbus_node.demo.servers.replication import Upstream, executed, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.ledger import TABLE, Ledger
@@ -58,7 +58,9 @@ FAULTS = ("planned", "killed-with-the-leader", "frozen", "restarted-while-cut-of
 )
 def test_whatever_happens_to_a_source_no_commit_is_missing_that_a_client_has_seen(begin, release, faults):
     stage, dice = begin(release, servers=3), random.Random(17)
-    with Ledger(stage.way.port, APPLICATION, direct=[server.port for server in stage.servers], pause=0.02) as ledger:
+    with Ledger(
+        stage.app_proxy.port, APPLICATION, direct=[server.port for server in stage.servers], pause=0.02
+    ) as ledger:
         for fault in faults:
             play(stage, ledger, fault, dice)
     assert ledger.missing(stage.wait_source()) == []
@@ -67,7 +69,7 @@ def test_whatever_happens_to_a_source_no_commit_is_missing_that_a_client_has_see
 def test_a_source_that_is_gone_is_replaced_by_itself(begin: Callable[..., Stage], mysql: str) -> None:
     stage = begin(mysql, mode="automatic")
     source, other = stage.servers
-    with Ledger(stage.way.port, APPLICATION) as ledger:
+    with Ledger(stage.app_proxy.port, APPLICATION) as ledger:
         wait_until(lambda: ledger.progress > 3, 60, "clients to write")
         source.kill()
         assert stage.wait_source(other_than=source, timeout=120) is other
@@ -95,8 +97,7 @@ def test_a_source_that_refuses_the_cluster_is_not_replaced_by_itself(begin: Call
     stage = begin(mysql, mode="automatic")
     source = stage.servers[0]
     lock, unlock = (
-        [f"ALTER USER {one}@'%' ACCOUNT {how}" for one in (ADMINISTRATOR, REPLICATION_USER)]
-        for how in ("LOCK", "UNLOCK")
+        [f"ALTER USER {one}@'%' ACCOUNT {how}" for one in (ADMIN_USER, REPLICATION_USER)] for how in ("LOCK", "UNLOCK")
     )
     source.sql("SET sql_log_bin = 0", *lock)
     stage.line(source).cut_now()
@@ -287,7 +288,7 @@ def test_each_guard_is_needed(begin: Callable[..., Stage], monkeypatch: pytest.M
         monkeypatch.setenv("PYTHONPATH", str(UNGUARDED))
         monkeypatch.setenv("FAILOVER_UNGUARDED", guard)
     stage = begin(MARIADB if guard == "together" else MYSQL)
-    with Ledger(stage.way.port, APPLICATION, direct=[server.port for server in stage.servers] * 4) as ledger:
+    with Ledger(stage.app_proxy.port, APPLICATION, direct=[server.port for server in stage.servers] * 4) as ledger:
         for _ in range(6):  # the outcome depends on which commit waits for which
             source = stage.wait_source()
             lose_without(guard, stage, source, ledger)
@@ -390,7 +391,7 @@ def test_events_run_where_the_source_is_though_the_leader_is_lost_before_it_enab
 @pytest.mark.parametrize(("flavor", "number"), [(Flavor.MYSQL, 0), (Flavor.MARIADB, 2)])
 def test_the_document_grants_what_is_needed(flavor: Flavor, number: int) -> None:
     text = " ".join(blocks("docs/failover.md", "## Set it up", "sql")[number].split())
-    assert f"GRANT {', '.join(SERVERS[flavor].privileges)} ON *.* TO {ADMINISTRATOR}@'%'" in text
+    assert f"GRANT {', '.join(SERVERS[flavor].privileges)} ON *.* TO {ADMIN_USER}@'%'" in text
 
 
 def test_a_replica_that_lags_applies_all_before_it_is_opened(begin: Callable[..., Stage], mysql: str) -> None:

@@ -15,7 +15,7 @@ from support.servers.fixtures import Pool
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import Failover, SourceSettings
 from kingbus_node.demo.servers.instance import Server, connect
-from kingbus_node.demo.servers.managed import ADMINISTRATOR, ADMINISTRATORS_PASSWORD, APPLICATION, accounts
+from kingbus_node.demo.servers.managed import ADMIN_PASSWORD, ADMIN_USER, APPLICATION, accounts
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.failover.server.base import ManagedServer
 from kingbus_node.failover.server.connect import connect_admin
@@ -26,9 +26,9 @@ from kingbus_node.util.addresses import Address
 def managed(server: Server, directory: Path) -> ManagedServer:
     """Connect with the cluster's admin account."""
     password, endpoint = directory / "password", Address("127.0.0.1", server.port)
-    password.write_text(ADMINISTRATORS_PASSWORD)
+    password.write_text(ADMIN_PASSWORD)
     settings = SourceSettings(
-        endpoints=(endpoint,), user=ADMINISTRATOR, password_file=password, public_key_file=server.public_key
+        endpoints=(endpoint,), user=ADMIN_USER, password_file=password, public_key_file=server.public_key
     )
     return connect_admin(endpoint, settings, "")
 

@@ -44,7 +44,7 @@ def lose(nodes: Sequence[NodeProcess]) -> None:
         node.kill()
     for node in nodes:
         node.data.rename(tempfile.mkdtemp(dir=node.directory))
-        node.alone = False
+        node.standalone = False
         node.launch()
     for node in nodes:
         node.start(ready=False)

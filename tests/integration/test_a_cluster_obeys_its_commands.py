@@ -316,7 +316,7 @@ def test_a_node_is_added_and_removed_while_rows_flow(pool: Pool) -> None:
             ensemble.source, leader.directory.parent / "node-4", name="node-4",
             settings=SETTINGS,
         )  # fmt: skip
-        joining.alone = False
+        joining.standalone = False
         ensemble.cluster.nodes.append(joining)
         joining.start(ready=False)
         asked = ensemble.follower

@@ -28,7 +28,7 @@ def test_a_node_alone_becomes_three_and_its_replica_notices_nothing(pool: Pool) 
     ensemble = Ensemble.start(pool, Flavor.MYSQL, size=1, settings={"raft": RAFT, "storage": STORAGE})
     (first,) = ensemble.cluster.nodes
     first.stop()
-    first.alone = False  # it lets others connect from now on
+    first.standalone = False  # it lets others connect from now on
     first.start()
     replica = ensemble.replica(first)
     for _ in range(3):
@@ -53,7 +53,7 @@ def join(ensemble: Ensemble, number: int, joined: ExitStack) -> None:
     name = f"node-{number}"
     settings = {"raft": RAFT, "storage": STORAGE}
     node = NodeProcess(ensemble.source, first.directory.parent / name, name=name, settings=settings)
-    node.alone = False
+    node.standalone = False
     ensemble.cluster.nodes.append(node)
     joined.callback(node.kill)
     node.start(ready=False)  # before it is a member: so that the copy is seen from the beginning

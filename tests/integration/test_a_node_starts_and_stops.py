@@ -91,7 +91,7 @@ def gone(pids: list[int]) -> bool:
 def test_a_signal_ends_it_with_code_0_and_leaves_no_process(node: NodeProcess, number: signal.Signals) -> None:
     node.start(ready=False)
     processes = [node.pid, *children(node.pid)]
-    node.stop(number=number)
+    node.stop(signum=number)
     wait_until(lambda: gone(processes), 60, "all processes of the node to end")
     assert "Traceback" not in node.log_tail()
 
@@ -136,7 +136,7 @@ def test_a_second_signal_ends_it_at_once(node: NodeProcess) -> None:
     os.kill(node.pid, signal.SIGTERM)
     os.kill(node.pid, signal.SIGINT)
     with pytest.raises(NodeFailed, match=r"exited with code 1(30|43)"):
-        node.stop(number=signal.SIGCONT)
+        node.stop(signum=signal.SIGCONT)
 
 
 def test_a_second_node_on_the_same_data_is_refused(node: NodeProcess, make: Make) -> None:

@@ -150,7 +150,7 @@ def wait_status(node, words):
 def start_empty(node):
     node.kill()
     shutil.rmtree(node.data / "log")
-    node.alone = False
+    node.standalone = False
     node.start(ready=False)
 
 

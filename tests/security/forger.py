@@ -136,7 +136,7 @@ class Forger:
         return self
 
     def __exit__(self, *_: object) -> None:
-        _shut(self._listener)
+        _shutdown(self._listener)
         self._thread.join(30)
         self._listener.close()
         self.hang_up()
@@ -144,7 +144,7 @@ class Forger:
     def hang_up(self) -> None:
         """Close all connections."""
         for connection in tuple(self._open):
-            _shut(connection)
+            _shutdown(connection)
 
     def play(self, lie: Lie | None, known: int = 0) -> None:
         """Inject this fault from now on, or none. `known`: the node's position in the source's last file."""
@@ -211,6 +211,6 @@ def _exactly(connection: socket.socket, size: int) -> bytes:
     return bytes(data)
 
 
-def _shut(connection: socket.socket) -> None:
+def _shutdown(connection: socket.socket) -> None:
     with contextlib.suppress(OSError):
         connection.shutdown(socket.SHUT_RDWR)

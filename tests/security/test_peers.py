@@ -58,7 +58,7 @@ def node(source: Absent, tmp_path: Path) -> Iterator[NodeProcess]:
     own = files(tmp_path / "certs" / HOST)
     tls = {"ca": str(own.ca), "cert": str(own.cert), "key": str(own.key)}
     node = NodeProcess(source, tmp_path / "node", settings={"raft": {"tls": tls}})
-    node.alone = False
+    node.standalone = False
     try:
         node.start(ready=False)
         node.command("POST", "/v1/init", {"voters": 1})

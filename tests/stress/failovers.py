@@ -79,7 +79,7 @@ def main() -> int:
             Ledger.create(stage.wait_source())
             log("all is protected")
             direct = [server.port for server in stage.servers]
-            with Ledger(stage.way.port, APPLICATION, direct=direct, pause=chosen.pause) as ledger:
+            with Ledger(stage.app_proxy.port, APPLICATION, direct=direct, pause=chosen.pause) as ledger:
                 for number in range(first, min(first + _ROUNDS, chosen.rounds)):
                     deck = deck or rng.sample(names, len(names))
                     name = deck.pop()

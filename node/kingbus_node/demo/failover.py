@@ -19,24 +19,24 @@ from rich.console import Console
 from rich.text import Text
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.servers.managed import APPLICATION, Managed
+from kingbus_node.demo.servers.managed import APPLICATION, FailoverTopology
 from kingbus_node.demo.servers.releases import ensure
-from kingbus_node.demo.show import SERVERS, played
+from kingbus_node.demo.show import SERVERS, run_scenario
 from kingbus_node.demo.waiting import Timeout, wait_until
 from kingbus_node.demo.workload.ledger import Ledger
 
 __all__ = ["run"]
 
 _TIMEOUT = 120.0
-_WRITES = 4.0
+_WRITE_SECONDS = 4.0
 _EVIDENCE = {"OK": "successful commits", "duplicate": "commits confirmed by a retry", "read": "rows read"}
 
 
 def run(*, flavor: Literal["mysql", "mariadb"], seconds: float | None) -> int:
     """Run the demo; return 0 only if no commit is lost. Clients write for `seconds` before and after the failover."""
     console = Console(highlight=False)
-    wanted, writes = Flavor(flavor), seconds or _WRITES
-    missing = played(console, lambda directory, cleanup: _Demo(console, wanted, directory, writes, cleanup).run())
+    wanted, writes = Flavor(flavor), seconds or _WRITE_SECONDS
+    missing = run_scenario(console, lambda directory, cleanup: _Demo(console, wanted, directory, writes, cleanup).run())
     if isinstance(missing, int):
         return missing
     for problem in missing:
@@ -52,30 +52,32 @@ class _Demo:
         with console.status("getting the database server (the first download takes a few minutes)"):
             binaries = ensure(SERVERS[flavor.value], self._report)
         with console.status("starting a source, a replica and 3 Kingbus nodes (a minute or two on a busy machine)"):
-            self._managed = Managed(binaries, directory, "automatic" if flavor is Flavor.MYSQL else "manual", cleanup)
-        self._by_itself = flavor is Flavor.MYSQL
+            self._topology = FailoverTopology(
+                binaries, directory, "automatic" if flavor is Flavor.MYSQL else "manual", cleanup
+            )
+        self._automatic = flavor is Flavor.MYSQL
         self._report("the source is protected: it can fail without losing an acknowledged commit")
 
     def run(self) -> list[str]:
         """Run the failover, and return a description of each lost commit."""
-        managed, cluster = self._managed, self._managed.cluster
-        source, replica = managed.servers
+        topology, cluster = self._topology, self._topology.cluster
+        source, replica = topology.servers
         Ledger.create(source)
-        with Ledger(managed.way, APPLICATION) as ledger:
-            self._report(f"8 clients are writing to the source, {managed.name(source)}")
+        with Ledger(topology.app_port, APPLICATION) as ledger:
+            self._report(f"8 clients are writing to the source, {topology.name(source)}")
             time.sleep(self._seconds)
             leader = cluster.wait_leader()
             source.kill()
             leader.kill()
-            lost, written = time.monotonic(), ledger.progress
+            killed_at, written = time.monotonic(), ledger.progress
             self._report(f"killed the source and {leader.name}, the Kingbus leader (SIGKILL)", "bold red")
             self._report(f"{cluster.wait_leader(other_than=leader).name} is the new Kingbus leader")
-            if not self._by_itself:
-                wait_until(self._promoted, _TIMEOUT, "the replica to be promoted", interval=0.2)
+            if not self._automatic:
+                wait_until(self._try_promote, _TIMEOUT, "the replica to be promoted", interval=0.2)
             wait_until(lambda: ledger.progress > written + 1, _TIMEOUT, "the clients to write again")
-            took = time.monotonic() - lost
+            took = time.monotonic() - killed_at
             self._report(
-                f"promoted the replica {managed.name(replica)}; all clients were writing again after {took:.1f} s",
+                f"promoted the replica {topology.name(replica)}; all clients were writing again after {took:.1f} s",
                 "bold green",
             )
             time.sleep(self._seconds)
@@ -83,22 +85,22 @@ class _Demo:
         summary = ", ".join(f"{count} {_EVIDENCE[kind]}" for kind, count in sorted(ledger.evidence.items()))
         self._report(f"checked the new source against what the clients saw: {summary}")
         source.start()
-        self._report(self._back(managed.name(source)))
+        self._report(self._rejoin(topology.name(source)))
         return missing
 
     def _report(self, text: str, style: str = "") -> None:
         self._console.print(Text(f"{time.monotonic() - self._started:6.1f} s  {text}", style=style), soft_wrap=True)
 
-    def _promoted(self) -> bool:
-        return self._managed.post("/v1/source/promote", {})[0] == 200
+    def _try_promote(self) -> bool:
+        return self._topology.post("/v1/source/promote", {})[0] == 200
 
-    def _back(self, name: str) -> str:
+    def _rejoin(self, name: str) -> str:
         """Try to rejoin the old source, and return a sentence about the outcome."""
         refusal = ""
 
         def is_decided() -> bool:
             nonlocal refusal
-            status, body = self._managed.post("/v1/source/readmit", {"server": name})
+            status, body = self._topology.post("/v1/source/readmit", {"server": name})
             refusal = str(body.get("detail", ""))
             return status == 204 or "own" in body  # `own` lists the errant transactions
 

@@ -39,11 +39,11 @@ from kingbus_node.demo.servers.replication import (
     status,
     wait_caught_up,
 )
-from kingbus_node.demo.view import Party, Snapshot, View
+from kingbus_node.demo.view import Host, Snapshot, View
 from kingbus_node.demo.waiting import Timeout, wait_until
 from kingbus_node.demo.workload.writer import Workload
 
-__all__ = ["SERVERS", "played", "run"]
+__all__ = ["SERVERS", "run", "run_scenario"]
 
 SERVERS = {"mysql": "mysql-9.7", "mariadb": "mariadb-10.11"}
 _CHECK_SECONDS = 12.0
@@ -52,7 +52,7 @@ _REFRESH_SECONDS = 0.25
 _START_SECONDS = 90.0
 _INTERRUPTED = 130
 
-Failures = (ServerMissing, PackageError, ServerFailed, NodeFailed, ReplicationBroken, Timeout, pymysql.MySQLError)
+_FAILURES = (ServerMissing, PackageError, ServerFailed, NodeFailed, ReplicationBroken, Timeout, pymysql.MySQLError)
 
 
 def run(*, flavor: Literal["mysql", "mariadb"], check: bool, seconds: float | None) -> int:
@@ -62,7 +62,7 @@ def run(*, flavor: Literal["mysql", "mariadb"], check: bool, seconds: float | No
     """
     console = Console(highlight=False)
     seconds = seconds or (_CHECK_SECONDS if check else _WATCH_SECONDS)
-    found = played(
+    found = run_scenario(
         console, lambda directory, cleanup: _Demo(console, SERVERS[flavor], directory, seconds, cleanup).run()
     )
     if isinstance(found, int):
@@ -75,13 +75,13 @@ def run(*, flavor: Literal["mysql", "mariadb"], check: bool, seconds: float | No
     return 0
 
 
-def played(console: Console, play: Callable[[Path, ExitStack], list[str]]) -> list[str] | int:
-    """Run `play` in a temporary directory and clean up. Return its findings, or an exit code if it was aborted."""
-    with terminates_like_ctrl_c():
+def run_scenario(console: Console, scenario: Callable[[Path, ExitStack], list[str]]) -> list[str] | int:
+    """Run `scenario` in a temporary directory and clean up. Return its findings, or an exit code if it was aborted."""
+    with _sigterm_as_ctrl_c():
         try:
             with tempfile.TemporaryDirectory(prefix="kingbus-demo-") as directory, ExitStack() as cleanup:
-                return play(Path(directory), cleanup)
-        except Failures as error:
+                return scenario(Path(directory), cleanup)
+        except _FAILURES as error:
             text = Text(f"The demo failed: {error}", style="bold red")
             Console(stderr=True, highlight=False).print(text, soft_wrap=True)
             return 1
@@ -116,7 +116,7 @@ class _Demo:
             self._workload.prepare()
             self._progress(f"starting {len(cluster.nodes)} Kingbus nodes")
             self._cleanup.enter_context(cluster)
-        forwarder = Forwarder(self._leads_at)
+        forwarder = Forwarder(self._leader_address)
         self._cleanup.callback(forwarder.close)
         nodes = ", ".join(f"{node.name} {node.port}" for node in cluster.nodes)
         view.event(
@@ -129,29 +129,29 @@ class _Demo:
         self._workload.start()
         self._cleanup.callback(self._workload.stop)
         with view.live():
-            self._flow(until=self._seconds * 0.25)
+            self._watch(until=self._seconds * 0.25)
             replicate(self._replica, Upstream(forwarder.port))
             self._replicating = True
             view.event("the replica is now replicating from the Kingbus leader")
-            self._flow(until=self._seconds * 0.5)
-            killed = self._lose_leader()
-            self._flow(until=self._seconds * 0.65)
+            self._watch(until=self._seconds * 0.5)
+            killed = self._kill_leader()
+            self._watch(until=self._seconds * 0.65)
             killed.launch()
-            self._flow(until=self._seconds * 0.65 + _START_SECONDS, stop_when=killed.is_ready)
+            self._watch(until=self._seconds * 0.65 + _START_SECONDS, stop_when=killed.is_ready)
             killed.start(_START_SECONDS)  # raises if it is still not ready
             view.event(f"{killed.name} has restarted and caught up", "bold green")
-            self._flow(until=max(self._seconds, self._workload.elapsed + self._seconds * 0.1))
+            self._watch(until=max(self._seconds, self._workload.elapsed + self._seconds * 0.1))
         self._workload.stop()
         return self._compare()
 
     def _progress(self, text: str) -> None:
         self._console.print(Text(text, style="dim"), soft_wrap=True)
 
-    def _leads_at(self) -> tuple[str, int] | None:
+    def _leader_address(self) -> tuple[str, int] | None:
         leader = self._cluster.leader()
         return None if leader is None else (leader.place.host, leader.port)
 
-    def _lose_leader(self) -> NodeProcess:
+    def _kill_leader(self) -> NodeProcess:
         """Kill the leader, and report how long the election took and when the replica received new data."""
         leader = self._cluster.wait_leader()
         before = self._pulse() or 0.0
@@ -159,21 +159,21 @@ class _Demo:
         started, killed_at = time.monotonic(), time.time()
         self._view.event(f"killed {leader.name}, the leader (SIGKILL)", "bold red")
         new = self._cluster.wait_leader(other_than=leader)
-        led = time.monotonic() - started
+        elected = time.monotonic() - started
 
-        def has_news() -> bool:
+        def has_new_data() -> bool:
             pulse = self._pulse() or 0.0
             return pulse > max(before, killed_at)
 
-        wait_until(has_news, _START_SECONDS, "the replica to receive a new transaction", interval=0.02)
+        wait_until(has_new_data, _START_SECONDS, "the replica to receive a new transaction", interval=0.02)
         self._view.event(
-            f"{new.name} became the leader after {led:.1f} s; the replica received its next transaction after "
+            f"{new.name} became the leader after {elected:.1f} s; the replica received its next transaction after "
             f"{time.monotonic() - started:.1f} s",
             "bold green",
         )
         return leader
 
-    def _flow(self, *, until: float, stop_when: Callable[[], bool] = lambda: False) -> None:
+    def _watch(self, *, until: float, stop_when: Callable[[], bool] = lambda: False) -> None:
         """Refresh the view until the workload has run for ``until`` seconds, or ``stop_when`` returns True."""
         while (elapsed := self._workload.elapsed) < until and not stop_when():
             self._workload.check()
@@ -182,22 +182,22 @@ class _Demo:
             time.sleep(_REFRESH_SECONDS)
 
     def _snapshot(self, elapsed: float) -> Snapshot:
-        behind = None
-        replica = Party("replica", self._replica.port, "", "")
+        lag = None
+        replica = Host("replica", self._replica.port, "", "")
         if self._replicating:
             current = status(self._replica)
             if current is not None and current.broken:
                 raise ReplicationBroken(f"{self._replica!r}: {current.broken}")
-            replica = Party(
+            replica = Host(
                 "replica", self._replica.port, "", current.gtids.replace("\n", "") if current is not None else None
             )
             pulse = self._pulse()
-            behind = None if not pulse else time.time() - pulse
+            lag = None if not pulse else time.time() - pulse
         states = self._cluster.states()
         nodes = [
-            Party(node.name, node.port, "", None)
+            Host(node.name, node.port, "", None)
             if (state := states[node.name]) is None
-            else Party(node.name, node.port, state.role, state.executed)
+            else Host(node.name, node.port, state.role, state.executed)
             for node in self._cluster.nodes
         ]
         return Snapshot(
@@ -206,10 +206,10 @@ class _Demo:
             rows=self._workload.rows,
             rows_per_second=self._workload.rows / max(elapsed, 0.1),
             transactions=self._workload.transactions,
-            source=Party("source", self._source.port, "", executed(self._source)),
+            source=Host("source", self._source.port, "", executed(self._source)),
             nodes=nodes,
             replica=replica,
-            behind=behind,
+            lag=lag,
         )
 
     def _pulse(self) -> float | None:
@@ -232,7 +232,7 @@ class _Demo:
         wanted = executed(self._source)
         self._view.event(f"GTIDs on source: {wanted}")
         for node in self._cluster.nodes:
-            actual = self._held(node, wanted)
+            actual = self._wait_for_gtids(node, wanted)
             self._view.event(f"GTIDs on {node.name}: {actual}")
             if wanted != actual:
                 found.append(f"{node.name} has {actual or 'no GTIDs'}, but the source has executed {wanted}")
@@ -240,7 +240,7 @@ class _Demo:
         self._view.event("all nodes shut down cleanly")
         return found
 
-    def _held(self, node: NodeProcess, wanted: str) -> str:
+    def _wait_for_gtids(self, node: NodeProcess, wanted: str) -> str:
         """Return a node's GTID set once it equals `wanted`, or after a timeout."""
         with suppress(Timeout):
             wait_until(lambda: node.executed() == wanted, _START_SECONDS, f"{node.name} to catch up")
@@ -248,7 +248,7 @@ class _Demo:
 
 
 @contextmanager
-def terminates_like_ctrl_c() -> Iterator[None]:
+def _sigterm_as_ctrl_c() -> Iterator[None]:
     """Treat SIGTERM like Ctrl-C inside the context, so that the demo cleans up."""
 
     def interrupt(_number: int, _frame: FrameType | None) -> None:

@@ -14,14 +14,14 @@ from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
-__all__ = ["Party", "Snapshot", "View"]
+__all__ = ["Host", "Snapshot", "View"]
 
 _LINE_SECONDS = 2.0
 _UUID = re.compile(r"([0-9a-f]{4})[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
 
 
 @dataclass(frozen=True, slots=True)
-class Party:
+class Host:
     """A server or node in the display. ``executed`` is None while it does not respond."""
 
     name: str
@@ -37,10 +37,10 @@ class Snapshot:
     rows: int
     rows_per_second: float
     transactions: int
-    source: Party
-    nodes: Sequence[Party]
-    replica: Party
-    behind: float | None
+    source: Host
+    nodes: Sequence[Host]
+    replica: Host
+    lag: float | None
     """Replication lag: the age in seconds of the newest source timestamp on the replica."""
 
 
@@ -79,35 +79,37 @@ class View:
         table.add_column("port")
         table.add_column("role", min_width=9)
         table.add_column("executed GTIDs", min_width=40, overflow="fold")
-        for party in (state.source, *state.nodes, state.replica):
-            gtids = party.executed
+        for host in (state.source, *state.nodes, state.replica):
+            gtids = host.executed
             shown = Text("not responding", style="bold red") if gtids is None else Text(_short(gtids))
             style = "red" if gtids is None else "green" if gtids == state.source.executed else "yellow"
-            role = Text(party.role, style="bold" if party.role == "leader" else "")
-            table.add_row(Text(party.name, style=style), str(party.port), role, shown)
+            role = Text(host.role, style="bold" if host.role == "leader" else "")
+            table.add_row(Text(host.name, style=style), str(host.port), role, shown)
         summary = (
             f"{state.elapsed:5.1f} of {state.seconds:g} s   {state.rows} rows in {state.transactions} transactions"
-            f"   {state.rows_per_second:.0f} rows/s   {_behind(state.behind)}"
+            f"   {state.rows_per_second:.0f} rows/s   {_format_lag(state.lag)}"
         )
         return Group(Text(self._title, style="bold"), table, Text(summary))
 
 
 def _line(state: Snapshot) -> str:
-    nodes = "  ".join(f"{party.name}{'*' if party.role == 'leader' else ''} {_held(party)}" for party in state.nodes)
+    nodes = "  ".join(
+        f"{host.name}{'*' if host.role == 'leader' else ''} {_compact_gtids(host)}" for host in state.nodes
+    )
     return (
-        f"{state.elapsed:5.1f} s  {state.rows} rows, {state.rows_per_second:.0f}/s  source {_held(state.source)}"
-        f"  {nodes}  replica {_held(state.replica)}  {_behind(state.behind)}"
+        f"{state.elapsed:5.1f} s  {state.rows} rows, {state.rows_per_second:.0f}/s  source {_compact_gtids(state.source)}"
+        f"  {nodes}  replica {_compact_gtids(state.replica)}  {_format_lag(state.lag)}"
     )
 
 
-def _held(party: Party) -> str:
+def _compact_gtids(host: Host) -> str:
     """Return a party's GTID set without UUIDs, to fit on one line."""
-    if party.executed is None:
+    if host.executed is None:
         return "down"
-    return _UUID.sub("", party.executed).lstrip(":") or "empty"
+    return _UUID.sub("", host.executed).lstrip(":") or "empty"
 
 
-def _behind(seconds: float | None) -> str:
+def _format_lag(seconds: float | None) -> str:
     return "no lag data yet" if seconds is None else f"lag {max(0.0, seconds):.2f} s"
 
 

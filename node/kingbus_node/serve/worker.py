@@ -146,8 +146,8 @@ class Worker:
 
     def run(self) -> int:
         """Handle the core's messages. Return 0 when it requests a stop, or 1 if it has exited."""
-        for number in (signal.SIGINT, signal.SIGTERM):  # the core gets them too, and then sends "stop"
-            signal.signal(number, signal.SIG_IGN)
+        for signum in (signal.SIGINT, signal.SIGTERM):  # the core gets them too, and then sends "stop"
+            signal.signal(signum, signal.SIG_IGN)
         poll = select.poll()
         poll.register(self._control.fileno(), select.POLLIN)
         poll.register(self._wake_fd, select.POLLIN)

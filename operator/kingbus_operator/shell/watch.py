@@ -25,7 +25,7 @@ log = logging.getLogger(__name__)
 _PARTS = ("apps", "v1", "statefulsets"), ("", "v1", "services")
 _OURS = f"app.kubernetes.io/managed-by={MANAGER},app.kubernetes.io/name=kingbus"
 _INSTANCE = "app.kubernetes.io/instance"
-_AGAIN = 5.0
+_RETRY_SECONDS = 5.0
 
 
 class _Connection(kopf.ConnectionInfo):
@@ -104,7 +104,7 @@ async def watch(
             stop_on_signals(stop)
             await kopf.run_tasks(tasks, ignored=others)
         except Exception as error:  # noqa: BLE001 - restart the watches after any failure
-            log.warning("the watches stopped (%s: %s); retrying in %.0f s", type(error).__name__, error, _AGAIN)
+            log.warning("the watches stopped (%s: %s); retrying in %.0f s", type(error).__name__, error, _RETRY_SECONDS)
         with suppress(TimeoutError):
-            async with asyncio.timeout(_AGAIN):
+            async with asyncio.timeout(_RETRY_SECONDS):
                 await stop.wait()

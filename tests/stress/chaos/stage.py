@@ -138,7 +138,7 @@ class Stage:
 def _is_ready(node: NodeProcess) -> bool:
     """Probe readiness with a short timeout, so that a hung node counts as not ready."""
     try:
-        with urllib.request.urlopen(node._request("/readyz"), timeout=_READY_SECONDS):
+        with urllib.request.urlopen(node._build_request("/readyz"), timeout=_READY_SECONDS):
             return True
     except OSError:
         return False

@@ -170,10 +170,10 @@ def transactions(draw: st.DrawFn, flavor: Flavor) -> tuple[list[bytes], Executed
         domain, server, sequence = (draw(st.integers(*limits)) for limits in ((0, 2), (1, 2), (1, 2**64 - 1)))
         state = MariadbState()
         state.update(domain, server, sequence)
-        alone = draw(st.booleans())
-        flags = draw(st.integers(0, 127)) << 1 | (GTID_FLAGS_STANDALONE if alone else 0)
+        standalone = draw(st.booleans())
+        flags = draw(st.integers(0, 127)) << 1 | (GTID_FLAGS_STANDALONE if standalone else 0)
         head = _MAKER.mariadb_gtid(domain, server, sequence, flags)
-        return [head, *draw(MARIADB_ALONE if alone else MARIADB_GROUP)], state
+        return [head, *draw(MARIADB_ALONE if standalone else MARIADB_GROUP)], state
     gtids = GtidSet()
     if draw(st.integers(0, 5)) == 0:
         head = _MAKER.anonymous_gtid()

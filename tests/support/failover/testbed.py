@@ -38,7 +38,7 @@ class Stage:
 
     `servers`: the first one is the initial source.
     `lines`: the proxies from the nodes to each server.
-    `way`: routes applications to the source, bypassing those proxies.
+    `app_proxy`: routes applications to the source, bypassing those proxies.
     `settings`: the nodes' `source` settings.
     """
 
@@ -47,7 +47,7 @@ class Stage:
     lines: list[CuttingProxy]
     cluster: ClusterProcess
     replicas: Forwarder
-    way: Forwarder
+    app_proxy: Forwarder
     settings: dict[str, object]
 
     @classmethod
@@ -198,7 +198,7 @@ class Stage:
 
     def close(self) -> None:
         """Close the proxies. The pool owns everything else."""
-        self.way.close()
+        self.app_proxy.close()
         self.replicas.close()
 
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.cluster_process import ClusterProcess
-from kingbus_node.demo.nodes.node_process import NodeProcess, Place, Settings
+from kingbus_node.demo.nodes.node_process import NodeProcess, Placement, Settings
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import Options, Server
 from kingbus_node.demo.servers.replication import Upstream, executed, replicate, wait_caught_up
@@ -38,7 +38,7 @@ class Ensemble:
         size: int = 3,
         options: Options | None = None,
         settings: Settings | None = None,
-        places: Sequence[Place] = (),
+        places: Sequence[Placement] = (),
     ) -> Ensemble:
         """Start a source of the flavour's default release with the workload's tables, and a cluster."""
         source = pool.server(SOURCE[flavor], options)

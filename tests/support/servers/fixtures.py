@@ -13,7 +13,7 @@ import pytest
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.cluster_process import ClusterProcess
-from kingbus_node.demo.nodes.node_process import Listening, NodeProcess, Place, Settings, execute
+from kingbus_node.demo.nodes.node_process import NodeProcess, Placement, Settings, SourceServer, execute
 from kingbus_node.demo.servers.instance import Options, Server
 from kingbus_node.demo.servers.releases import ensure
 from support.servers import preloaded
@@ -67,7 +67,7 @@ class Pool:
         return node.start(ready=ready)
 
     def cluster(
-        self, source: Listening, size: int = 3, settings: Settings | None = None, places: Sequence[Place] = ()
+        self, source: SourceServer, size: int = 3, settings: Settings | None = None, places: Sequence[Placement] = ()
     ) -> ClusterProcess:
         """Start a cluster that replicates from `source`."""
         self._clusters += 1

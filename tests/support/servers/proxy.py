@@ -49,11 +49,11 @@ class CuttingProxy:
         """Cut all open connections."""
         with self._lock:
             for connection in self._open:
-                _shut(connection)
+                _shutdown(connection)
 
     def close(self) -> None:
         """Stop listening and cut all open connections."""
-        _shut(self._listener)  # ends the blocked accept(), which close() alone would not
+        _shutdown(self._listener)  # ends the blocked accept(), which close() alone would not
         self._listener.close()
         self.cut_now()
 
@@ -87,8 +87,8 @@ class CuttingProxy:
                     if limit is not None and not reached:
                         cuts.appendleft(limit)
                     self._open -= {client, server}
-                _shut(server)
-                _shut(client)
+                _shutdown(server)
+                _shutdown(client)
                 upward.join()
 
     def _doorkeeper(self) -> Callable[[bytes], int | None]:
@@ -140,11 +140,11 @@ def _copy(
     except OSError:
         return False
     finally:
-        _shut(writer)
+        _shutdown(writer)
     return left == 0
 
 
-def _shut(connection: socket.socket) -> None:
+def _shutdown(connection: socket.socket) -> None:
     """Shut down both directions, unless the connection is closed already."""
     try:
         connection.shutdown(socket.SHUT_RDWR)

@@ -83,11 +83,11 @@ class Shell:
 
         wait_until(votes, 120, f"{count} voters", found=lambda: str(self.status()))
 
-    def end(self, number: signal.Signals = signal.SIGKILL) -> None:
+    def end(self, signum: signal.Signals = signal.SIGKILL) -> None:
         """Signal all commands and their children, and wait until they have exited."""
         for process in self._processes:
             with contextlib.suppress(ProcessLookupError):
-                os.killpg(process.pid, number)
+                os.killpg(process.pid, signum)
         for process in self._processes:
             process.wait()
             wait_until(lambda process=process: not _runs(process.pid), 120, "the end of all nodes")  # type: ignore[misc]

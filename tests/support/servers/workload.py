@@ -79,14 +79,14 @@ class Workload:
             self.temporary_tables,
             self.flush_logs,
         )
-        own = (
+        specific = (
             (self.compressed, *([self.tagged] if self.has_tags else []))
             if self._mysql
             else (self.compressed_events, self.domains, self.mixed_engines)
         )
         if self.source.binaries.release.is_mysql_5:
-            own = ()
-        return {function.__name__: function for function in (*common, *own)}
+            specific = ()
+        return {function.__name__: function for function in (*common, *specific)}
 
     def everything(self) -> None:
         """Write one round of all kinds."""

@@ -20,7 +20,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from kingbus_node.demo.nodes.node_process import Place
+from kingbus_node.demo.nodes.node_process import Placement
 from support.paths import TESTS
 from support.sites.router import DEVICE, Line
 
@@ -41,7 +41,7 @@ class Sites:
         self._lock = threading.Lock()
         self._lines: dict[tuple[str, str], Line] = {}
         self._router: subprocess.Popen[str]
-        self.places: dict[str, Place] = {}
+        self.places: dict[str, Placement] = {}
         """The placement of a node at each site."""
         self.source_address = ""
         """The address that the source must listen on to be reachable from all sites."""
@@ -128,7 +128,7 @@ class Sites:
             _ip("-n", namespace, "link", "set", "way-out", "up")
             if at:
                 _ip("-n", namespace, "route", "add", f"{self.source_address}/32", "via", here)
-            self.places[name] = Place(
+            self.places[name] = Placement(
                 address=f"{network}.{1 + at}",
                 host=there,
                 source=self.source_address,

@@ -193,9 +193,9 @@ class MariadbDump:
                 if kind == _T.GTID_LIST and self.until is not None:
                     passed = MariadbState.decode(event[19:-4])
                 if kind == _T.MARIADB_GTID and (self.start or self.until is not None):
-                    gtid, alone = _mariadb_gtid(event)
+                    gtid, standalone = _mariadb_gtid(event)
                     passed.update(*gtid)
-                    how = "standalone" if alone else "transaction"
+                    how = "standalone" if standalone else "transaction"
                     mine = self.start.get(gtid.domain)
                     if mine is not None:
                         if gtid.domain in self.foreign:

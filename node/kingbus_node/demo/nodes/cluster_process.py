@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
 
-from kingbus_node.demo.nodes.node_process import LOOPBACK, Listening, NodeProcess, Place, Settings
+from kingbus_node.demo.nodes.node_process import LOOPBACK, NodeProcess, Placement, Settings, SourceServer
 from kingbus_node.demo.waiting import wait_until
 
 __all__ = ["ClusterProcess", "NodeState"]
@@ -32,12 +32,12 @@ class ClusterProcess:
 
     def __init__(
         self,
-        source: Listening,
+        source: SourceServer,
         directory: Path,
         *,
         size: int = 3,
         settings: Settings | None = None,
-        places: Sequence[Place] = (),
+        places: Sequence[Placement] = (),
     ) -> None:
         """``settings`` apply to all nodes. ``places`` has one item per node; the default is loopback."""
         self.nodes = [
@@ -45,7 +45,7 @@ class ClusterProcess:
             for number, place in enumerate(places or [LOOPBACK] * size, 1)
         ]
         for node in self.nodes:
-            node.alone = size == 1 and not places
+            node.standalone = size == 1 and not places
 
     def __repr__(self) -> str:
         return f"<cluster of {len(self.nodes)}: {', '.join(map(repr, self.nodes))}>"
@@ -68,7 +68,7 @@ class ClusterProcess:
         try:
             first, *others = self.nodes
             wait_until(first.is_alive, timeout, f"{first!r} to respond", found=first.log_tail)
-            if not first.alone and not first.status(local=True)["cluster_id"]:
+            if not first.standalone and not first.status(local=True)["cluster_id"]:
                 first.command("POST", "/v1/init", {"voters": len(self.nodes)})
                 self.wait_leader(timeout)
                 for node in others:
@@ -95,8 +95,8 @@ class ClusterProcess:
     def leader(self, among: Sequence[NodeProcess] | None = None) -> NodeProcess | None:
         """Return the node that claims to be leader in the highest term, or None."""
         states = [state_of(node) for node in (self.nodes if among is None else among)]
-        leading = [state for state in states if state is not None and state.role == "leader"]
-        return self.by_name[max(leading, key=lambda state: state.term).name] if leading else None
+        leaders = [state for state in states if state is not None and state.role == "leader"]
+        return self.by_name[max(leaders, key=lambda state: state.term).name] if leaders else None
 
     def wait_leader(
         self,

@@ -38,14 +38,14 @@ class Forwarder:
     def close(self) -> None:
         """Stop listening and close all connections."""
         self._closing.set()
-        _shut(self._listener)  # ends the blocked accept(), which close() alone would not
+        _shutdown(self._listener)  # ends the blocked accept(), which close() alone would not
         self._listener.close()
         self.cut()
 
     def cut(self) -> None:
         with self._lock:
             for connection in self._open:
-                _shut(connection)
+                _shutdown(connection)
 
     def _accept(self) -> None:
         while True:
@@ -58,7 +58,7 @@ class Forwarder:
     def _serve(self, client: socket.socket) -> None:
         with client:
             try:
-                server = wait_until(self._reach, _TIMEOUT, "a reachable target", interval=_RETRY)
+                server = wait_until(self._connect, _TIMEOUT, "a reachable target", interval=_RETRY)
             except Timeout:
                 return  # the client sees its connection close, and reconnects
             with server:
@@ -71,7 +71,7 @@ class Forwarder:
                 with self._lock:
                     self._open -= {client, server}
 
-    def _reach(self) -> socket.socket | None:
+    def _connect(self) -> socket.socket | None:
         if self._closing.is_set():
             raise Timeout("the forwarder was closed")
         with self._poll_lock:  # while there is no target, one client at a time polls on behalf of all
@@ -94,10 +94,10 @@ def _copy(reader: socket.socket, writer: socket.socket) -> None:
         reader.settimeout(None)
         while count := reader.recv_into(buffer):
             writer.sendall(buffer[:count])
-    _shut(writer)
-    _shut(reader)
+    _shutdown(writer)
+    _shutdown(reader)
 
 
-def _shut(connection: socket.socket) -> None:
+def _shutdown(connection: socket.socket) -> None:
     with contextlib.suppress(OSError):  # already closed
         connection.shutdown(socket.SHUT_RDWR)

@@ -20,7 +20,7 @@ from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
 from kingbus_node.demo.waiting import wait_until
 
-__all__ = ["LOOPBACK", "TOKEN", "NodeFailed", "NodeProcess", "Place", "Settings", "execute"]
+__all__ = ["LOOPBACK", "TOKEN", "NodeFailed", "NodeProcess", "Placement", "Settings", "execute"]
 
 Settings = Mapping[str, Mapping[str, object]]
 """Configuration by section, merged over the defaults key by key."""
@@ -31,7 +31,7 @@ TOKEN = "only for nodes that are not on loopback"
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class Placement:
     """Where a node runs: usually on loopback, or for some tests in its own network namespace.
 
     :param address: the node's address for its peers
@@ -48,10 +48,10 @@ class Place:
     priority: int = 0
 
 
-LOOPBACK = Place()
+LOOPBACK = Placement()
 
 
-class Listening(Protocol):
+class SourceServer(Protocol):
     """The part of a source server that a node's configuration needs."""
 
     @property
@@ -92,24 +92,24 @@ class NodeProcess:
     """A node that replicates from ``source``. As a context manager, it starts and finally kills the node.
 
     Its ports stay the same across restarts. Replicas log in as ``REPLICATION_USER``, as they would on the source. With
-    ``alone``, the node opens no Raft port and bootstraps a cluster by itself.
+    ``standalone``, the node opens no Raft port and bootstraps a cluster by itself.
     """
 
     def __init__(
         self,
-        source: Listening,
+        source: SourceServer,
         directory: Path,
         *,
         name: str = "node-1",
         settings: Settings | None = None,
-        place: Place = LOOPBACK,
+        place: Placement = LOOPBACK,
     ) -> None:
         self.name = name
         self.directory = directory
         self._reserved = ReservedPort(), ReservedPort(), ReservedPort()
         self.port, self.admin_port, self.raft_port = (port.number for port in self._reserved)
         self.place = place
-        self.alone = True
+        self.standalone = True
         self._source = source
         self._settings = settings or {}
         self.execute = execute
@@ -158,7 +158,7 @@ class NodeProcess:
         """Return the content of the node's configuration file."""
         result: dict[str, dict[str, object]] = {
             "node": {"name": self.name, "data_dir": "data"},
-            "raft": {"priority": self.place.priority} | ({} if self.alone else {"listen": self.raft_address}),
+            "raft": {"priority": self.place.priority} | ({} if self.standalone else {"listen": self.raft_address}),
             "serve": {"listen": f"{self.place.host}:{self.port}", "users_file": "users.yaml", "server_id": 900_101},
             "source": {
                 "endpoints": [f"{self.place.source}:{self._source.port}"],
@@ -223,7 +223,7 @@ class NodeProcess:
     def reasons(self) -> str:
         """Return the node's reasons for not being ready, or '' if it is. Raises OSError if it does not respond."""
         try:
-            with urllib.request.urlopen(self._request("/readyz"), timeout=30):
+            with urllib.request.urlopen(self._build_request("/readyz"), timeout=30):
                 return ""
         except urllib.error.HTTPError as error:
             with error:
@@ -239,7 +239,7 @@ class NodeProcess:
     def status(self, *, local: bool = False) -> dict[str, object]:
         """Return ``GET /v1/status``; with ``local``, without querying peers. Raises OSError without a response."""
         query = "?local=true" if local else ""
-        with urllib.request.urlopen(self._request(f"/v1/status{query}"), timeout=10) as response:
+        with urllib.request.urlopen(self._build_request(f"/v1/status{query}"), timeout=10) as response:
             value: object = json.load(response)
         if not isinstance(value, dict):
             raise NodeFailed(f"{self!r}: /v1/status is not an object")
@@ -248,14 +248,14 @@ class NodeProcess:
     def command(self, method: str, path: str, body: Mapping[str, object] | None = None) -> None:
         """Send a command to the admin API. Raises OSError if the node rejects it or does not respond."""
         data = None if body is None else json.dumps(body).encode()
-        with urllib.request.urlopen(self._request(path, method, data), timeout=60):
+        with urllib.request.urlopen(self._build_request(path, method, data), timeout=60):
             return
 
     def request(self, method: str, path: str, body: Mapping[str, object] | None = None) -> tuple[int, object]:
         """Send a request and return the response's status and body, or ``(0, None)`` if there is no response."""
         data = None if body is None else json.dumps(body).encode()
         try:
-            with urllib.request.urlopen(self._request(path, method, data), timeout=200) as response:
+            with urllib.request.urlopen(self._build_request(path, method, data), timeout=200) as response:
                 text, status = response.read(), int(response.status)
         except urllib.error.HTTPError as error:
             with error:
@@ -264,7 +264,7 @@ class NodeProcess:
             return 0, None
         return status, json.loads(text) if text else None
 
-    def _request(self, path: str, method: str = "GET", data: bytes | None = None) -> urllib.request.Request:
+    def _build_request(self, path: str, method: str = "GET", data: bytes | None = None) -> urllib.request.Request:
         headers = {"Content-Type": "application/json", "Authorization": f"Bearer {TOKEN}"}
         url = f"http://{self.place.host}:{self.admin_port}{path}"
         return urllib.request.Request(url, data=data, headers=headers, method=method)
@@ -285,12 +285,12 @@ class NodeProcess:
         """Send SIGCONT to all of the node's processes."""
         os.killpg(self.pid, signal.SIGCONT)
 
-    def stop(self, timeout: float = 60.0, number: signal.Signals = signal.SIGTERM) -> None:
+    def stop(self, timeout: float = 60.0, signum: signal.Signals = signal.SIGTERM) -> None:
         """Send the signal. Raises ``NodeFailed`` unless the node exits with code 0 within `timeout`."""
         process = self._process
         if process is None:
             return
-        process.send_signal(number)
+        process.send_signal(signum)
         try:
             code = process.wait(timeout)
         except subprocess.TimeoutExpired:
@@ -316,7 +316,7 @@ class NodeProcess:
     def _probe(self, path: str) -> int | None:
         self.check()
         try:
-            with urllib.request.urlopen(self._request(path), timeout=5) as response:
+            with urllib.request.urlopen(self._build_request(path), timeout=5) as response:
                 return int(response.status)
         except urllib.error.HTTPError as error:
             error.close()

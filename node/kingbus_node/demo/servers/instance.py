@@ -198,7 +198,7 @@ class Server:
         return self
 
     def _arguments(self) -> list[str]:
-        own: Options = {
+        specific: Options = {
             "datadir": str(self.data),
             "socket": "server.sock",  # relative to the data directory: socket paths are limited to 107 bytes
             "pid-file": str(self.directory / "pid"),
@@ -208,12 +208,12 @@ class Server:
             "tmpdir": str(self.directory),
         }
         if os.geteuid() == 0:
-            own = {**own, "user": "root"}
+            specific = {**specific, "user": "root"}
         file = self.directory / "my.cnf"  # with --no-defaults, MySQL would ignore SET PERSIST after a restart
         if not file.exists():  # any setting will do: it shows Kingbus that the server reads option files
             file.write_text("[mysqld]\nmax-connect-errors = 100\n")
         defaults = _MYSQL_5 if self.binaries.release.is_mysql_5 else _BY_FLAVOR[self.flavor]
-        return [f"--defaults-file={file}", *_option_list({**_COMMON, **defaults, **own, **self.options})]
+        return [f"--defaults-file={file}", *_option_list({**_COMMON, **defaults, **specific, **self.options})]
 
     def _responds(self) -> bool:
         if not self.running:
@@ -351,10 +351,10 @@ def _initialise_mariadb(binaries: ServerBinaries, work: Path, data: Path) -> Non
     _initialise(binaries, work, data, ["--bootstrap", f"--innodb-log-file-size={size}"], "\n".join(parts).encode())
 
 
-def _initialise(binaries: ServerBinaries, work: Path, data: Path, arguments: Sequence[str], text: bytes) -> None:
+def _initialise(binaries: ServerBinaries, work: Path, data: Path, arguments: Sequence[str], stdin: bytes) -> None:
     user = ["--user=root"] if os.geteuid() == 0 else []
     done = subprocess.run(
-        [binaries.server, "--no-defaults", f"--datadir={data}", f"--tmpdir={work}", *user, *arguments], input=text,
+        [binaries.server, "--no-defaults", f"--datadir={data}", f"--tmpdir={work}", *user, *arguments], input=stdin,
         stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False, timeout=300,
     )  # fmt: skip
     if done.returncode != 0:

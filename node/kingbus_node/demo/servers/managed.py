@@ -18,19 +18,19 @@ from kingbus_node.failover.server.connect import SERVERS
 from kingbus_node.failover.server.status import CLOSED
 
 __all__ = [
-    "ADMINISTRATOR",
-    "ADMINISTRATORS_PASSWORD",
+    "ADMIN_PASSWORD",
+    "ADMIN_USER",
     "APPLICATION",
     "START_FENCED",
-    "Managed",
+    "FailoverTopology",
     "accounts",
     "failover_settings",
 ]
 
 APPLICATION = "app"
 """An application account without a password. It has no replication or administrative privileges."""
-ADMINISTRATOR = "kingbus_admin"
-ADMINISTRATORS_PASSWORD = "secret"
+ADMIN_USER = "kingbus_admin"
+ADMIN_PASSWORD = "secret"
 
 _TIMEOUT = 120.0
 
@@ -46,12 +46,12 @@ def accounts(binaries: ServerBinaries) -> list[str]:
     flavor = binaries.flavor
     definer = [definer_privilege(binaries.version)] if flavor is Flavor.MYSQL else []
     privileges = ", ".join([*SERVERS[flavor].privileges, *definer])
-    admits = "CONNECTION_ADMIN" if flavor is Flavor.MYSQL else "CONNECTION ADMIN"
+    connection_admin = "CONNECTION_ADMIN" if flavor is Flavor.MYSQL else "CONNECTION ADMIN"
     return [
-        f"CREATE USER {ADMINISTRATOR}@'%' IDENTIFIED BY '{ADMINISTRATORS_PASSWORD}'",
-        f"GRANT {privileges} ON *.* TO {ADMINISTRATOR}@'%'",
-        *([f"GRANT SELECT ON performance_schema.* TO {ADMINISTRATOR}@'%'"] if flavor is Flavor.MYSQL else []),
-        f"GRANT {admits} ON *.* TO {REPLICATION_USER}@'%'",
+        f"CREATE USER {ADMIN_USER}@'%' IDENTIFIED BY '{ADMIN_PASSWORD}'",
+        f"GRANT {privileges} ON *.* TO {ADMIN_USER}@'%'",
+        *([f"GRANT SELECT ON performance_schema.* TO {ADMIN_USER}@'%'"] if flavor is Flavor.MYSQL else []),
+        f"GRANT {connection_admin} ON *.* TO {REPLICATION_USER}@'%'",
         f"CREATE USER {APPLICATION}@'%' IDENTIFIED BY ''",
         f"GRANT SELECT, INSERT, UPDATE, DELETE, CREATE, DROP ON *.* TO {APPLICATION}@'%'",
     ]
@@ -61,9 +61,9 @@ def failover_settings(directory: Path, servers: Sequence[Server], ports: Sequenc
     """Return the failover settings to add to ``source``. `ports` are where the nodes reach the servers."""
     directory.mkdir(parents=True, exist_ok=True)
     keys = [server.public_key for server in servers if server.public_key is not None]
-    known = directory / "keys.pem"
-    known.write_text("".join(key.read_text() for key in keys))
-    for name, text in (("administrator", ADMINISTRATOR), ("administrators-password", ADMINISTRATORS_PASSWORD)):
+    keys_file = directory / "keys.pem"
+    keys_file.write_text("".join(key.read_text() for key in keys))
+    for name, text in (("administrator", ADMIN_USER), ("administrators-password", ADMIN_PASSWORD)):
         (directory / name).write_text(text)
     failover = {
         "mode": mode,
@@ -72,13 +72,13 @@ def failover_settings(directory: Path, servers: Sequence[Server], ports: Sequenc
         "admin_user_file": str(directory / "administrator"),
         "admin_password_file": str(directory / "administrators-password"),
     }
-    return {"failover": failover, **({"public_key_file": str(known)} if keys else {})}
+    return {"failover": failover, **({"public_key_file": str(keys_file)} if keys else {})}
 
 
-class Managed:
+class FailoverTopology:
     """A source, a failover candidate, and three nodes that manage both. `cleanup` stops them all.
 
-    `way` is a port that forwards applications to the current source, as a load balancer would.
+    `app_port` is a port that forwards applications to the current source, as a load balancer would.
     """
 
     def __init__(self, binaries: ServerBinaries, directory: Path, mode: str, cleanup: ExitStack) -> None:
@@ -91,12 +91,12 @@ class Managed:
         source.sql(*accounts(binaries))
         settings = failover_settings(directory, self.servers, [server.port for server in self.servers], mode)
         self.cluster = cleanup.enter_context(ClusterProcess(source, directory, settings={"source": settings}))
-        follows = Forwarder(self._reader)
-        cleanup.callback(follows.close)
-        replicate(replica, Upstream(follows.port))
-        way = Forwarder(self._place)
-        cleanup.callback(way.close)
-        self.way = way.port
+        replica_proxy = Forwarder(self._ready_node)
+        cleanup.callback(replica_proxy.close)
+        replicate(replica, Upstream(replica_proxy.port))
+        app_proxy = Forwarder(self._source_address)
+        cleanup.callback(app_proxy.close)
+        self.app_port = app_proxy.port
         self.wait_protected()
 
     @staticmethod
@@ -126,10 +126,10 @@ class Managed:
         protected = None if leader is None else leader.status(local=True).get("protected")
         return protected.get("state") if isinstance(protected, dict) else None
 
-    def _place(self) -> tuple[str, int] | None:
+    def _source_address(self) -> tuple[str, int] | None:
         source = self.source()
         return None if source is None else ("127.0.0.1", source.port)
 
-    def _reader(self) -> tuple[str, int] | None:
+    def _ready_node(self) -> tuple[str, int] | None:
         ready = (node for node in self.cluster.running if node.http_status("/readyz") == 200)
         return next(((node.place.host, node.port) for node in ready), None)

@@ -127,7 +127,7 @@ def ensure(name: str, progress: Progress = lambda _text: None) -> ServerBinaries
     release = RELEASES[name]
     directory = cache_directory() / name
     with locked(directory.with_name(name + ".lock")):
-        if not _complete(directory):
+        if not _is_complete(directory):
             try:
                 _build(release, directory, progress)
             except PackageError as error:
@@ -135,7 +135,7 @@ def ensure(name: str, progress: Progress = lambda _text: None) -> ServerBinaries
     return _describe(release, directory)
 
 
-def _complete(directory: Path) -> bool:
+def _is_complete(directory: Path) -> bool:
     marker = directory / "complete"
     return marker.is_file() and marker.read_text().partition("\n")[0] == _LAYOUT
 
@@ -150,10 +150,10 @@ def _build(release: Release, directory: Path, progress: Progress) -> None:
 
     if release.suite == conda.CHANNEL:
         conda.unpack(release.packages, root, report)
-        command = _of_conda
+        command = _conda_command
     else:
         unpack(release.suite, release.packages, release.bare, root, report)
-        command = _of_debian
+        command = _debian_command
     scripts.mkdir()
     for program in _PROGRAMS[release.flavor]:
         _write_script(scripts / program, *command(root, program))
@@ -172,7 +172,7 @@ def _find(root: Path, *patterns: str) -> Path | None:
     return next((path for pattern in patterns for path in sorted(root.glob(pattern)) if path.exists()), None)
 
 
-def _of_conda(root: Path, name: str) -> tuple[str, str]:
+def _conda_command(root: Path, name: str) -> tuple[str, str]:
     """Return the command that runs a conda-forge program, and the options that a server needs."""
     share = f"{root}/share/mysql"
     return f"{root}/bin/{name}", (
@@ -182,8 +182,8 @@ def _of_conda(root: Path, name: str) -> tuple[str, str]:
     )
 
 
-def _of_debian(root: Path, name: str) -> tuple[str, str]:
-    """Like `_of_conda`, for a Debian program, which runs through the dynamic loader in `root`."""
+def _debian_command(root: Path, name: str) -> tuple[str, str]:
+    """Like `_conda_command`, for a Debian program, which runs through the dynamic loader in `root`."""
     program = _find(root, f"usr/sbin/{name}", f"usr/bin/{name}")
     loader = _find(
         root, "usr/lib/*/ld-linux*.so.*", "lib/*/ld-linux*.so.*", "usr/lib*/ld-linux*.so.*", "lib*/ld-linux*.so.*"

@@ -63,7 +63,7 @@ class ReplicationBroken(Exception):
     """A replica that has stopped with an error. The message includes the server's own."""
 
 
-def _says_replica(server: Server) -> bool:
+def _has_modern_syntax(server: Server) -> bool:
     """Return whether its statements and columns say SOURCE and REPLICA, rather than MASTER and SLAVE."""
     return server.flavor is Flavor.MYSQL and not server.binaries.release.is_mysql_5
 
@@ -74,7 +74,7 @@ def replicate(replica: Server, upstream: Upstream, start: FilePosition | None = 
     `options` is appended to the CHANGE statement (`, NAME = value`). A replica that already runs is stopped first.
     """
     mysql = replica.flavor is Flavor.MYSQL
-    modern = _says_replica(replica)
+    modern = _has_modern_syntax(replica)
     prefix = "SOURCE" if modern else "MASTER"
     settings = {
         f"{prefix}_HOST": f"'{upstream.host}'",
@@ -103,7 +103,7 @@ def replicate(replica: Server, upstream: Upstream, start: FilePosition | None = 
 def status(replica: Server) -> ReplicaStatus | None:
     """Return the status of the only replication channel, or None if the server is not a replica."""
     mysql = replica.flavor is Flavor.MYSQL
-    modern = _says_replica(replica)
+    modern = _has_modern_syntax(replica)
     rows = replica.table("SHOW REPLICA STATUS" if modern else "SHOW SLAVE STATUS")
     if not rows:
         return None

@@ -20,7 +20,7 @@ from pymysql.cursors import Cursor
 from kingbus_node.demo.servers.instance import Server
 
 TABLE = "ledger.entries"
-_AGAIN = 0.05
+_RETRY_SECONDS = 0.05
 _CONNECT_SECONDS = 5.0
 _DUPLICATE = 1062
 
@@ -28,13 +28,13 @@ _DUPLICATE = 1062
 class Ledger:
     """A context manager inside which the clients write.
 
-    `way`: the port through which applications reach the current source.
+    `app_port`: the port through which applications reach the current source.
     `direct`: ports of individual servers; one more client keeps writing to each, whatever that server's role.
     """
 
     def __init__(
         self,
-        way: int,
+        app_port: int,
         user: str,
         *,
         clients: int = 8,
@@ -46,11 +46,11 @@ class Ledger:
         self.pause = pause
         self._user = user
         self._host = host
-        self._ports = [way] * clients + list(direct)
+        self._ports = [app_port] * clients + list(direct)
         self._clients = clients
-        self._end = threading.Event()
+        self._stopping = threading.Event()
         self._lock = threading.Lock()
-        self._known: Counter[int] = Counter()  # the highest confirmed number of each list
+        self._confirmed: Counter[int] = Counter()  # the highest confirmed number of each list
         self.evidence: Counter[str] = Counter()
         """The number of confirmations, by kind of evidence."""
         self._threads = [threading.Thread(target=self._run, args=(n,), daemon=True) for n in range(len(self._ports))]
@@ -67,65 +67,67 @@ class Ledger:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._end.set()
+        self._stopping.set()
         for thread in self._threads:
             thread.join(30)
 
     @property
-    def known(self) -> dict[int, int]:
+    def confirmed(self) -> dict[int, int]:
         """The highest confirmed number of each list."""
         with self._lock:
-            return dict(self._known)
+            return dict(self._confirmed)
 
     @property
     def progress(self) -> int:
-        """The highest confirmed number of the slowest client that writes through `way`."""
-        known = self.known
+        """The highest confirmed number of the slowest client that writes through `app_port`."""
+        known = self.confirmed
         return min(known.get(number, 0) for number in range(self._clients))
 
     def missing(self, source: Server) -> list[str]:
         """Describe the confirmed entries that `source` lacks, and any gaps in its lists."""
-        known = self.known  # before the query, because the clients may still be writing
+        known = self.confirmed  # before the query, because the clients may still be writing
         rows = source.sql(f"SELECT list, MAX(entry), COUNT(*) FROM {TABLE} GROUP BY list")
-        return self.compared(known, [tuple(int(str(value)) for value in row) for row in rows])
+        return self.compare(known, [tuple(int(str(value)) for value in row) for row in rows])
 
     @staticmethod
-    def compared(known: Mapping[int, int], rows: Iterable[Sequence[int]]) -> list[str]:
+    def compare(known: Mapping[int, int], rows: Iterable[Sequence[int]]) -> list[str]:
         """Compare `known` with `rows` that were read later, each of which is (list, last entry, count)."""
         found = {list_id: (last, count) for list_id, last, count in rows}
         gaps = {list_id: last - count for list_id, (last, count) in found.items() if count < last}
-        wrong = [f"list {list_id} has a gap: {count} missing" for list_id, count in gaps.items()]
+        problems = [f"list {list_id} has a gap: {count} missing" for list_id, count in gaps.items()]
         for list_id, confirmed in known.items():
             last, _ = found.get(list_id, (0, 0))
             if last < confirmed:
-                wrong.append(f"list {list_id}: entry {confirmed} was confirmed, but the source's last entry is {last}")
-        return wrong
+                problems.append(
+                    f"list {list_id}: entry {confirmed} was confirmed, but the source's last entry is {last}"
+                )
+        return problems
 
     def _record(self, list_id: int, entry: int, kind: str) -> None:
         with self._lock:
-            self._known[list_id] = max(self._known[list_id], entry)
+            self._confirmed[list_id] = max(self._confirmed[list_id], entry)
             self.evidence[kind] += 1
 
     def _run(self, list_id: int) -> None:
-        entry, doubtful = 1, False
-        while not self._end.is_set():
+        entry, in_doubt = 1, False
+        while not self._stopping.is_set():
             try:
                 with closing(self._connect(self._ports[list_id])) as connection, connection.cursor() as cursor:
-                    while not self._end.is_set():
-                        self._append(cursor, list_id, entry, doubtful=doubtful)
-                        entry, doubtful = entry + 1, False
+                    while not self._stopping.is_set():
+                        self._append(cursor, list_id, entry, in_doubt=in_doubt)
+                        entry, in_doubt = entry + 1, False
                         if entry % 5 == 0:
                             self._read(cursor)
-                        self._end.wait(self.pause)
+                        self._stopping.wait(self.pause)
             except (pymysql.MySQLError, OSError):  # the server is fenced, down or read-only: retry
-                doubtful = True
-                self._end.wait(_AGAIN)
+                in_doubt = True
+                self._stopping.wait(_RETRY_SECONDS)
 
-    def _append(self, cursor: Cursor, list_id: int, entry: int, *, doubtful: bool) -> None:
+    def _append(self, cursor: Cursor, list_id: int, entry: int, *, in_doubt: bool) -> None:
         try:
             cursor.execute(f"INSERT INTO {TABLE} VALUES ({list_id}, {entry})")
         except pymysql.err.IntegrityError as error:
-            if error.args[0] != _DUPLICATE or not doubtful:
+            if error.args[0] != _DUPLICATE or not in_doubt:
                 raise
             self._record(list_id, entry, "duplicate")
         else:

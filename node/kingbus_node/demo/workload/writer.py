@@ -43,12 +43,12 @@ class Workload:
     def __init__(self, source: Server, *, transactions_per_second: float = 120.0, seed: int = 1) -> None:
         self.rows = 0
         self.transactions = 0
-        self.statements_of_ddl = 0
+        self.ddl_count = 0
         self._source = source
         self._pause = 1 / transactions_per_second
         self._random = random.Random(seed)
         self._started = 0.0
-        self._end = threading.Event()
+        self._stopping = threading.Event()
         self._executor = ThreadPoolExecutor(max_workers=1, thread_name_prefix="workload")
         self._running: Future[None] | None = None
 
@@ -72,7 +72,7 @@ class Workload:
 
     def stop(self) -> None:
         """Stop after the current step. Re-raises any error of the writing thread."""
-        self._end.set()
+        self._stopping.set()
         self._executor.shutdown()
         self.check()
 
@@ -87,24 +87,24 @@ class Workload:
 
     def _write(self, cursor: Cursor) -> None:
         rare: tuple[tuple[int, Callable[[Cursor], None]], ...] = (
-            (29, self._rolled_back),
-            (37, self._without_transactions),
-            (83, self._blob),
-            (97, self._definition),
-            (211, self._large),
-            (307, self._new_file),
+            (29, self._roll_back),
+            (37, self._write_myisam),
+            (83, self._write_blob),
+            (97, self._run_ddl),
+            (211, self._write_large),
+            (307, self._rotate),
         )
         step, due = 0, time.monotonic()
-        while not self._end.is_set():
+        while not self._stopping.is_set():
             step += 1
-            self._order(cursor)
+            self._place_order(cursor)
             for every, action in rare:
                 if step % every == 0:
                     action(cursor)
             due += self._pause
-            self._end.wait(max(0.0, due - time.monotonic()))
+            self._stopping.wait(max(0.0, due - time.monotonic()))
 
-    def _order(self, cursor: Cursor) -> None:
+    def _place_order(self, cursor: Cursor) -> None:
         """Write the usual transaction: one order and its payment."""
         customer, total = self._random.randint(1, _CUSTOMERS), self._random.randint(1, 100_000) / 100
         cursor.execute("BEGIN")
@@ -117,7 +117,7 @@ class Workload:
         cursor.execute("COMMIT")
         self._count(rows=3)
 
-    def _rolled_back(self, cursor: Cursor) -> None:
+    def _roll_back(self, cursor: Cursor) -> None:
         """Roll back one transaction completely, and another to a savepoint."""
         cursor.execute("BEGIN")
         cursor.execute("DELETE FROM shop.orders LIMIT 10")
@@ -130,28 +130,28 @@ class Workload:
         cursor.execute("COMMIT")
         self._count(rows=1)
 
-    def _without_transactions(self, cursor: Cursor) -> None:
+    def _write_myisam(self, cursor: Cursor) -> None:
         cursor.execute("INSERT INTO shop.visits (page) VALUES ('/'), ('/orders'), ('/login')")
         self._count(rows=3)
 
-    def _blob(self, cursor: Cursor) -> None:
+    def _write_blob(self, cursor: Cursor) -> None:
         customer = self._random.randint(1, _CUSTOMERS)
         photo = self._random.randbytes(self._random.randint(1, 400_000))
         cursor.execute("UPDATE shop.customers SET photo = %s WHERE id = %s", (photo, customer))
         self._count(rows=1)
 
-    def _definition(self, cursor: Cursor) -> None:
+    def _run_ddl(self, cursor: Cursor) -> None:
         """Create, fill and alter a table, and drop the previous one."""
-        number = self.statements_of_ddl
+        number = self.ddl_count
         cursor.execute(f"CREATE TABLE shop.report_{number} (id INT PRIMARY KEY, text VARCHAR(100))")
         cursor.execute(f"INSERT INTO shop.report_{number} VALUES (1, 'one'), (2, 'two')")
         cursor.execute(f"ALTER TABLE shop.report_{number} ADD COLUMN added INT NOT NULL DEFAULT {number}")
         if number:
             cursor.execute(f"DROP TABLE shop.report_{number - 3}")
-        self.statements_of_ddl += 3
+        self.ddl_count += 3
         self._count(rows=2)
 
-    def _large(self, cursor: Cursor) -> None:
+    def _write_large(self, cursor: Cursor) -> None:
         """Insert thousands of rows in one transaction."""
         rows = self._random.randint(2_000, 5_000)
         cursor.execute("BEGIN")
@@ -162,7 +162,7 @@ class Workload:
         cursor.execute("COMMIT")
         self._count(rows=rows)
 
-    def _new_file(self, cursor: Cursor) -> None:
+    def _rotate(self, cursor: Cursor) -> None:
         cursor.execute("FLUSH BINARY LOGS")
 
     def _count(self, rows: int) -> None:
