@@ -67,9 +67,9 @@ class Crowd:
 async def _all(works: Iterable[Awaitable[object]]) -> None:
     gate = asyncio.Semaphore(16)
 
-    async def limited(work: Awaitable[object]) -> None:
+    async def limited(task: Awaitable[object]) -> None:
         async with gate:
-            await work
+            await task
 
     await asyncio.gather(*map(limited, works))
 

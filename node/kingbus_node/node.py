@@ -34,7 +34,7 @@ from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.options import ClusterOptions, PeerTlsError
 from kingbus_node.config.loader import ConfigError, load
 from kingbus_node.config.schema import Config
-from kingbus_node.failover.controller import Failover
+from kingbus_node.failover.controller import FailoverController
 from kingbus_node.failover.state import is_primary
 from kingbus_node.ingest.manager import LeaderWork
 from kingbus_node.ingest.switch import Switching
@@ -240,7 +240,7 @@ class Node:
             self._undo.callback(self._archiving.stop)
             self._archiving.start()
         switcher = Switching(config, self._log, cluster, self._leader, self._supervisor.replicas)
-        failover = Failover(config, self._log, cluster, self._leader, switcher)
+        failover = FailoverController(config, self._log, cluster, self._leader, switcher)
         commands = AdminCommands(
             config, self._log, cluster, self._leader, retention, switcher, failover, self._init_warnings
         )
@@ -284,9 +284,9 @@ class Node:
         admin.start()
         self._lease.start()
         self._leader.start()
-        cluster.add_term_listener(self._leader.lead)
+        cluster.add_term_listener(self._leader.set_leader_term)
         failover.start()
-        cluster.add_term_listener(failover.lead)
+        cluster.add_term_listener(failover.set_leader_term)
         retention.start()
         scrub.start()
 
@@ -337,11 +337,11 @@ class Node:
         service = LeaderService.in_pod()
         if service is not None:
             self._undo.callback(service.close)
-            self._cluster.add_term_listener(service.lead)
+            self._cluster.add_term_listener(service.set_leader_term)
         source = SourceService.in_pod(self._primary)
         if source is not None:
             self._undo.callback(source.close)
-            self._cluster.add_term_listener(source.lead)
+            self._cluster.add_term_listener(source.set_leader_term)
 
     def _primary(self) -> Address | None:
         """Return the server that applications may write to, if there is one."""

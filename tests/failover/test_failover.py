@@ -39,7 +39,7 @@ from kingbus_node.demo.servers.managed import ADMIN_USER, APPLICATION, accounts
 from kingbus_node.demo.servers.replication import Upstream, executed, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.ledger import TABLE, Ledger
-from kingbus_node.failover.server.connect import SERVERS
+from kingbus_node.failover.server.connect import SERVER_CLASSES
 
 UNGUARDED = Path(__file__).parent / "unguarded"
 FAULTS = ("planned", "killed-with-the-leader", "frozen", "restarted-while-cut-off", "leader-paused-meanwhile")
@@ -391,7 +391,7 @@ def test_events_run_where_the_source_is_though_the_leader_is_lost_before_it_enab
 @pytest.mark.parametrize(("flavor", "number"), [(Flavor.MYSQL, 0), (Flavor.MARIADB, 2)])
 def test_the_document_grants_what_is_needed(flavor: Flavor, number: int) -> None:
     text = " ".join(blocks("docs/failover.md", "## Set it up", "sql")[number].split())
-    assert f"GRANT {', '.join(SERVERS[flavor].privileges)} ON *.* TO {ADMIN_USER}@'%'" in text
+    assert f"GRANT {', '.join(SERVER_CLASSES[flavor].privileges)} ON *.* TO {ADMIN_USER}@'%'" in text
 
 
 def test_a_replica_that_lags_applies_all_before_it_is_opened(begin: Callable[..., Stage], mysql: str) -> None:

@@ -42,13 +42,13 @@ def test_a_server_is_closed_and_opened_whatever_its_sessions_begin_with(
     server = pool.server(SOURCE[flavor])
     server.sql(*accounts(server.binaries), f"SET GLOBAL {default}")
     with closing(connect(server.port, user=APPLICATION, password="")) as client, managed(server, tmp_path) as ours:
-        assert ours.poll().access_mode is AccessMode.OPEN
-        ours.refuse_writes()
-        ours.shut()
+        assert ours.poll().access_mode is AccessMode.READ_WRITE
+        ours.set_read_only()
+        ours.fence()
         with pytest.raises(pymysql.err.OperationalError):
             client.cursor().execute("SELECT 1")
-        ours.open()
-        assert ours.poll().access_mode is AccessMode.OPEN
+        ours.make_writable()
+        assert ours.poll().access_mode is AccessMode.READ_WRITE
 
 
 def test_a_mariadb_whose_table_of_events_is_damaged_is_closed_and_opened(pool: Pool, tmp_path: Path) -> None:
@@ -58,10 +58,10 @@ def test_a_mariadb_whose_table_of_events_is_damaged_is_closed_and_opened(pool: P
     server.stop()
     server.start()
     with managed(server, tmp_path) as ours:
-        ours.refuse_writes()
-        assert ours.poll().access_mode is AccessMode.READABLE
-        ours.open(events=True)
-        assert ours.poll().access_mode is AccessMode.OPEN
+        ours.set_read_only()
+        assert ours.poll().access_mode is AccessMode.READ_ONLY
+        ours.make_writable(events=True)
+        assert ours.poll().access_mode is AccessMode.READ_WRITE
 
 
 @pytest.mark.parametrize(("release", "admitted"), [("mariadb-10.11", True), ("mariadb-11.8", False)])
@@ -71,8 +71,10 @@ def test_super_lets_the_reader_into_a_fenced_mariadb_only_before_11(pool, tmp_pa
     endpoint = Address("127.0.0.1", server.port)
     failover = Failover(admin_user_file=tmp_path / "unused")
     with managed(server, tmp_path) as ours:
-        complaint = ours.check_reader(endpoint, SourceSettings(endpoints=(endpoint,), user="reader", failover=failover))
-        ours.shut()
+        complaint = ours.check_replication_user(
+            endpoint, SourceSettings(endpoints=(endpoint,), user="reader", failover=failover)
+        )
+        ours.fence()
     try:
         with closing(connect(server.port, user="reader", password="")) as reader:
             gets_in = bool(reader.cursor().execute("SELECT 1"))
@@ -114,9 +116,9 @@ def test_the_documented_grants_suffice_and_stop_no_replica_of_another_version(
     for server, privilege in ((source, source_release), (replica, replica_release)):
         privilege = "SET_USER_ID" if privilege == MYSQL_8_0 else "SET_ANY_DEFINER"
         with managed(server, tmp_path) as ours:
-            assert f"GRANT {privilege} ON *.* is missing" in str(ours.poll().unfit)
+            assert f"GRANT {privilege} ON *.* is missing" in str(ours.poll().blockers)
             server.sql(*(one.replace("SET_ANY_DEFINER", privilege) for one in on_each_server))
         with managed(server, tmp_path) as ours:
-            assert ours.poll().unfit == ()
+            assert ours.poll().blockers == ()
     source.sql("CREATE DATABASE afterwards")
     wait_caught_up(source, replica)

@@ -72,7 +72,7 @@ class Leader:
         """Return the service of a new leader, which remembers nothing."""
         self._term += 1
         service = SourceService(self.slices, "orders-source", self._where)
-        service.lead(FakeLeaderTerm(MemoryLog(), self._term))
+        service.set_leader_term(FakeLeaderTerm(MemoryLog(), self._term))
         return closing(service)
 
     def routes(self, source, dns):

@@ -110,7 +110,7 @@ def test_many_leaders_at_once_end_with_the_latest(pod_api: ServiceApi) -> None:
     leaders = [LeaderService(pod_api, "orders", f"orders-{number}") for number in range(6)]
     try:
         for number, leader in enumerate(leaders):
-            leader.lead(reign(2000 + number))
+            leader.set_leader_term(reign(2000 + number))
         done = threading.Event()
         for _ in range(600):
             if names(pod_api) == ("orders-5", "2005"):

@@ -38,12 +38,12 @@ def play(stage: Stage, ledger: Ledger, name: str, rng: random.Random) -> float:
     FAULTS[name](stage, source, rng)
     _wait_writing(stage, ledger)
     took = time.monotonic() - started
-    present = stage.wait_source()
-    missing = ledger.missing(present)
+    current = stage.wait_source()
+    missing = ledger.missing(current)
     assert not missing, f"{name}: {'; '.join(missing)}"
     pause, ledger.pause = ledger.pause, _REST
     for server in stage.servers:
-        if server is not present:
+        if server is not current:
             stage.rejoin(server)
     stage.wait_protected(400)
     ledger.pause = pause

@@ -36,7 +36,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.config.schema import Config
-from kingbus_node.failover.controller import Failover
+from kingbus_node.failover.controller import FailoverController
 from kingbus_node.failover.state import is_primary
 from kingbus_node.ingest.manager import LeaderWork
 from kingbus_node.retention.controller import NO_ARCHIVE, RetentionController
@@ -74,7 +74,7 @@ class NodeBackend:
     cluster: Cluster
     lease: ReadLease
     ingest: LeaderWork
-    failover: Failover
+    failover: FailoverController
     retention: RetentionController
     supervisor: Supervisor
     known_replicas: KnownReplicas

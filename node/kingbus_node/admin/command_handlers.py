@@ -20,7 +20,7 @@ from kingbus_node.admin.problems import problem
 from kingbus_node.admin.query_handlers import QueryHandlers, json_response
 from kingbus_node.admin.views import BinlogPosition, BootstrapResult, Node, PurgeResult, RepairResult
 from kingbus_node.cluster.forwarding import LeaderlessError
-from kingbus_node.failover.state import Primary, Promoted
+from kingbus_node.failover.state import Primary, PromotionResult
 from kingbus_node.ingest.status import SourceDetails
 from kingbus_node.util.adapters import adapter
 from kingbus_node.util.errors import CommandRejected
@@ -127,7 +127,7 @@ class CommandHandlers:
         promoted = await self._run(
             request, lambda: self._commands.promote(body.to, accept_loss=body.accept_loss, dry_run=body.dry_run)
         )
-        return json_response(Promoted, promoted)
+        return json_response(PromotionResult, promoted)
 
     async def rejoin(self, request: web.Request) -> web.Response:
         body = await bodies.read_body(request, bodies.RejoinRequest)

@@ -16,8 +16,8 @@ from kingbus_node.cluster.forwarding import LeaderForwarder, LeaderlessError, le
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.cluster.members import MemberKind
 from kingbus_node.config.schema import Config
-from kingbus_node.failover.controller import Failover
-from kingbus_node.failover.state import Primary, Promoted
+from kingbus_node.failover.controller import FailoverController
+from kingbus_node.failover.state import Primary, PromotionResult
 from kingbus_node.ingest.manager import LeaderWork
 from kingbus_node.ingest.status import SourceDetails, settings_view, source_view
 from kingbus_node.ingest.switch import COMMIT_TIMEOUT, Switching, explained
@@ -53,7 +53,7 @@ class AdminCommands:
         ingest: LeaderWork,
         retention: RetentionController,
         switcher: Switching,
-        failover: Failover,
+        failover: FailoverController,
         init_warnings: Callable[[], Sequence[str]] = tuple,
     ) -> None:
         """`init_warnings` returns what to warn of when a new, empty cluster starts on this node."""
@@ -120,7 +120,7 @@ class AdminCommands:
     def primary(self) -> Primary:
         return self._forward_query(self._primary)
 
-    def promote(self, to: str | None, *, accept_loss: bool, dry_run: bool) -> Promoted:
+    def promote(self, to: str | None, *, accept_loss: bool, dry_run: bool) -> PromotionResult:
         """Promote `to`, or else the first promotable candidate. `accept_loss` accepts the possible loss of transactions."""
         return self._forward(self._promote, to, accept_loss, dry_run)
 
@@ -261,7 +261,7 @@ class AdminCommands:
         self._cluster.leader_term()
         return self._failover.view()
 
-    def _promote(self, to: str | None, accept_loss: bool, dry_run: bool) -> Promoted:
+    def _promote(self, to: str | None, accept_loss: bool, dry_run: bool) -> PromotionResult:
         with explained():
             return self._failover.dry_run(to) if dry_run else self._failover.promote(to, accept_loss=accept_loss)
 

@@ -8,7 +8,7 @@ from typing import Any, Final
 from pydantic.json_schema import GenerateJsonSchema
 
 from kingbus_node.admin import bodies, views
-from kingbus_node.failover.state import Promoted
+from kingbus_node.failover.state import PromotionResult
 from kingbus_node.retention.disconnected_replicas import ReaderAtRisk
 
 _PUBLISHED_NAMES: Final = {
@@ -25,7 +25,7 @@ _PUBLISHED_NAMES: Final = {
     views.PurgeResult.__name__: "Purged",
     views.Health.__name__: "Verdict",
     ReaderAtRisk.__name__: "Losing",
-    Promoted.__name__: "Promoted",
+    PromotionResult.__name__: "Promoted",
 }
 """The schemas whose names differ from their classes'. Generated clients use the names, so they never change."""
 

@@ -10,7 +10,7 @@ from typing import Final
 
 from kingbus_node.admin.findings import Finding, findings_of, merge, summarize
 from kingbus_node.admin.views import Health, HealthState, Member, Status
-from kingbus_node.failover.protection import COMMITS_WAIT, NOT_YET, WAS_PROTECTED
+from kingbus_node.failover.protection import COMMITS_WAIT, NOT_POLLED_YET, WAS_PROTECTED
 from kingbus_node.raft.errors import NO_SPACE
 from kingbus_node.source.commit_monitor import STALLED
 from kingbus_node.store.entry import Json
@@ -137,7 +137,7 @@ def _source_findings(status: Status) -> Iterator[Finding]:
     elif source.lag_seconds is not None and source.lag_seconds > _MAX_SOURCE_LAG:
         yield Finding(f"replication is {source.lag_seconds:.0f} s behind the source")
     protected = status.protected
-    if protected is not None and protected.state == "unprotected" and NOT_YET not in protected.reasons:
+    if protected is not None and protected.state == "unprotected" and NOT_POLLED_YET not in protected.reasons:
         for reason in protected.reasons:
             if reason not in (COMMITS_WAIT, WAS_PROTECTED):  # `assess` reports the first; the second is no problem
                 yield Finding("the source is not protected", reason)

@@ -21,7 +21,7 @@ from kingbus_node.admin.views import (
     Replica,
     Status,
 )
-from kingbus_node.failover.state import Primary, Promoted
+from kingbus_node.failover.state import Primary, PromotionResult
 from kingbus_node.ingest.status import SourceDetails
 
 _LOCAL = {"local": "true: return only this node's view, without querying the other nodes"}
@@ -73,7 +73,7 @@ def table(queries: QueryHandlers, commands: CommandHandlers, verifier: VerifyHan
               commands.primary, Primary, who="leader"),
         Route("GET", "/v1/source/primary/{server}", "Check that HOST:PORT is the server to write to: 200 or 503",
               queries.is_primary, primary),
-        Route("POST", "/v1/source/promote", "Promote a candidate: switchover or failover", commands.promote, Promoted,
+        Route("POST", "/v1/source/promote", "Promote a candidate: switchover or failover", commands.promote, PromotionResult,
               bodies.Promotion, who="leader"),
         Route("POST", "/v1/source/readmit", "Make a former source a replica of the cluster", commands.rejoin,
               body=bodies.RejoinRequest, who="leader"),

@@ -31,7 +31,7 @@ def long_writes(query: Query, seconds: int) -> str:
         if row["User"] != "system user" and (write := _WRITE.match(row["Info"] or ""))
     ]
     writes.sort(key=lambda write_: -write_[0])
-    return _joined([f"{_session(row)}, {verb} running for {age} s" for age, row, verb in writes if age >= seconds])
+    return _join([f"{_describe(row)}, {verb} running for {age} s" for age, row, verb in writes if age >= seconds])
 
 
 def read_only_blockers(query: Query) -> str:
@@ -60,13 +60,13 @@ def _lock_holders(query: Query, kind: str) -> str:
         )
     except (QueryError, Refused):
         return ""
-    return _joined([_session(row) for row in rows])
+    return _join([_describe(row) for row in rows])
 
 
-def _session(row: Row) -> str:
+def _describe(row: Row) -> str:
     return f"session {row['Id']} ({row['User']}@{row['Host']})"
 
 
-def _joined(sessions: Sequence[str]) -> str:
+def _join(sessions: Sequence[str]) -> str:
     more = f" and {len(sessions) - _MAX_LISTED} more" if len(sessions) > _MAX_LISTED else ""
     return " and ".join(sessions[:_MAX_LISTED]) + more

@@ -32,28 +32,28 @@ from kingbus_node.config.loader import ConfigError
 from kingbus_node.config.schema import Config, SourceSettings
 from kingbus_node.failover.dry_run import planned_steps
 from kingbus_node.failover.monitor import LastPoll
-from kingbus_node.failover.promotion import Progress, Promoting, blocked
+from kingbus_node.failover.promotion import Progress, PromotionRunner, blocked_message
 from kingbus_node.failover.protection import (
     COMMITS_WAIT,
     KEY_SKIPPED,
-    NOT_YET,
+    NOT_POLLED_YET,
     WAS_PROTECTED,
     Protection,
-    listed,
+    stored_list,
     unprotected_reasons,
 )
 from kingbus_node.failover.reconciler import TopologyReconciler
-from kingbus_node.failover.rejoin import rejoin
+from kingbus_node.failover.rejoin import rejoin_server
 from kingbus_node.failover.server.status import AccessMode
 from kingbus_node.failover.state import (
     KEY_LAST_PROMOTION,
     KEY_PROMOTION_COUNT,
     Primary,
-    Promoted,
     Promotion,
+    PromotionResult,
     is_primary,
 )
-from kingbus_node.failover.topology import WRITTEN, Servers
+from kingbus_node.failover.topology import METADATA_TIMEOUT, Topology
 from kingbus_node.ingest.manager import LeaderWork
 from kingbus_node.ingest.switch import Switching, explained
 from kingbus_node.raft.errors import ConsensusError, DeadlineError, NotLeaderError, UndecidedError
@@ -68,14 +68,14 @@ from kingbus_node.util.errors import CommandRejected
 
 logger = logging.getLogger(__name__)
 
-_STEP: Final = 0.25
-_WAIT: Final = 150.0
+_ROUND_INTERVAL: Final = 0.25
+_COMMAND_TIMEOUT: Final = 150.0
 """Seconds that a request waits for a promotion to finish. The promotion continues afterwards."""
-_REPEAT: Final = 600.0
+_RETRY_WINDOW: Final = 600.0
 """Seconds after a promotion in which a command that names no server counts as a retry of it."""
 
 
-class Failover:
+class FailoverController:
     """The failover thread and its commands. Call `start` and `stop` once; everything else is thread-safe."""
 
     def __init__(
@@ -84,14 +84,14 @@ class Failover:
         self._cluster = cluster
         self._ingest = ingest
         self._switcher = switcher
-        self._servers = Servers(config, log, cluster, ingest)
-        self._promoting = Promoting(self._servers, ingest, switcher)
-        self._reconciler = TopologyReconciler(self._servers, cluster, ingest, self._promoting, self._request_promotion)
+        self._topology = Topology(config, log, cluster, ingest)
+        self._runner = PromotionRunner(self._topology, ingest, switcher)
+        self._reconciler = TopologyReconciler(self._topology, cluster, ingest, self._runner, self._request_promotion)
         self._changed = threading.Condition()
         self._leader_term: LeaderTerm | None = None
         self._closing = False
         self._woken = False
-        self._progresses: dict[int, Progress] = {}
+        self._progress_by_id: dict[int, Progress] = {}
         self._last_error = ""
         self._thread = threading.Thread(target=self._run, name="failover", daemon=True)
 
@@ -106,7 +106,7 @@ class Failover:
         if self._thread.is_alive():
             self._thread.join(10)
 
-    def lead(self, leader_term: LeaderTerm | None) -> None:
+    def set_leader_term(self, leader_term: LeaderTerm | None) -> None:
         """Handle the start or end of a leader term. This is a `TermListener`."""
         with self._changed:
             self._leader_term = leader_term
@@ -115,33 +115,33 @@ class Failover:
     # Commands. They run on the leader; elsewhere they raise NotLeaderError.
 
     def view(self) -> Primary:
-        state, source = self._servers.state, self._servers.source()
-        wanted = Promotion.of(state.metadata)
-        doing = None if wanted is None else self._progress(wanted.number).now or "starting"
-        status = self._servers.status(source)
-        is_named = is_primary(self._servers.config, state.metadata, str(source))
-        is_down = self._servers.polls.get(source, LastPoll()).failed
+        state, source = self._topology.state, self._topology.source()
+        promotion = Promotion.current(state.metadata)
+        step = None if promotion is None else self._progress(promotion.number).current_step or "starting"
+        status = self._topology.status(source)
+        is_named = is_primary(self._topology.config, state.metadata, str(source))
+        is_down = self._topology.polls.get(source, LastPoll()).failed
         return Primary(
             server=str(source),
-            open=None if is_down else is_named and (status is None or status.access_mode is AccessMode.OPEN),
+            open=None if is_down else is_named and (status is None or status.access_mode is AccessMode.READ_WRITE),
             protected=self.protection(),
-            candidates=self._servers.candidates(),
-            promotion=None if wanted is None else f"promoting {wanted.to} to replace {wanted.former}: {doing}",
-            warnings=self._servers.warnings(),
+            candidates=self._topology.candidates(),
+            promotion=None if promotion is None else f"promoting {promotion.to} to replace {promotion.former}: {step}",
+            warnings=self._topology.warnings(),
         )
 
     def protection(self) -> Protection:
-        polls = self._servers.polls
-        if not self._servers.is_polled:
+        polls = self._topology.polls
+        if not self._topology.is_polled:
             return Protection("off")
         if not polls:
-            return Protection("unprotected", [NOT_YET])
-        source = self._servers.source()
+            return Protection("unprotected", [NOT_POLLED_YET])
+        source = self._topology.source()
         reasons = [
             *self._ingest_problems(),
-            *unprotected_reasons(source, polls, self._servers.candidates(), self._servers.state),
+            *unprotected_reasons(source, polls, self._topology.candidates(), self._topology.state),
         ]
-        if self._servers.is_protected():
+        if self._topology.is_protected():
             if polls.get(source, LastPoll()).failed:
                 reasons.append(WAS_PROTECTED)
         elif not reasons:
@@ -152,122 +152,130 @@ class Failover:
 
     def _ingest_problems(self) -> Iterator[str]:
         """Yield why a source that answers gets no acknowledgements."""
-        status, source = self._ingest.status(), self._servers.source()
+        status, source = self._ingest.status(), self._topology.source()
         if (status.commit_wait_seconds or 0.0) >= STALLED:
             yield COMMITS_WAIT
-        stopped = is_stopped(self._servers.state.metadata)
-        if (stopped or status.error is not None) and self._servers.status(source) is not None:
+        stopped = is_stopped(self._topology.state.metadata)
+        if (stopped or status.error is not None) and self._topology.status(source) is not None:
             advice = "run `kingbus source start`" if stopped else "`kingbus source show` says why"
             yield f"the cluster does not read from {source}, so it cannot acknowledge commits: {advice}"
 
-    def promote(self, to: str | None, *, accept_loss: bool) -> Promoted:
+    def promote(self, to: str | None, *, accept_loss: bool) -> PromotionResult:
         """Promote a server and wait for the result. A repeated command joins or reports the earlier promotion."""
         leader_term = self._cluster.leader_term()
-        self._servers.await_polls()
-        wanted = self._running(to, accept_loss=accept_loss)
-        if wanted is None:
-            if (finished := self._finished(to)) is not None:
+        self._topology.await_polls()
+        promotion = self._find_running(to, accept_loss=accept_loss)
+        if promotion is None:
+            if (finished := self._find_finished(to)) is not None:
                 return finished
-            target, former = self._chosen(to), self._servers.source()
-            warning = self._servers.loss(former)
+            target, former = self._choose_candidate(to), self._topology.source()
+            warning = self._topology.possible_loss(former)
             if warning is not None and not accept_loss:
                 text = f"{warning}. To promote {target} anyway, use --accept-loss"
                 raise CommandRejected(HTTPStatus.CONFLICT, text)
-            wanted = Promotion(0, str(target), str(former), accept_loss)
-            wanted = replace(wanted, number=self._request_promotion(leader_term, wanted))
-        progress = self._progress(wanted.number)
+            promotion = Promotion(0, str(target), str(former), accept_loss)
+            promotion = replace(promotion, number=self._request_promotion(leader_term, promotion))
+        progress = self._progress(promotion.number)
         with self._changed:
-            self._changed.wait_for(lambda: progress.over or leader_term.ended, _WAIT)
+            self._changed.wait_for(lambda: progress.done or leader_term.ended, _COMMAND_TIMEOUT)
         if progress.error is not None:
             raise progress.error
-        if not progress.over:
+        if not progress.done:
             try:
                 leader_term.check()
             except NotLeaderError as error:  # the request is committed, so the next leader resumes it
                 raise UndecidedError(error.leader) from error
             raise CommandRejected(
                 HTTPStatus.GATEWAY_TIMEOUT,
-                f"the promotion is still running (current step: {progress.now}): see `kingbus source primary`",
+                f"the promotion is still running (current step: {progress.current_step}): see `kingbus source primary`",
             )
-        return _result(wanted.to, str(progress.former or wanted.former), progress)
+        return _result(promotion.to, str(progress.old_source or promotion.former), progress)
 
-    def _running(self, to: str | None, *, accept_loss: bool) -> Promotion | None:
+    def _find_running(self, to: str | None, *, accept_loss: bool) -> Promotion | None:
         """Return the promotion in progress if it does what this command asks for, and its server still answers."""
-        wanted = Promotion.of(self._servers.state.metadata)
-        if wanted is None or not self._servers.manages or (accept_loss and not wanted.accept_loss):
+        promotion = Promotion.current(self._topology.state.metadata)
+        if promotion is None or not self._topology.is_managed or (accept_loss and not promotion.accept_loss):
             return None
-        target = Address.parse(wanted.to)
-        if to is not None and self._servers.known(to) != target:
+        target = Address.parse(promotion.to)
+        if to is not None and self._topology.resolve(to) != target:
             return None
-        return None if self._servers.polls.get(target, LastPoll()).failed else wanted
+        return None if self._topology.polls.get(target, LastPoll()).failed else promotion
 
-    def _finished(self, to: str | None) -> Promoted | None:
+    def _find_finished(self, to: str | None) -> PromotionResult | None:
         """Return the last promotion if this command repeats it, and its server is a working source."""
-        source = self._servers.source()
-        match self._servers.state.metadata.get(KEY_LAST_PROMOTION):
-            case [int(number), str(target), str(former), int(at)] if target == str(source) and self._servers.manages:
+        source = self._topology.source()
+        match self._topology.state.metadata.get(KEY_LAST_PROMOTION):
+            case [int(number), str(target), str(former), int(at)] if (
+                target == str(source) and self._topology.is_managed
+            ):
                 pass
             case _:
                 return None
-        repeats = abs(time.time() - at) < _REPEAT if to is None else self._servers.known(to) == source
-        if not repeats or Promotion.of(self._servers.state.metadata) is not None or not self._takes_writes(source):
+        is_retry = abs(time.time() - at) < _RETRY_WINDOW if to is None else self._topology.resolve(to) == source
+        if (
+            not is_retry
+            or Promotion.current(self._topology.state.metadata) is not None
+            or not self._is_writable(source)
+        ):
             return None
         with self._changed:
-            progress = self._progresses.get(number, Progress())
+            progress = self._progress_by_id.get(number, Progress())
         return replace(_result(target, former, progress), already_done=True)
 
-    def _takes_writes(self, source: Address) -> bool:
+    def _is_writable(self, source: Address) -> bool:
         """Ask the source now: the last poll may be from just before it failed."""
-        if self._servers.polls.get(source, LastPoll()).failed:
+        if self._topology.polls.get(source, LastPoll()).failed:
             return False
         try:
-            with self._servers.connect(source) as server:
-                return server.poll().access_mode is AccessMode.OPEN and self._ingest.status().error is None
+            with self._topology.connect(source) as server:
+                return server.poll().access_mode is AccessMode.READ_WRITE and self._ingest.status().error is None
         except SourceError:
             return False
 
-    def dry_run(self, to: str | None) -> Promoted:
-        if (finished := self._finished(to)) is not None:
+    def dry_run(self, to: str | None) -> PromotionResult:
+        if (finished := self._find_finished(to)) is not None:
             return finished
-        target, former = self._chosen(to, tries=True), self._servers.source()
-        steps = planned_steps(self._servers, target, former, self._ingest.status().lag_seconds)
-        warnings = [self._servers.loss(former)]
-        if self._servers.status(former) is not None:
-            with contextlib.suppress(SourceError), self._servers.connect(former) as server:
-                warnings.append((sessions := server.long_writes()) and blocked(former, sessions))
-        return Promoted(str(target), str(former), steps, warnings=list(filter(None, warnings)))
+        target, former = self._choose_candidate(to, dry_run=True), self._topology.source()
+        steps = planned_steps(self._topology, target, former, self._ingest.status().lag_seconds)
+        warnings = [self._topology.possible_loss(former)]
+        if self._topology.status(former) is not None:
+            with contextlib.suppress(SourceError), self._topology.connect(former) as server:
+                warnings.append((sessions := server.long_writes()) and blocked_message(former, sessions))
+        return PromotionResult(str(target), str(former), steps, warnings=list(filter(None, warnings)))
 
     def rejoin(self, name: str) -> None:
         """Make a former source a replica of this cluster. Raises CommandRejected, for instance for errant transactions."""
         leader_term = self._cluster.leader_term()
-        endpoint = self._servers.known(name)
+        endpoint = self._topology.resolve(name)
         with explained(), self._switcher.turn.take(f"{endpoint} is being made a replica"):
-            if endpoint == self._servers.source():
+            if endpoint == self._topology.source():
                 raise CommandRejected(HTTPStatus.CONFLICT, f"{endpoint} is the source, so it cannot become a replica")
-            if Promotion.of(self._servers.state.metadata) is not None:
+            if Promotion.current(self._topology.state.metadata) is not None:
                 raise CommandRejected(HTTPStatus.CONFLICT, "a promotion is in progress: try again when it has finished")
             try:
-                with self._servers.changing(endpoint) as server:
-                    rejoin(self._servers, leader_term, endpoint, server)
+                with self._topology.changing(endpoint) as server:
+                    rejoin_server(self._topology, leader_term, endpoint, server)
             except LateError as error:
                 raise CommandRejected(HTTPStatus.SERVICE_UNAVAILABLE, f"{error}: try again") from error
-            lack: list[Json] = [other for other in listed(self._servers.state, KEY_SKIPPED) if other != str(endpoint)]
-            self._servers.record(leader_term, {KEY_SKIPPED: lack or None})
+            skipped: list[Json] = [
+                other for other in stored_list(self._topology.state, KEY_SKIPPED) if other != str(endpoint)
+            ]
+            self._topology.record(leader_term, {KEY_SKIPPED: skipped or None})
 
-    def _chosen(self, to: str | None, *, tries: bool = False) -> Address:
-        if not (self._servers.manages or (tries and self._servers.is_polled)):
+    def _choose_candidate(self, to: str | None, *, dry_run: bool = False) -> Address:
+        if not (self._topology.is_managed or (dry_run and self._topology.is_polled)):
             raise CommandRejected(
                 HTTPStatus.CONFLICT, "cannot promote a server: source.failover.mode is off (see docs/failover.md)"
             )
-        candidates = self._servers.candidates()
+        candidates = self._topology.candidates()
         if to is None:
-            able = [c for c in candidates if c.able]
-            if not able:
+            promotable = [c for c in candidates if c.able]
+            if not promotable:
                 summary = "; ".join(f"{c.server} {c.reasons[0]}" for c in candidates) or "there are no candidates"
                 raise CommandRejected(HTTPStatus.CONFLICT, f"no candidate can be promoted: {summary}")
-            return Address.parse(able[0].server)
-        target = self._servers.known(to)
-        if target == self._servers.source():
+            return Address.parse(promotable[0].server)
+        target = self._topology.resolve(to)
+        if target == self._topology.source():
             raise CommandRejected(HTTPStatus.CONFLICT, f"{target} is already the source")
         chosen = next((c for c in candidates if c.server == str(target)), None)
         # Lag is no obstacle here: the promotion waits for the candidate to catch up.
@@ -277,22 +285,22 @@ class Failover:
 
     def _progress(self, number: int) -> Progress:
         with self._changed:
-            return self._progresses.setdefault(number, Progress())
+            return self._progress_by_id.setdefault(number, Progress())
 
-    def _request_promotion(self, leader_term: LeaderTerm, wanted: Promotion) -> int:
+    def _request_promotion(self, leader_term: LeaderTerm, promotion: Promotion) -> int:
         """Commit a promotion request, which supersedes any earlier one, and return its number."""
         number = 0
 
-        def make(metadata: Mapping[str, Json]) -> dict[str, Json]:
+        def change(metadata: Mapping[str, Json]) -> dict[str, Json]:
             nonlocal number
             last = metadata.get(KEY_PROMOTION_COUNT)
             number = last + 1 if isinstance(last, int) else 1
             self._progress(number)  # register now: a later request fails only the earlier ones that it finds
-            return {KEY_PROMOTION: replace(wanted, number=number).stored, KEY_PROMOTION_COUNT: number}
+            return {KEY_PROMOTION: replace(promotion, number=number).stored, KEY_PROMOTION_COUNT: number}
 
-        deadline = time.monotonic() + WRITTEN
+        deadline = time.monotonic() + METADATA_TIMEOUT
         with explained():
-            index = self._ingest.metadata.update(leader_term, make, deadline)
+            index = self._ingest.metadata.update(leader_term, change, deadline)
             if index is not None and not leader_term.wait_committed(index, deadline):
                 raise DeadlineError(
                     "the promotion request was not committed in time, but may still be: check that the cluster has "
@@ -307,21 +315,21 @@ class Failover:
 
     def _run(self) -> None:
         while (leader_term := self._next_term()) is not None:
-            if not self._servers.is_polled:  # without polling, the stored state of the servers would go stale
-                known = (KEY_PROTECTED, KEY_WRITABLE, KEY_PROMOTION)
-                while not self._is_over(leader_term) and any(key in self._servers.state.metadata for key in known):
-                    self._tried(self._forget, leader_term)
-                    self._rest(leader_term, _STEP)
+            if not self._topology.is_polled:  # without polling, the stored state of the servers would go stale
+                keys = (KEY_PROTECTED, KEY_WRITABLE, KEY_PROMOTION)
+                while not self._is_over(leader_term) and any(key in self._topology.state.metadata for key in keys):
+                    self._run_task(self._clear_metadata, leader_term)
+                    self._sleep(leader_term, _ROUND_INTERVAL)
                 with self._changed:
                     self._changed.wait_for(partial(self._is_over, leader_term))
                 continue
             with contextlib.suppress(ConfigError):
-                if not self._servers.uuid():
-                    self._rest(leader_term, _STEP)
+                if not self._topology.uuid():
+                    self._sleep(leader_term, _ROUND_INTERVAL)
                     continue
-                with self._servers.watched() as known_settings:
-                    self._work_in(leader_term, known_settings)
-            self._rest(leader_term, _STEP)
+                with self._topology.polling() as settings:
+                    self._reconcile(leader_term, settings)
+            self._sleep(leader_term, _ROUND_INTERVAL)
 
     def _next_term(self) -> LeaderTerm | None:
         with self._changed:
@@ -333,69 +341,69 @@ class Failover:
     def _is_over(self, leader_term: LeaderTerm) -> bool:
         return self._closing or leader_term.ended
 
-    def _rest(self, leader_term: LeaderTerm, seconds: float) -> None:
+    def _sleep(self, leader_term: LeaderTerm, seconds: float) -> None:
         with self._changed:
             self._changed.wait_for(lambda: self._is_over(leader_term) or self._woken, seconds)
             self._woken = False
 
-    def _work_in(self, leader_term: LeaderTerm, known: SourceSettings) -> None:
-        """Reconcile until the leader term ends or the source settings differ from `known`."""
-        begins = time.monotonic() + self._servers.config.raft.election_timeout  # see rule 2
-        while not self._is_over(leader_term) and (left := begins - time.monotonic()) > 0:
-            self._rest(leader_term, left)
-        while not self._is_over(leader_term) and self._servers.settings() == known:
-            self._servers.mark()
-            problems = list(filter(None, (self._tried(work, leader_term) for work in self._due())))
+    def _reconcile(self, leader_term: LeaderTerm, settings: SourceSettings) -> None:
+        """Reconcile until the leader term ends or the source settings differ from `settings`."""
+        start_at = time.monotonic() + self._topology.config.raft.election_timeout  # see rule 2
+        while not self._is_over(leader_term) and (left := start_at - time.monotonic()) > 0:
+            self._sleep(leader_term, left)
+        while not self._is_over(leader_term) and self._topology.settings() == settings:
+            self._topology.sample_gtids()
+            problems = list(filter(None, (self._run_task(task, leader_term) for task in self._tasks())))
             if problems and "; ".join(problems) != self._last_error:
                 logger.warning("managed servers: %s", "; ".join(problems))
             self._last_error = "; ".join(problems)
-            self._rest(leader_term, _STEP)
+            self._sleep(leader_term, _ROUND_INTERVAL)
 
-    def _due(self) -> Iterator[Callable[[LeaderTerm], None]]:
-        if not self._servers.manages:
-            yield from (self._forget, self._reconciler.record_polls, self._reconciler.record_protection)
+    def _tasks(self) -> Iterator[Callable[[LeaderTerm], None]]:
+        if not self._topology.is_managed:
+            yield from (self._clear_metadata, self._reconciler.record_polls, self._reconciler.record_protection)
             return
         yield self._reconciler.record_polls
-        if Promotion.of(self._servers.state.metadata) is not None:
-            yield self._carry_out
+        if Promotion.current(self._topology.state.metadata) is not None:
+            yield self._run_promotion
         else:
             yield from (
                 self._reconciler.reconcile_source,
                 self._reconciler.reconcile_replicas,
                 self._reconciler.record_protection,
             )
-        wanted = Promotion.of(self._servers.state.metadata)
+        promotion = Promotion.current(self._topology.state.metadata)
         # the new source may fail before it is writable
-        is_named = wanted is None or wanted.to == str(self._servers.source())
-        if is_named and self._servers.config.source.failover.mode == "automatic":
+        is_named = promotion is None or promotion.to == str(self._topology.source())
+        if is_named and self._topology.config.source.failover.mode == "automatic":
             yield self._reconciler.fail_over_if_down
 
-    def _forget(self, leader_term: LeaderTerm) -> None:
+    def _clear_metadata(self, leader_term: LeaderTerm) -> None:
         """Delete the metadata about access modes and promotions, because Kingbus no longer manages the servers."""
-        known: dict[str, Json] = {KEY_WRITABLE: None, KEY_PROMOTION: None}
-        self._servers.record(leader_term, known if self._servers.is_polled else {**known, KEY_PROTECTED: None})
+        changes: dict[str, Json] = {KEY_WRITABLE: None, KEY_PROMOTION: None}
+        self._topology.record(leader_term, changes if self._topology.is_polled else {**changes, KEY_PROTECTED: None})
 
-    def _carry_out(self, leader_term: LeaderTerm) -> None:
-        wanted = Promotion.of(self._servers.state.metadata)
-        if wanted is None:
+    def _run_promotion(self, leader_term: LeaderTerm) -> None:
+        promotion = Promotion.current(self._topology.state.metadata)
+        if promotion is None:
             return
         with self._changed:
-            for number, earlier in self._progresses.items():
-                if number < wanted.number and not earlier.over:
+            for number, earlier in self._progress_by_id.items():
+                if number < promotion.number and not earlier.done:
                     text = "a later promotion request has superseded this one: see `kingbus source primary`"
-                    earlier.error, earlier.over = CommandRejected(HTTPStatus.CONFLICT, text), True
+                    earlier.error, earlier.done = CommandRejected(HTTPStatus.CONFLICT, text), True
             self._changed.notify_all()
-        progress = self._progress(wanted.number)
-        self._promoting.carry_out(leader_term, wanted, progress)
+        progress = self._progress(promotion.number)
+        self._runner.run(leader_term, promotion, progress)
         with self._changed:
-            progress.over = True
+            progress.done = True
             self._changed.notify_all()
 
     @staticmethod
-    def _tried(work: Callable[[LeaderTerm], None], leader_term: LeaderTerm) -> str | None:
+    def _run_task(task: Callable[[LeaderTerm], None], leader_term: LeaderTerm) -> str | None:
         """Run a task, and return the message of an error that an administrator should see."""
         try:
-            work(leader_term)
+            task(leader_term)
         except ConsensusError as error:
             logger.debug("skipped reconciling the managed servers: %s", error)
         except (SourceError, CommandRejected) as error:
@@ -405,6 +413,10 @@ class Failover:
         return None
 
 
-def _result(target: str, former: str, progress: Progress) -> Promoted:
-    paused = None if progress.closed is None or progress.opened is None else round(progress.opened - progress.closed, 3)
-    return Promoted(target, former, progress.steps, paused, progress.warnings)
+def _result(target: str, former: str, progress: Progress) -> PromotionResult:
+    paused = (
+        None
+        if progress.read_only_at is None or progress.writable_at is None
+        else round(progress.writable_at - progress.read_only_at, 3)
+    )
+    return PromotionResult(target, former, progress.steps, paused, progress.warnings)

@@ -22,26 +22,26 @@ from kingbus_node.util.wakeup import Wakeup
 logger = logging.getLogger(__name__)
 
 _INTERVAL: Final = 1.0
-_SELDOM: Final = 20.0
-_FRESH: Final = 10.0
+_PRIVILEGE_CHECK_INTERVAL: Final = 20.0
+_STALE_AFTER: Final = 10.0
 """Seconds after which a poll is stale. This allows for a slow poll in progress."""
-_NOT_YET: Final = "has not been polled yet"
+_NOT_POLLED: Final = "has not been polled yet"
 
 
 @dataclass(frozen=True, slots=True)
 class LastPoll:
     status: ServerStatus | None = None
-    error: str | None = _NOT_YET  # why polling has failed since then
+    error: str | None = _NOT_POLLED  # why polling has failed since then
     at: float = 0.0  # when the poll began, as `time.monotonic`
 
     @property
-    def present(self) -> ServerStatus | None:
+    def current(self) -> ServerStatus | None:
         """The server's status, if the last poll succeeded and is not stale."""
-        return self.status if self.error is None and self.age < _FRESH else None
+        return self.status if self.error is None and self.age < _STALE_AFTER else None
 
     @property
     def failed(self) -> bool:
-        return self.error is not None and self.error != _NOT_YET
+        return self.error is not None and self.error != _NOT_POLLED
 
     @property
     def age(self) -> float:
@@ -53,7 +53,7 @@ MayChange = Callable[[Address, ServerStatus], bool]
 """Returns whether Kingbus may change a server: make it start fenced, and raise its max_connections."""
 
 
-class _Watch:
+class _Poller:
     def __init__(self, endpoint: Address, settings: SourceSettings, uuid: str, may_change: MayChange) -> None:
         self.last_poll = LastPoll(at=time.monotonic())
         self._may_change = may_change
@@ -62,7 +62,7 @@ class _Watch:
         self._uuid = uuid
         self._closing = Wakeup()
         self._closed = False
-        self._line = Line()
+        self._interrupter = Line()
         self._thread = threading.Thread(target=self._run, name=f"watch-{endpoint}", daemon=True)
         self._thread.start()
 
@@ -70,32 +70,34 @@ class _Watch:
         """Stop polling without blocking, even if the server hangs."""
         self._closed = True
         self._closing.set()
-        self._line.end()
+        self._interrupter.end()
 
     def _run(self) -> None:
         server: ManagedServer | None = None
-        refused: str | None = None
+        problem: str | None = None
         filters: tuple[str, ...] | None = None
-        checked = 0.0
+        checked_at = 0.0
         while not self._closed:
             try:
                 if server is None:
-                    server = connect_admin(self._endpoint, self._settings, self._uuid, self._closing, self._line.opened)
-                    checked, filters = 0.0, None
+                    server = connect_admin(
+                        self._endpoint, self._settings, self._uuid, self._closing, self._interrupter.opened
+                    )
+                    checked_at, filters = 0.0, None
                 started = time.monotonic()
-                if started - checked > _SELDOM:
-                    refused, checked = _refused(server, self._endpoint, self._settings), started
+                if started - checked_at > _PRIVILEGE_CHECK_INTERVAL:
+                    problem, checked_at = _account_problem(server, self._endpoint, self._settings), started
                 status = server.poll()
                 if filters is None:
                     filters = self._filters(status)
                 if filters:
-                    status = replace(status, lapses=(*status.lapses, *filters), unfit=(*status.unfit, *filters))
-                if refused:
-                    status = replace(status, unfit=(*status.unfit, refused))
-                if status.begins_closed is False and self._may_change(self._endpoint, status):
+                    status = replace(status, risks=(*status.risks, *filters), blockers=(*status.blockers, *filters))
+                if problem:
+                    status = replace(status, blockers=(*status.blockers, problem))
+                if status.starts_fenced is False and self._may_change(self._endpoint, status):
                     with contextlib.suppress(QueryError):  # the poll's result reports missing privileges
                         server.persist_fencing()
-                if status.crowded and self._may_change(self._endpoint, status):
+                if status.out_of_connections and self._may_change(self._endpoint, status):
                     logger.warning(
                         "%s is out of connections while commits wait for semi-sync; raising max_connections",
                         self._endpoint,
@@ -115,14 +117,14 @@ class _Watch:
                 self._closing.wait(_INTERVAL)
         if server is not None:
             server.close()
-        self._line.hang_up()
+        self._interrupter.hang_up()
 
     def _filters(self, status: ServerStatus) -> tuple[str, ...] | None:
         """Return the binlog filters, or None to retry later. The query may hang, so it gets its own connection."""
-        if status.waits and status.executed == (self.last_poll.status or status).executed:
+        if status.commits_waiting and status.executed == (self.last_poll.status or status).executed:
             return None
-        with contextlib.suppress(SourceError), connect_admin(self._endpoint, self._settings, self._uuid) as own:
-            return own.binlog_filters()
+        with contextlib.suppress(SourceError), connect_admin(self._endpoint, self._settings, self._uuid) as server:
+            return server.binlog_filters()
         return None
 
     def _fail(self, error: str) -> None:
@@ -132,24 +134,24 @@ class _Watch:
         self.last_poll = replace(poll, error=error)
 
 
-def _refused(server: ManagedServer, endpoint: Address, settings: SourceSettings) -> str | None:
+def _account_problem(server: ManagedServer, endpoint: Address, settings: SourceSettings) -> str | None:
     try:
-        return server.check_reader(endpoint, settings)
+        return server.check_replication_user(endpoint, settings)
     except SourceError as error:  # although the admin account can log in
         return f"refuses the replication account: {error}"
 
 
-class Watching:
+class ServerMonitor:
     """The pollers of all managed servers. Thread-safe. Call `close` once."""
 
     def __init__(self, settings: SourceSettings, uuid: str, may_change: MayChange) -> None:
         """Start polling ``settings.servers``. `uuid` is the cluster's UUID as a replica."""
-        self._watches = {server: _Watch(server, settings, uuid, may_change) for server in settings.servers}
+        self._pollers = {server: _Poller(server, settings, uuid, may_change) for server in settings.servers}
 
     @property
     def polls(self) -> Mapping[Address, LastPoll]:
-        return {endpoint: watch.last_poll for endpoint, watch in self._watches.items()}
+        return {endpoint: poller.last_poll for endpoint, poller in self._pollers.items()}
 
     def close(self) -> None:
-        for watch in self._watches.values():
-            watch.close()
+        for poller in self._pollers.values():
+            poller.close()

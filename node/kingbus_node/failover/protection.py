@@ -13,14 +13,14 @@ from typing import Final, Literal
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.failover.monitor import LastPoll
-from kingbus_node.failover.server.status import BEGINS_CLOSED, AccessMode, ServerStatus, Upstream
+from kingbus_node.failover.server.status import START_FENCED_ADVICE, AccessMode, ServerStatus, Upstream
 from kingbus_node.source.metadata import never_logged
 from kingbus_node.store.state import KEY_CLUSTER_UUID, LogState
 from kingbus_node.util.addresses import Address
 
 State = Literal["off", "protected", "unprotected"]
 
-NOT_YET: Final = "this leader has not looked at the servers yet"
+NOT_POLLED_YET: Final = "this leader has not looked at the servers yet"
 """A transient reason. Other nodes compare this text, so it must not change."""
 
 WAS_PROTECTED: Final = "the source was protected when it was last seen, so a failover loses no acknowledged commit"
@@ -69,17 +69,17 @@ class Candidate:
 
 
 def candidate_problems(
-    endpoint: Address, poll: LastPoll, state: LogState, behind: ExecutedSet | None, server_id: int
+    endpoint: Address, poll: LastPoll, state: LogState, earlier: ExecutedSet | None, server_id: int
 ) -> Iterator[str]:
-    """Yield why a server cannot be promoted. `behind`: the log's earlier GTIDs. `server_id`: as replicas see it."""
-    status = poll.present
+    """Yield why a server cannot be promoted. `earlier`: the log's earlier GTIDs. `server_id`: as replicas see it."""
+    status = poll.current
     if status is None:
         yield f"cannot be polled: {poll.error}" if poll.failed else poll.error or "is not responding"
         return
-    yield from filter(None, (*status.unfit, *status.readers, status.backup))
-    if opens := why_open(endpoint, status, state):
-        yield opens
-    if str(endpoint) in listed(state, KEY_SKIPPED):
+    yield from filter(None, (*status.blockers, *status.other_readers, status.backup))
+    if unfenced := why_starts_unfenced(endpoint, status, state):
+        yield unfenced
+    if str(endpoint) in stored_list(state, KEY_SKIPPED):
         yield (
             "has run with the source's server_id, and so has skipped the source's transactions: rebuild it, then run "
             f"`kingbus source rejoin {endpoint}`"
@@ -87,16 +87,16 @@ def candidate_problems(
     if lost := why_not_replica(status, state):
         yield lost
         return
-    if status.upstream is not None or (state.executed is not None and status.lacking(state.executed)):
-        yield from _replication(status, state, server_id)
-    if status.access_mode is AccessMode.OPEN:
+    if status.upstream is not None or (state.executed is not None and status.unapplied(state.executed)):
+        yield from _replication_problems(status, state, server_id)
+    if status.access_mode is AccessMode.READ_WRITE:
         yield WRITABLE
-    ours = state.executed
-    if ours is None:
+    log_gtids = state.executed
+    if log_gtids is None:
         return
-    if own := status.own(ours, never_logged(state)):
-        yield f"has errant transactions: {own}"
-    elif behind and status.lacking(behind):
+    if errant := status.errant(log_gtids, never_logged(state)):
+        yield f"has errant transactions: {errant}"
+    elif earlier and status.unapplied(earlier):
         yield "is behind the cluster by more than 10 s"
 
 
@@ -110,7 +110,7 @@ def why_not_replica(status: ServerStatus, state: LogState) -> str | None:
             f"has the same server_id {status.server_id} as a former source ({former}), and would silently skip that "
             "server's transactions. Give it another server_id and rebuild it"
         )
-    if state.executed is not None and (lost := status.forgotten(state.executed)):
+    if state.executed is not None and (lost := status.lost_own_writes(state.executed)):
         return (
             f"has lost transactions that it wrote itself, and would skip them as a replica: {lost}. Give it another "
             "server_id and rebuild it"
@@ -118,24 +118,26 @@ def why_not_replica(status: ServerStatus, state: LogState) -> str | None:
     return None
 
 
-def why_open(endpoint: Address, status: ServerStatus, state: LogState) -> str | None:
+def why_starts_unfenced(endpoint: Address, status: ServerStatus, state: LogState) -> str | None:
     """Return why a server might restart unfenced after a crash, and show clients unacknowledged commits."""
     if ignores_persisted_settings(endpoint, status, state):
         return "restarted writable, because it ignores mysqld-auto.cnf: restart it without --no-defaults"
-    if status.begins_closed or (status.begins_closed is None and str(endpoint) in listed(state, KEY_STARTS_FENCED)):
+    if status.starts_fenced or (
+        status.starts_fenced is None and str(endpoint) in stored_list(state, KEY_STARTS_FENCED)
+    ):
         return None
-    verb = "may" if status.begins_closed is None else "would"
-    return f"{verb} start unfenced after a crash: {BEGINS_CLOSED[status.flavor]}"
+    verb = "may" if status.starts_fenced is None else "would"
+    return f"{verb} start unfenced after a crash: {START_FENCED_ADVICE[status.flavor]}"
 
 
 def ignores_persisted_settings(endpoint: Address, status: ServerStatus, state: LogState) -> bool:
     """Return whether a MySQL has come up unfenced from a restart, although its persisted settings fence it."""
     boots = state.metadata.get(KEY_BOOTS)
     match boots.get(str(endpoint)) if isinstance(boots, dict) else None:
-        case [int(boot), bool(ignored)] if status.unproven_boot is not None and status.begins_closed:
-            if is_same_boot(boot, status.unproven_boot) or status.touched:
+        case [int(boot), bool(ignored)] if status.unproven_boot is not None and status.starts_fenced:
+            if is_same_boot(boot, status.unproven_boot) or status.mode_changed:
                 return ignored
-            return status.access_mode is not AccessMode.CLOSED
+            return status.access_mode is not AccessMode.FENCED
         case _:
             return False
 
@@ -145,23 +147,23 @@ def is_same_boot(boot: int, other: int) -> bool:
     return abs(boot - other) <= 2
 
 
-def listed(state: LogState, name: str) -> list[str]:
+def stored_list(state: LogState, name: str) -> list[str]:
     value = state.metadata.get(name)
     return [str(item) for item in value] if isinstance(value, list) else []
 
 
-def _replication(status: ServerStatus, state: LogState, server_id: int) -> Iterator[str]:
+def _replication_problems(status: ServerStatus, state: LogState, server_id: int) -> Iterator[str]:
     upstream = status.upstream
     if upstream is None:
         yield "does not replicate from this cluster: make it a replica with `kingbus source rejoin`"
         return
-    if not is_ours(upstream, state, server_id):
+    if not is_this_cluster(upstream, state, server_id):
         yield f"replicates from {upstream.host}:{upstream.port}, which is not this cluster"
     if upstream.problem:
         yield upstream.problem
 
 
-def is_ours(upstream: Upstream, state: LogState, server_id: int) -> bool:
+def is_this_cluster(upstream: Upstream, state: LogState, server_id: int) -> bool:
     """Return whether `upstream` is this cluster, or is unidentified. `server_id` is the one that replicas see."""
     if state.flavor is Flavor.MARIADB:
         return upstream.server_id in (0, server_id)
@@ -170,18 +172,20 @@ def is_ours(upstream: Upstream, state: LogState, server_id: int) -> bool:
 
 def source_problems(source: Address, poll: LastPoll, state: LogState) -> Iterator[str]:
     """Yield why clients may see commits that exist only on the source, and the source's other problems."""
-    status = poll.present
+    status = poll.current
     if status is None:
         yield f"cannot poll {source} with the admin account: {poll.error or 'it responds too slowly'}"
         return
-    for problem in filter(None, dict.fromkeys((*status.lapses, *status.unfit, why_open(source, status, state)))):
+    for problem in filter(
+        None, dict.fromkeys((*status.risks, *status.blockers, why_starts_unfenced(source, status, state)))
+    ):
         yield f"{source} {problem}"
 
 
 def unprotected_reasons(
-    source: Address, servers: Mapping[Address, LastPoll], candidates: Sequence[Candidate], state: LogState
+    source: Address, polls: Mapping[Address, LastPoll], candidates: Sequence[Candidate], state: LogState
 ) -> Iterator[str]:
-    yield from source_problems(source, servers.get(source, LastPoll()), state)
+    yield from source_problems(source, polls.get(source, LastPoll()), state)
     if not candidates:
         yield "no candidate can be promoted: add one to source.failover.candidates"
     elif not any(c.able for c in candidates):

@@ -17,11 +17,11 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.leader_term import LeaderTerm
-from kingbus_node.failover.promotion import Progress, Promoting
-from kingbus_node.failover.protection import KEY_SKIPPED, listed, why_open
+from kingbus_node.failover.promotion import Progress, PromotionRunner
+from kingbus_node.failover.protection import KEY_SKIPPED, stored_list, why_starts_unfenced
 from kingbus_node.failover.server.status import AccessMode, ServerStatus
-from kingbus_node.failover.state import KEY_NEXT_SOURCES, Promotion, events_of
-from kingbus_node.failover.topology import Servers
+from kingbus_node.failover.state import KEY_NEXT_SOURCES, Promotion, event_metadata
+from kingbus_node.failover.topology import Topology
 from kingbus_node.ingest.manager import LeaderWork
 from kingbus_node.source.errors import Refused, SourceError
 from kingbus_node.source.metadata import known_identity
@@ -34,11 +34,11 @@ from kingbus_node.util.errors import CommandRejected
 
 logger = logging.getLogger(__name__)
 
-_SENT: Final = 0.02
+_COMMIT_DELAY: Final = 0.02
 """Seconds that this node may need to learn of the commit of a transaction that a replica has already received."""
-_HANDOVER: Final = 10.0
-_REACH: Final = "reach"
-_REACH_SECONDS: Final = 5.0
+_TRANSFER_TIMEOUT: Final = 10.0
+_REACH_RPC: Final = "reach"
+_REACH_TIMEOUT: Final = 5.0
 
 
 class TopologyReconciler:
@@ -46,79 +46,79 @@ class TopologyReconciler:
 
     def __init__(
         self,
-        servers: Servers,
+        topology: Topology,
         cluster: Cluster,
         ingest: LeaderWork,
-        promoting: Promoting,
+        runner: PromotionRunner,
         request_promotion: Callable[[LeaderTerm, Promotion], object],
     ) -> None:
-        self._servers = servers
+        self._topology = topology
         self._cluster = cluster
         self._ingest = ingest
-        self._promoting = promoting
+        self._runner = runner
         self._request_promotion = request_promotion
         self._unacknowledged = "", 0  # the source, and its count of unacknowledged commits at the last poll
-        self._full: set[Address] = set()  # servers that were fenced, but may still have clients
-        rpc.register(cluster, _REACH, self._reaches)
+        self._fencing: set[Address] = set()  # servers that were fenced, but may still have clients
+        rpc.register(cluster, _REACH_RPC, self._handle_reach)
 
     def reconcile_source(self, leader_term: LeaderTerm) -> None:
         """Reconcile the source. After a restart it is fenced: make it writable once the log has caught up with it."""
-        source = self._servers.source()
-        status = self._servers.status(source)
+        source = self._topology.source()
+        status = self._topology.status(source)
         if status is None:
             return
-        self._servers.record_startup(leader_term, source, status)
-        opened = self._servers.state.metadata.get(KEY_WRITABLE)
-        if opened is False and is_stopped(self._servers.state.metadata):
+        self._topology.record_startup(leader_term, source, status)
+        writable = self._topology.state.metadata.get(KEY_WRITABLE)
+        if writable is False and is_stopped(self._topology.state.metadata):
             text = f"applications are not routed to {source} while replication from it is stopped"
             raise CommandRejected(HTTPStatus.CONFLICT, f"{text}. If it is still the source, run `kingbus source start`")
-        is_known = opened == {"server": str(source)}  # and not marked as closing by a switchover
+        was_writable = writable == {"server": str(source)}  # and not marked as closing by a switchover
         if lost := self._lost_by(source, status):
-            if status.access_mode is not AccessMode.CLOSED:
-                self._servers.record(leader_term, {KEY_WRITABLE: False})
-                with self._servers.changing(source) as connection:
-                    connection.shut(self._servers.deadline())
-                    connection.stop_writes(self._servers.deadline())
+            if status.access_mode is not AccessMode.FENCED:
+                self._topology.record(leader_term, {KEY_WRITABLE: False})
+                with self._topology.changing(source) as connection:
+                    connection.fence(self._topology.deadline())
+                    connection.stop_writes(self._topology.deadline())
             text = f"{source} has lost transactions that it sent to the cluster (restored from a backup?): {lost}"
             raise CommandRejected(HTTPStatus.CONFLICT, f"{text}. It is fenced: run `kingbus source promote`")
-        if status.access_mode is AccessMode.OPEN:
-            known: dict[str, Json] = {KEY_WRITABLE: {"server": str(source)}, **self._servers.known_by(status)}
-            self._servers.record(leader_term, known | events_of(status))
-            if not status.demands and self._ingest.status().state is SourceState.CONNECTED:
+        if status.access_mode is AccessMode.READ_WRITE:
+            changes: dict[str, Json] = {KEY_WRITABLE: {"server": str(source)}, **self._topology.server_ids_with(status)}
+            self._topology.record(leader_term, changes | event_metadata(status))
+            if not status.semi_sync_enforced and self._ingest.status().state is SourceState.CONNECTED:
                 logger.info("enabling semi-sync on %s: its commits will wait for this cluster", source)
-                others: list[Json] = [name for name in self._servers.protected() if name != str(source)]
+                others: list[Json] = [name for name in self._topology.protected() if name != str(source)]
                 unprotected: dict[str, Json] = {KEY_PROTECTED: others or None}
-                self._servers.record(leader_term, unprotected)  # until the log has the earlier, unacknowledged commits
-                with self._servers.changing(source) as connection:
-                    connection.demand_acknowledgements(self._servers.deadline())
+                self._topology.record(leader_term, unprotected)  # until the log has the earlier, unacknowledged commits
+                with self._topology.changing(source) as connection:
+                    connection.enable_semi_sync(self._topology.deadline())
                 self._ingest.resume()  # reconnect as a semi-sync replica
-        elif status.upstream is not None and str(source) not in listed(self._servers.state, KEY_NEXT_SOURCES):
+        elif status.upstream is not None and str(source) not in stored_list(self._topology.state, KEY_NEXT_SOURCES):
             raise CommandRejected(
                 HTTPStatus.CONFLICT, f"not making the source {source} writable, because it is configured as a replica"
             )
-        elif is_known and status.touched:
+        elif was_writable and status.mode_changed:
             raise CommandRejected(
                 HTTPStatus.CONFLICT, f"{source} was fenced or made read-only outside Kingbus: undo that, or restart it"
             )
         else:
             logger.info("%s is not writable; making it writable once the cluster has all its transactions", source)
-            self._promoting.open(leader_term, source, Progress())
+            self._runner.make_writable(leader_term, source, Progress())
 
     def _lost_by(self, source: Address, status: ServerStatus) -> str:
         """Return the GTIDs that were in the log before the source's last poll but are missing on it, as text."""
-        poll = self._servers.polls.get(source)
-        held = None if poll is None else self._servers.held_before(poll.at)
-        accepted = accepted_missing(self._servers.state.metadata)
-        if held is None or accepted:  # an administrator has accepted the missing transactions
+        poll = self._topology.polls.get(source)
+        log_gtids = None if poll is None else self._topology.gtids_before(poll.at)
+        accepted = accepted_missing(self._topology.state.metadata)
+        if log_gtids is None or accepted:  # an administrator has accepted the missing transactions
             return ""
-        return status.lost(held)
+        return status.lost(log_gtids)
 
     def reconcile_replicas(self, leader_term: LeaderTerm) -> None:
         """Keep the other servers read-only, and fence former sources that are not consistent replicas."""
-        source, problems = self._servers.source(), []
-        for endpoint, poll in self._servers.polls.items():
-            status = poll.present
-            if endpoint != source and status is not None and not self._fits(endpoint, status):
+        source, problems = self._topology.source(), []
+        for endpoint, poll in self._topology.polls.items():
+            status = poll.current
+            if endpoint != source and status is not None and not self._has_correct_mode(endpoint, status):
                 try:
                     self._fence_or_restore(leader_term, endpoint)
                 except SourceError as error:  # continue with the remaining servers
@@ -127,149 +127,153 @@ class TopologyReconciler:
             raise CommandRejected(HTTPStatus.CONFLICT, "; ".join(problems))
 
     def _fence_or_restore(self, leader_term: LeaderTerm, endpoint: Address) -> None:
-        with self._servers.changing(endpoint) as server:
+        with self._topology.changing(endpoint) as server:
             status = server.poll()
-            self._servers.record_startup(leader_term, endpoint, status)
-            time.sleep(_SENT)  # a replica may have a transaction that is about to commit here
+            self._topology.record_startup(leader_term, endpoint, status)
+            time.sleep(_COMMIT_DELAY)  # a replica may have a transaction that is about to commit here
             leader_term.check()
-            if self._fits(endpoint, status):
+            if self._has_correct_mode(endpoint, status):
                 return
             if self._is_left_over(endpoint, status):
                 logger.info("restoring %s as a replica after an unfinished promotion", endpoint)
-                server.demand_nothing(self._servers.deadline())
-                if str(endpoint) in self._servers.protected():
-                    server.resume_replication(self._servers.deadline())
-            if self._servers.needs_fencing(endpoint, status):
-                if status.access_mode is not AccessMode.CLOSED or endpoint in self._full:
+                server.disable_semi_sync(self._topology.deadline())
+                if str(endpoint) in self._topology.protected():
+                    server.start_replication(self._topology.deadline())
+            if self._topology.needs_fencing(endpoint, status):
+                if status.access_mode is not AccessMode.FENCED or endpoint in self._fencing:
                     logger.warning("fencing %s: it is neither the source nor a replica of the cluster", endpoint)
-                    self._full.add(endpoint)
-                    server.shut(self._servers.deadline())
-                    self._full.discard(endpoint)
-                server.stop_writes(self._servers.deadline())
+                    self._fencing.add(endpoint)
+                    server.fence(self._topology.deadline())
+                    self._fencing.discard(endpoint)
+                server.stop_writes(self._topology.deadline())
                 return
-            self._full.discard(endpoint)
-            server.refuse_writes(self._servers.deadline())
-            server.let_read(self._servers.deadline())
+            self._fencing.discard(endpoint)
+            server.set_read_only(self._topology.deadline())
+            server.unfence(self._topology.deadline())
 
-    def _fits(self, endpoint: Address, status: ServerStatus) -> bool:
-        if endpoint in self._full:
+    def _has_correct_mode(self, endpoint: Address, status: ServerStatus) -> bool:
+        if endpoint in self._fencing:
             return False
-        if status.identity == known_identity(self._servers.state):
+        if status.identity == known_identity(self._topology.state):
             return True  # it may be the source under another name
-        if self._servers.needs_fencing(endpoint, status):
-            return status.access_mode is AccessMode.CLOSED and not status.events and (status.read_only or status.waits)
-        if status.upstream is None or not self._servers.may_change(endpoint, status):
+        if self._topology.needs_fencing(endpoint, status):
+            return (
+                status.access_mode is AccessMode.FENCED
+                and not status.scheduler_on
+                and (status.read_only or status.commits_waiting)
+            )
+        if status.upstream is None or not self._topology.may_change(endpoint, status):
             return True
         if self._is_left_over(endpoint, status):
             return False
-        waits = self._servers.is_detached(status) or bool(status.upstream.problem)
-        return status.access_mode is AccessMode.READABLE or (status.access_mode is AccessMode.CLOSED and waits)
+        stays_fenced = self._topology.is_detached(status) or bool(status.upstream.problem)
+        return status.access_mode is AccessMode.READ_ONLY or (status.access_mode is AccessMode.FENCED and stays_fenced)
 
     def _is_left_over(self, endpoint: Address, status: ServerStatus) -> bool:
         """Return whether a replica is left over from an unfinished promotion, rather than stopped by hand."""
         if status.upstream is None:
             return False
-        return status.semi_sync or (not status.upstream.runs and str(endpoint) in self._servers.protected())
+        return status.semi_sync or (not status.upstream.running and str(endpoint) in self._topology.protected())
 
     def record_polls(self, leader_term: LeaderTerm) -> None:
         """Save in the cluster metadata the observations that later polls could not repeat."""
-        source, state = self._servers.source(), self._servers.state
-        lack = listed(state, KEY_SKIPPED)
-        written = self._servers.status(source)
-        for endpoint, poll in self._servers.polls.items():
-            status = poll.present
+        source, state = self._topology.source(), self._topology.state
+        skipped = stored_list(state, KEY_SKIPPED)
+        source_status = self._topology.status(source)
+        for endpoint, poll in self._topology.polls.items():
+            status = poll.current
             if status is None:
                 continue
-            self._servers.record_startup(leader_term, endpoint, status)
+            self._topology.record_startup(leader_term, endpoint, status)
             if (
                 status.flavor is Flavor.MARIADB
                 and endpoint != source
                 and status.upstream is not None
-                and written is not None
-                and status.server_id == written.server_id
-                and str(endpoint) not in lack
+                and source_status is not None
+                and status.server_id == source_status.server_id
+                and str(endpoint) not in skipped
             ):
-                lack.append(str(endpoint))
-        self._servers.record(leader_term, {KEY_SKIPPED: [*lack] or None})
-        self._servers.record_upstream(leader_term)
+                skipped.append(str(endpoint))
+        self._topology.record(leader_term, {KEY_SKIPPED: [*skipped] or None})
+        self._topology.record_upstream(leader_term)
 
     def record_protection(self, leader_term: LeaderTerm) -> None:
-        source = self._servers.source()
-        status = self._servers.status(source)
-        known = self._servers.protected()
+        source = self._topology.source()
+        status = self._topology.status(source)
+        protected = self._topology.protected()
         if status is None:
             return  # keep the state from when it was last reachable
-        former, last_count = self._unacknowledged
+        last_source, last_count = self._unacknowledged
         self._unacknowledged = str(source), status.unacknowledged
-        has_lapsed = former == str(source) and status.unacknowledged > last_count  # between two polls
-        sure = str(source) in known and not has_lapsed
-        opens = why_open(source, status, self._servers.state)
+        has_lapsed = last_source == str(source) and status.unacknowledged > last_count  # between two polls
+        was_protected = str(source) in protected and not has_lapsed
+        unfenced = why_starts_unfenced(source, status, self._topology.state)
         safe = (
-            not status.lapses
-            and not opens
-            and (sure or (self._servers.reads(source) and not self._servers.own(status)))
+            not status.risks
+            and not unfenced
+            and (was_protected or (self._topology.is_acknowledging(source) and not self._topology.errant(status)))
         )
-        kept = [name for name in known if name != str(source) and self._is_stopped(Address.parse(name))]
-        self._servers.record(leader_term, {KEY_PROTECTED: [*([str(source)] if safe else []), *kept] or None})
+        kept = [name for name in protected if name != str(source) and self._is_stopped(Address.parse(name))]
+        self._topology.record(leader_term, {KEY_PROTECTED: [*([str(source)] if safe else []), *kept] or None})
 
     def _is_stopped(self, endpoint: Address) -> bool:
         """Return whether a candidate's replication may still be stopped by an unfinished promotion."""
-        status = self._servers.status(endpoint)
-        return status is None or (status.upstream is not None and not status.upstream.runs)
+        status = self._topology.status(endpoint)
+        return status is None or (status.upstream is not None and not status.upstream.running)
 
     def fail_over_if_down(self, leader_term: LeaderTerm) -> None:
         """Start an automatic failover if neither the nodes nor the best candidate can reach the source."""
-        source, failover = self._servers.source(), self._servers.config.source.failover
-        poll = self._servers.polls.get(source)
+        source, failover = self._topology.source(), self._topology.config.source.failover
+        poll = self._topology.polls.get(source)
         if poll is None or poll.age < failover.after or self._ingest.status().state is SourceState.CONNECTED:
             return
-        gone = f"{source} has been unreachable for {poll.age:.0f} s"
-        if self._servers.state.flavor is not Flavor.MYSQL:
+        down = f"{source} has been unreachable for {poll.age:.0f} s"
+        if self._topology.state.flavor is not Flavor.MYSQL:
             raise CommandRejected(
-                HTTPStatus.CONFLICT, f"{gone}. Automatic failover needs MySQL: run `kingbus source promote`"
+                HTTPStatus.CONFLICT, f"{down}. Automatic failover needs MySQL: run `kingbus source promote`"
             )
-        if not self._servers.is_protected():
-            text = f"{gone}, and was not protected: to fail over anyway, run `kingbus source promote --accept-loss`"
+        if not self._topology.is_protected():
+            text = f"{down}, and was not protected: to fail over anyway, run `kingbus source promote --accept-loss`"
             raise CommandRejected(HTTPStatus.CONFLICT, text)
-        target = self._best()
+        target = self._best_candidate()
         if target is None:
-            raise CommandRejected(HTTPStatus.CONFLICT, f"{gone}, and no candidate can be promoted")
+            raise CommandRejected(HTTPStatus.CONFLICT, f"{down}, and no candidate can be promoted")
         reached, unanswered = self._ask_voters(source)
         if reached is not None:
-            logger.warning("%s, but node %s reaches it: transferring the leadership there", gone, reached)
-            self._cluster.transfer(reached, time.monotonic() + _HANDOVER)
+            logger.warning("%s, but node %s reaches it: transferring the leadership there", down, reached)
+            self._cluster.transfer(reached, time.monotonic() + _TRANSFER_TIMEOUT)
             return
         if unanswered:
-            raise CommandRejected(HTTPStatus.CONFLICT, f"{gone}, but no other node confirms that: not failing over")
-        with self._servers.connect(target) as server:
+            raise CommandRejected(HTTPStatus.CONFLICT, f"{down}, but no other node confirms that: not failing over")
+        with self._topology.connect(target) as server:
             if server.reaches(source):
                 raise CommandRejected(
-                    HTTPStatus.CONFLICT, f"{gone} from the cluster, but {target} reaches it: check the network"
+                    HTTPStatus.CONFLICT, f"{down} from the cluster, but {target} reaches it: check the network"
                 )
-        logger.warning("%s from all nodes and from %s: starting automatic failover to that candidate", gone, target)
+        logger.warning("%s from all nodes and from %s: starting automatic failover to that candidate", down, target)
         self._request_promotion(leader_term, Promotion(0, str(target), str(source), automatic=True))
 
-    def _best(self) -> Address | None:
+    def _best_candidate(self) -> Address | None:
         """Return the promotable candidate that has applied the most of the log."""
-        able = [Address.parse(c.server) for c in self._servers.candidates() if c.able]
-        held = self._servers.state.executed
+        promotable = [Address.parse(c.server) for c in self._topology.candidates() if c.able]
+        log_gtids = self._topology.state.executed
 
-        def lacks(endpoint: Address) -> int:
-            status = self._servers.status(endpoint)
-            if status is None or not isinstance(held, GtidSet) or not isinstance(status.executed, GtidSet):
+        def missing_count(endpoint: Address) -> int:
+            status = self._topology.status(endpoint)
+            if status is None or not isinstance(log_gtids, GtidSet) or not isinstance(status.executed, GtidSet):
                 return 0
-            return (held - status.executed).count
+            return (log_gtids - status.executed).count
 
-        return min(able, key=lacks, default=None)
+        return min(promotable, key=missing_count, default=None)
 
     def _ask_voters(self, source: Address) -> tuple[str | None, bool]:
         """Ask the other voters whether they reach the source. Return the name of one that does, if any, and whether
         none of them answered. Raises CommandRejected if the server responds but refuses the login.
         """
-        unanswered, own = True, self._cluster.address
-        for member in (m for m in self._cluster.members() if m.address != own and m.role == "voter"):
+        unanswered, address = True, self._cluster.address
+        for member in (m for m in self._cluster.members() if m.address != address and m.role == "voter"):
             with contextlib.suppress(rpc.RpcError):
-                response = rpc.call(self._cluster, member, _REACH, str(source), _REACH_SECONDS)
+                response = rpc.call(self._cluster, member, _REACH_RPC, str(source), _REACH_TIMEOUT)
                 if response is True:
                     return member.name, False
                 if isinstance(response, str):
@@ -278,15 +282,15 @@ class TopologyReconciler:
                 unanswered = unanswered and response is not False
         return None, unanswered
 
-    def _reaches(self, request: object) -> object:
+    def _handle_reach(self, request: object) -> object:
         """Return whether a managed server responds with the source's identity, or the error if it refuses the login."""
-        servers = {str(address): address for address in self._servers.settings().servers}
+        servers = {str(address): address for address in self._topology.settings().servers}
         endpoint = servers.get(str(request))
         if endpoint is None:
             return None
         try:
-            with self._servers.connect(endpoint) as server:
-                return server.poll().identity == known_identity(self._servers.state)
+            with self._topology.connect(endpoint) as server:
+                return server.poll().identity == known_identity(self._topology.state)
         except Refused as error:
             return str(error)
         except SourceError:

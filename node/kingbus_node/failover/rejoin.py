@@ -6,9 +6,9 @@ from http import HTTPStatus
 
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.failover.protection import why_not_replica
-from kingbus_node.failover.server.base import LOCKED, ManagedServer
+from kingbus_node.failover.server.base import ER_LOCK_WAIT_TIMEOUT, ManagedServer
 from kingbus_node.failover.server.status import ServerStatus, Upstream
-from kingbus_node.failover.topology import Servers
+from kingbus_node.failover.topology import Topology
 from kingbus_node.serve.users import clear_password
 from kingbus_node.source.connection import QueryError
 from kingbus_node.source.metadata import known_identity
@@ -16,43 +16,43 @@ from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
 
 
-def rejoin(servers: Servers, leader_term: LeaderTerm, endpoint: Address, server: ManagedServer) -> None:
+def rejoin_server(topology: Topology, leader_term: LeaderTerm, endpoint: Address, server: ManagedServer) -> None:
     """Make the server a read-only replica of the cluster. Raises `CommandRejected`, for instance for errant transactions.
     An old source is fenced first. Any other server keeps its clients, and is changed only after all checks passed.
     """
     leader_term.check()
     status = server.poll()
-    servers.record_startup(leader_term, endpoint, status)
-    if status.identity == known_identity(servers.state):
-        raise _refusal(f"{endpoint} is the source under another name, or has a copy of its data directory")
-    if servers.needs_fencing(endpoint, status):
-        server.shut(servers.deadline())
+    topology.record_startup(leader_term, endpoint, status)
+    if status.identity == known_identity(topology.state):
+        raise _conflict(f"{endpoint} is the source under another name, or has a copy of its data directory")
+    if topology.needs_fencing(endpoint, status):
+        server.fence(topology.deadline())
         status = server.poll()
-    _check_history(servers, endpoint, status)
+    _refuse_errant(topology, endpoint, status)
     if status.backup:
-        raise _refusal(f"{endpoint} {status.backup}")
-    upstream = None if servers.replicates_here(status) else _upstream(servers, endpoint)
+        raise _conflict(f"{endpoint} {status.backup}")
+    upstream = None if topology.replicates_here(status) else _upstream(topology, endpoint)
     try:
-        server.refuse_writes(servers.deadline())
+        server.set_read_only(topology.deadline())
     except QueryError as error:
-        if error.code != LOCKED:
+        if error.code != ER_LOCK_WAIT_TIMEOUT:
             raise
-        if status.waits:
+        if status.commits_waiting:
             text = f"commits on {endpoint} are still waiting for a semi-sync acknowledgement: restart it and try again"
         else:
             text = f"{endpoint} cannot be made read-only because of {server.read_only_blockers()}. End that first"
-        raise _refusal(text) from error
+        raise _conflict(text) from error
     if status.semi_sync:
-        server.demand_nothing(servers.deadline())
+        server.disable_semi_sync(topology.deadline())
     if upstream is not None:
-        server.replicate(*upstream, servers.deadline())
-    server.let_read(servers.deadline())
+        server.replicate(*upstream, topology.deadline())
+    server.unfence(topology.deadline())
 
 
-def _check_history(servers: Servers, endpoint: Address, status: ServerStatus) -> None:
-    if lost := why_not_replica(status, servers.state):
-        raise _refusal(f"{endpoint} {lost}")
-    if errant := servers.own(status):
+def _refuse_errant(topology: Topology, endpoint: Address, status: ServerStatus) -> None:
+    if lost := why_not_replica(status, topology.state):
+        raise _conflict(f"{endpoint} {lost}")
+    if errant := topology.errant(status):
         raise CommandRejected(
             HTTPStatus.CONFLICT,
             f"{endpoint} has errant transactions: {errant}. If it was a protected source, no client saw "
@@ -61,17 +61,17 @@ def _check_history(servers: Servers, endpoint: Address, status: ServerStatus) ->
         )
 
 
-def _upstream(servers: Servers, endpoint: Address) -> tuple[Upstream, str]:
+def _upstream(topology: Topology, endpoint: Address) -> tuple[Upstream, str]:
     """Return the address and account that replicas use for this cluster, and the account's password."""
-    upstream = servers.upstream()
+    upstream = topology.upstream()
     if upstream is None:
         missing = "no candidate has replicated from this cluster yet, so its address is unknown"
-    elif (password := clear_password(servers.config.serve.users_file, upstream.user)) is None:
+    elif (password := clear_password(topology.config.serve.users_file, upstream.user)) is None:
         missing = f"serve.users_file does not hold the password of {upstream.user!r} in clear text"
     else:
         return upstream, password
-    raise _refusal(f"cannot configure replication on {endpoint}: {missing}. Make it a replica yourself")
+    raise _conflict(f"cannot configure replication on {endpoint}: {missing}. Make it a replica yourself")
 
 
-def _refusal(text: str) -> CommandRejected:
+def _conflict(text: str) -> CommandRejected:
     return CommandRejected(HTTPStatus.CONFLICT, text)

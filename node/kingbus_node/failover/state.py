@@ -39,10 +39,10 @@ class Promotion:
     automatic: bool = False
 
     @classmethod
-    def of(cls, metadata: Mapping[str, Json]) -> Promotion | None:
+    def current(cls, metadata: Mapping[str, Json]) -> Promotion | None:
         match metadata.get(KEY_PROMOTION):
-            case {"number": int(number), "to": str(to), "former": str(former), **more}:
-                return cls(number, to, former, more.get("lossy") is True, more.get("automatic") is True)
+            case {"number": int(number), "to": str(to), "former": str(former), **rest}:
+                return cls(number, to, former, rest.get("lossy") is True, rest.get("automatic") is True)
             case _:
                 return None
 
@@ -67,7 +67,7 @@ class Step:
 
 
 @dataclass(frozen=True, slots=True)
-class Promoted:
+class PromotionResult:
     """The response to ``POST /v1/source/promote``.
 
     ``closed_seconds``: how long writes were stopped; null in a dry run, or if the old source had already failed.
@@ -99,9 +99,11 @@ class Primary:
     warnings: Sequence[str] = ()
 
 
-def events_of(source: ServerStatus) -> dict[str, Json]:
-    resting: dict[str, Json] = {} if source.resting is None else {KEY_DISABLED_EVENTS: [*source.resting] or None}
-    return {KEY_EVENT_SCHEDULER: source.events or None, **resting}
+def event_metadata(source: ServerStatus) -> dict[str, Json]:
+    disabled: dict[str, Json] = (
+        {} if source.disabled_events is None else {KEY_DISABLED_EVENTS: [*source.disabled_events] or None}
+    )
+    return {KEY_EVENT_SCHEDULER: source.scheduler_on or None, **disabled}
 
 
 def is_primary(config: Config, metadata: Mapping[str, Json], server: str) -> bool:
@@ -110,8 +112,8 @@ def is_primary(config: Config, metadata: Mapping[str, Json], server: str) -> boo
     if server != source:
         return False
     match metadata.get(KEY_WRITABLE):
-        case {"server": str(opened)}:
-            return opened == source
+        case {"server": str(writable)}:
+            return writable == source
         case False:
             return False  # it is being made read-only, or is not writable yet
         case _:

@@ -13,7 +13,7 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.config.schema import Config, SourceSettings
-from kingbus_node.failover.monitor import LastPoll, Watching
+from kingbus_node.failover.monitor import LastPoll, ServerMonitor
 from kingbus_node.failover.protection import (
     KEY_BOOTS,
     KEY_SERVER_IDS,
@@ -21,9 +21,9 @@ from kingbus_node.failover.protection import (
     Candidate,
     candidate_problems,
     ignores_persisted_settings,
-    is_ours,
     is_same_boot,
-    listed,
+    is_this_cluster,
+    stored_list,
 )
 from kingbus_node.failover.server.base import ManagedServer
 from kingbus_node.failover.server.connect import connect_admin
@@ -42,54 +42,54 @@ from kingbus_node.util.errors import CommandRejected
 
 _POLL_INTERVAL: Final = 0.005
 _POLL_WAIT: Final = 3.0
-_MARK: Final = 2.0
-_BEHIND: Final = 10.0
-WRITTEN: Final = 10.0
+_SAMPLE_INTERVAL: Final = 2.0
+_MAX_LAG: Final = 10.0
+METADATA_TIMEOUT: Final = 10.0
 
 
-class Servers:
-    """The managed servers. `watched` and `mark` are for a single thread; everything else is thread-safe."""
+class Topology:
+    """The managed servers. `polling` and `sample_gtids` are for a single thread; everything else is thread-safe."""
 
     def __init__(self, config: Config, log: ReadableLog, cluster: Cluster, ingest: LeaderWork) -> None:
         self.config = config
         self._log = log
         self._cluster = cluster
         self._ingest = ingest
-        self._watching: Watching | None = None
-        self._marks: tuple[tuple[float, ExecutedSet], ...] = ()  # replaced, never mutated: other threads read it
-        self._noting = threading.Lock()
-        self._acted: dict[Address, float] = {}  # when each server was last changed
+        self._monitor: ServerMonitor | None = None
+        self._samples: tuple[tuple[float, ExecutedSet], ...] = ()  # replaced, never mutated: other threads read it
+        self._record_lock = threading.Lock()
+        self._changed_at: dict[Address, float] = {}  # when each server was last changed
 
     @property
     def state(self) -> LogState:
         return self._log.state
 
     @property
-    def manages(self) -> bool:
+    def is_managed(self) -> bool:
         """Whether Kingbus may fence and promote servers."""
         return self.config.source.failover.mode != "off"
 
     @property
     def is_polled(self) -> bool:
-        return self.manages or self.config.source.failover.admin_user_file is not None
+        return self.is_managed or self.config.source.failover.admin_user_file is not None
 
     @property
     def polls(self) -> Mapping[Address, LastPoll]:
         """The last poll of each server; empty while this node is not polling."""
-        watching = self._watching
-        return {} if watching is None else watching.polls
+        monitor = self._monitor
+        return {} if monitor is None else monitor.polls
 
     @contextlib.contextmanager
-    def watched(self) -> Iterator[SourceSettings]:
+    def polling(self) -> Iterator[SourceSettings]:
         """Poll the servers for the duration of the block, and yield the settings in use. Raises ConfigError."""
-        known = self.settings()
-        watching = Watching(known, self.uuid(), self.may_change)
+        settings = self.settings()
+        monitor = ServerMonitor(settings, self.uuid(), self.may_change)
         try:
-            self._watching = watching
-            yield known
+            self._monitor = monitor
+            yield settings
         finally:
-            self._watching = None
-            watching.close()
+            self._monitor = None
+            monitor.close()
 
     def source(self) -> Address:
         return first_endpoint(self.config, self.state.metadata)
@@ -114,12 +114,12 @@ class Servers:
             with self.connect(endpoint) as server:
                 yield server
         finally:
-            self._acted[endpoint] = time.monotonic()
+            self._changed_at[endpoint] = time.monotonic()
 
-    def _is_old(self, endpoint: Address, poll: LastPoll) -> bool:
-        return poll.at < self._acted.get(endpoint, 0.0)
+    def _is_stale(self, endpoint: Address, poll: LastPoll) -> bool:
+        return poll.at < self._changed_at.get(endpoint, 0.0)
 
-    def known(self, name: str) -> Address:
+    def resolve(self, name: str) -> Address:
         """Return the address of the managed server with this name. Raises CommandRejected if there is none."""
         try:
             endpoint = Address.parse(name)
@@ -137,26 +137,26 @@ class Servers:
     def status(self, endpoint: Address) -> ServerStatus | None:
         """Return a server's status, if it has been polled recently and since it was last changed."""
         poll = self.polls.get(endpoint)
-        return None if poll is None or self._is_old(endpoint, poll) else poll.present
+        return None if poll is None or self._is_stale(endpoint, poll) else poll.current
 
-    def own(self, status: ServerStatus) -> str:
+    def errant(self, status: ServerStatus) -> str:
         """Return the server's errant transactions: those that are not in the log, as text."""
         state = self.state
-        return "" if state.executed is None else status.own(state.executed, never_logged(state))
+        return "" if state.executed is None else status.errant(state.executed, never_logged(state))
 
-    def reads(self, source: Address) -> bool:
+    def is_acknowledging(self, source: Address) -> bool:
         status = self._ingest.status()
         return status.state is SourceState.CONNECTED and status.endpoint == source and status.semi_sync
 
     def may_change(self, endpoint: Address, status: ServerStatus) -> bool:
         """Return whether Kingbus may change a server. One that is listed by mistake may belong to another topology."""
-        return self.manages and (endpoint == self.source() or self._is_here(status.upstream))
+        return self.is_managed and (endpoint == self.source() or self._is_this_cluster(status.upstream))
 
-    def _is_here(self, upstream: Upstream | None) -> bool:
+    def _is_this_cluster(self, upstream: Upstream | None) -> bool:
         """Return whether a replica has connected to its source, and that source is this cluster."""
         if upstream is None or not (upstream.uuid or upstream.server_id):
             return False
-        return is_ours(upstream, self.state, self.config.serve.server_id)
+        return is_this_cluster(upstream, self.state, self.config.serve.server_id)
 
     def was_source(self, endpoint: Address, status: ServerStatus) -> bool:
         """Return whether this server was once the source. Another server at the same address does not count."""
@@ -165,9 +165,9 @@ class Servers:
 
     def record_startup(self, leader_term: LeaderTerm, endpoint: Address, status: ServerStatus) -> None:
         """Update `KEY_STARTS_FENCED`. Call this before changing the access mode, which hides the setting on MariaDB."""
-        with self._noting:
-            known = set(listed(self.state, KEY_STARTS_FENCED))
-            if status.begins_closed not in (None, str(endpoint) in known):
+        with self._record_lock:
+            known = set(stored_list(self.state, KEY_STARTS_FENCED))
+            if status.starts_fenced not in (None, str(endpoint) in known):
                 self.record(leader_term, {KEY_STARTS_FENCED: [*sorted(known ^ {str(endpoint)})] or None})
             self._record_boot(leader_term, endpoint, status)
 
@@ -175,7 +175,7 @@ class Servers:
         stored = self.state.metadata.get(KEY_BOOTS)
         boots = dict(stored) if isinstance(stored, dict) else {}
         known = boots.pop(str(endpoint), None)
-        if status.unproven_boot is not None and status.begins_closed:
+        if status.unproven_boot is not None and status.starts_fenced:
             if isinstance(known, list) and isinstance(known[0], int) and is_same_boot(known[0], status.unproven_boot):
                 return
             boots[str(endpoint)] = [status.unproven_boot, ignores_persisted_settings(endpoint, status, self.state)]
@@ -188,28 +188,28 @@ class Servers:
             f"{endpoint} takes no setting from an option file. If it runs with --no-defaults, it will be writable "
             "after a crash: restart it without that option"
             for endpoint, poll in self.polls.items()
-            if poll.present is not None and poll.present.unproven_boot is not None
+            if poll.current is not None and poll.current.unproven_boot is not None
         ]
 
     def is_detached(self, status: ServerStatus) -> bool:
-        return status.upstream is None or bool(self.own(status))
+        return status.upstream is None or bool(self.errant(status))
 
     def needs_fencing(self, endpoint: Address, status: ServerStatus) -> bool:
         """Return whether a server is an old source that has not become a consistent replica."""
         return self.is_detached(status) and self.was_source(endpoint, status)
 
     def replicates_here(self, status: ServerStatus) -> bool:
-        return status.upstream is not None and self._is_here(status.upstream) and not status.upstream.problem
+        return status.upstream is not None and self._is_this_cluster(status.upstream) and not status.upstream.problem
 
     def record_upstream(self, leader_term: LeaderTerm) -> None:
         """Record how candidates reach this cluster, so that one that loses its replication settings can rejoin."""
-        statuses = [poll.present for poll in self.polls.values()]
+        statuses = [poll.current for poll in self.polls.values()]
         working = [status.upstream for status in statuses if status is not None and self.replicates_here(status)]
         found: list[Json] = [[up.host, up.port, up.user, up.tls] for up in working if up is not None]
         if found and self.state.metadata.get(KEY_UPSTREAM) not in found:
             self.record(leader_term, {KEY_UPSTREAM: found[0]})
 
-    def known_by(self, status: ServerStatus) -> dict[str, Json]:
+    def server_ids_with(self, status: ServerStatus) -> dict[str, Json]:
         """Return `KEY_SERVER_IDS` with the current source added. `status` is a poll of the source."""
         known = self.state.metadata.get(KEY_SERVER_IDS)
         found: Json = [status.identity, str(self.source())]
@@ -220,25 +220,26 @@ class Servers:
         match self.state.metadata.get(KEY_UPSTREAM):
             case [str(host), int(port), str(user), bool(tls)]:
                 return Upstream(host, port, user, tls=tls)
-        statuses = [poll.present for poll in self.polls.values()]
+        statuses = [poll.current for poll in self.polls.values()]
         return next(
-            (status.upstream for status in statuses if status is not None and self._is_here(status.upstream)), None
+            (status.upstream for status in statuses if status is not None and self._is_this_cluster(status.upstream)),
+            None,
         )
 
     def candidates(self) -> list[Candidate]:
         polls, source, state = self.polls, self.source(), self.state
-        old = self.held_before(time.monotonic() - _BEHIND)
+        old = self.gtids_before(time.monotonic() - _MAX_LAG)
         found = []
         identities = [poll.status.identity for poll in polls.values() if poll.status is not None]
         for endpoint, poll in polls.items():
             if endpoint != source:
                 reasons = list(candidate_problems(endpoint, poll, state, old, self.config.serve.server_id))
-                if poll.present is not None and self._is_old(endpoint, poll):
+                if poll.current is not None and self._is_stale(endpoint, poll):
                     reasons = ["has not been polled since it was last changed: try again"]
                 same = poll.status is not None and identities.count(poll.status.identity) > 1
                 if same or (poll.status is not None and poll.status.identity == known_identity(state)):
                     reasons.insert(0, "has the same server_uuid or server_id as another server: was its disk copied?")
-                access_mode = None if poll.present is None else poll.present.access_mode.value
+                access_mode = None if poll.current is None else poll.current.access_mode.value
                 found.append(Candidate(str(endpoint), not reasons, reasons, access_mode))
         return found
 
@@ -247,12 +248,14 @@ class Servers:
         deadline = time.monotonic() + _POLL_WAIT
         while time.monotonic() < deadline:
             polls = self.polls.items()  # briefly empty while polling starts with new settings
-            if polls and all(poll.failed or (poll.error is None and not self._is_old(at, poll)) for at, poll in polls):
+            if polls and all(
+                poll.failed or (poll.error is None and not self._is_stale(at, poll)) for at, poll in polls
+            ):
                 return
             time.sleep(_POLL_INTERVAL)
 
     def protected(self) -> list[str]:
-        return listed(self.state, KEY_PROTECTED)
+        return stored_list(self.state, KEY_PROTECTED)
 
     def protected_with(self, server: Address) -> list[Json]:
         return [*dict.fromkeys([*self.protected(), str(server)])]
@@ -260,49 +263,49 @@ class Servers:
     def is_protected(self) -> bool:
         return str(self.source()) in self.protected()
 
-    def loss(self, source: Address) -> str | None:
+    def possible_loss(self, source: Address) -> str | None:
         """Describe what replacing this source now could lose; None if no commit that a client saw succeed."""
-        status = self.polls.get(source, LastPoll()).present
-        if status is not None and any(risk.startswith(FILTERED) for risk in status.lapses):
+        status = self.polls.get(source, LastPoll()).current
+        if status is not None and any(risk.startswith(FILTERED) for risk in status.risks):
             return f"{source} {FILTERED}: the filtered writes are on no other server"
         if status is not None or self.is_protected():
             return None  # it is up and will be made read-only first, or all its visible commits are in the log
-        return self.lost(source)
+        return self.describe_loss(source)
 
-    def lost(self, source: Address) -> str:
-        held = self.state.executed
+    def describe_loss(self, source: Address) -> str:
+        log_gtids = self.state.executed
         return (
             f"{source} is unreachable and was not protected when it was last seen: transactions that it committed "
-            f"after {held or 'its start'} may be lost permanently"
+            f"after {log_gtids or 'its start'} may be lost permanently"
         )
 
-    def mark(self) -> None:
-        """Sample the log's executed GTIDs for `held_before`. Call this regularly, from one thread."""
-        now, executed, marks = time.monotonic(), self.state.executed, self._marks
-        if executed is not None and (not marks or now - marks[-1][0] >= _MARK):
-            marks = (*marks, (now, executed.copy()))
-        while len(marks) > 1 and now - marks[1][0] > _BEHIND:
-            marks = marks[1:]
-        self._marks = marks
+    def sample_gtids(self) -> None:
+        """Sample the log's executed GTIDs for `gtids_before`. Call this regularly, from one thread."""
+        now, executed, samples = time.monotonic(), self.state.executed, self._samples
+        if executed is not None and (not samples or now - samples[-1][0] >= _SAMPLE_INTERVAL):
+            samples = (*samples, (now, executed.copy()))
+        while len(samples) > 1 and now - samples[1][0] > _MAX_LAG:
+            samples = samples[1:]
+        self._samples = samples
 
-    def held_before(self, timestamp: float) -> ExecutedSet | None:
+    def gtids_before(self, timestamp: float) -> ExecutedSet | None:
         """Return the log's GTIDs shortly before a `time.monotonic` value; None if there is no such sample."""
-        return next((executed for at, executed in reversed(self._marks) if at < timestamp), None)
+        return next((executed for at, executed in reversed(self._samples) if at < timestamp), None)
 
     def deadline(self) -> float:
         """Return the deadline for changes of access mode: the earliest time at which a new leader could make any."""
         return self._cluster.contact + self.config.raft.election_timeout
 
-    def record(self, leader_term: LeaderTerm, values: dict[str, Json], over: Promotion | None = None) -> None:
-        """Update the cluster metadata and wait for the commit. Also clear the promotion `over` if it is current."""
-        deadline = time.monotonic() + WRITTEN
+    def record(self, leader_term: LeaderTerm, values: dict[str, Json], finished: Promotion | None = None) -> None:
+        """Update the cluster metadata and wait for the commit. Also clear the promotion `finished` if it is current."""
+        deadline = time.monotonic() + METADATA_TIMEOUT
 
-        def different(metadata: Mapping[str, Json]) -> dict[str, Json]:
+        def change(metadata: Mapping[str, Json]) -> dict[str, Json]:
             ended: dict[str, Json] = (
-                {KEY_PROMOTION: None} if over is not None and Promotion.of(metadata) == over else {}
+                {KEY_PROMOTION: None} if finished is not None and Promotion.current(metadata) == finished else {}
             )
             return {name: value for name, value in (values | ended).items() if metadata.get(name) != value}
 
-        index = self._ingest.metadata.update(leader_term, different, deadline)
+        index = self._ingest.metadata.update(leader_term, change, deadline)
         if index is not None and not leader_term.wait_committed(index, deadline):
             raise DeadlineError("timed out recording the state of the source: check that the cluster has a quorum")

@@ -97,7 +97,7 @@ class LeaderWork:
         """`cluster_id` returns the id of the cluster that writes the log. `has_quorum` returns whether this node is in
         contact with a majority. For `lend`, see `Cluster.attach_feed`; for `on_ack`, see `SourceReader`.
 
-        No reader runs until `start` has been called and `lead` has reported a leader term.
+        No reader runs until `start` has been called and `set_leader_term` has reported a leader term.
         """
         self._on_ack = on_ack
         self._lend = lend
@@ -138,7 +138,7 @@ class LeaderWork:
         if self._thread.is_alive():
             self._thread.join(timeout)
 
-    def lead(self, leader_term: LeaderTerm | None) -> None:
+    def set_leader_term(self, leader_term: LeaderTerm | None) -> None:
         """Set the current leader term, or None if this node is not the leader. This is a `TermListener`."""
         with self._changed:
             self._leader_term = leader_term

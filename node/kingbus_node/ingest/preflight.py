@@ -44,7 +44,7 @@ class Survey:
 
     endpoint: Address
     info: SourceInfo
-    lacking: str  # GTIDs that the log has and the server lacks
+    missing: str  # GTIDs that the log has and the server lacks
     purged: str  # GTIDs that the server has purged and the log lacks; '' if there are none or it is unknown
     position: str = ""  # the server's position in the log, for MariaDB
     without_gtid: str = ""  # the position of its first transaction without a GTID after the end of the log
@@ -54,12 +54,12 @@ def survey(
     settings: SourceSettings,
     replica: Replica,
     flavor: Flavor | None,
-    held: ExecutedSet | None,
+    log_gtids: ExecutedSet | None,
     deleted: Collection[int] = (),
     unlogged: GtidSet | None = None,
     place: LogEnd | None = None,
 ) -> Survey:
-    """Check the first endpoint that responds. `flavor`, `held`: the log's flavor and GTIDs; None if it is empty.
+    """Check the first endpoint that responds. `flavor`, `log_gtids`: the log's flavor and GTIDs; None if it is empty.
     `deleted`: see `lacking`. `unlogged`: see `never_logged`. `place`: the end of the log.
     Raises Disconnected if none responds, or Refused if the server cannot be a source for this log at all.
     """
@@ -70,11 +70,11 @@ def survey(
         except Disconnected as error:
             failures.append(f"{endpoint}: {error}")
             continue
-        if held is None:
+        if log_gtids is None:
             return Survey(endpoint, info, "", "")
-        purged = _purged(held, info, unlogged or GtidSet())
-        lacks = lacking(held, info, deleted=deleted)
-        return Survey(endpoint, info, lacks, purged, position_in(held, info), without_gtid)
+        purged = _purged(log_gtids, info, unlogged or GtidSet())
+        lacks = lacking(log_gtids, info, deleted=deleted)
+        return Survey(endpoint, info, lacks, purged, position_in(log_gtids, info), without_gtid)
     raise Disconnected(failures[0] if len(failures) == 1 else "no endpoint is reachable: " + "; ".join(failures))
 
 
@@ -114,9 +114,9 @@ def reused(log: ReadableLog, settings: SourceSettings, replica: Replica, result:
         return ""
 
 
-def _purged(held: ExecutedSet, info: SourceInfo, unlogged: GtidSet) -> str:
-    if isinstance(held, GtidSet) and isinstance(info.purged, GtidSet):
-        return str(info.purged - held - unlogged)
-    if isinstance(held, MariadbState) and isinstance(info.purged, MariadbState):
-        return purged_behind(held, purged_at(held, info))
+def _purged(log_gtids: ExecutedSet, info: SourceInfo, unlogged: GtidSet) -> str:
+    if isinstance(log_gtids, GtidSet) and isinstance(info.purged, GtidSet):
+        return str(info.purged - log_gtids - unlogged)
+    if isinstance(log_gtids, MariadbState) and isinstance(info.purged, MariadbState):
+        return purged_behind(log_gtids, purged_at(log_gtids, info))
     return ""

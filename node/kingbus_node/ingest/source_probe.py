@@ -61,7 +61,7 @@ class SourceProbe:
         self._lock = threading.Lock()
         self._closing = Wakeup()
         self._closed = False
-        self._line = Line()
+        self._interrupter = Line()
         self._connection: SourceConnection | None = None
         self._whom: tuple[Address, str | None] | None = None  # the connected server's address and identity
         self._turn = threading.Lock()
@@ -71,7 +71,7 @@ class SourceProbe:
         """Stop answering queries. Does not block, even if the source hangs."""
         self._closed = True
         self._closing.set()
-        self._line.end()
+        self._interrupter.end()
         self._leave()
 
     def _leave(self) -> None:
@@ -155,7 +155,7 @@ class SourceProbe:
         if status.state is not SourceState.CONNECTED or not self._lock.acquire(timeout=max(0.0, seconds)):
             return None
         deadline, rested = time.monotonic() + seconds, self._connection is not None
-        impatience = threading.Timer(seconds, self._line.cut)
+        impatience = threading.Timer(seconds, self._interrupter.cut)
         try:
             impatience.start()
             try:
@@ -179,7 +179,9 @@ class SourceProbe:
         whom = status.endpoint, status.identity
         if self._connection is None or self._whom != whom:
             self._hang_up()
-            self._connection = SourceConnection.open(status.endpoint, self._settings, self._closing, self._line.opened)
+            self._connection = SourceConnection.open(
+                status.endpoint, self._settings, self._closing, self._interrupter.opened
+            )
             kind, _, _ = (status.identity or "").partition(":")
             found = self._connection.query(f"SELECT LOWER(@@GLOBAL.{IDENTITY_VARIABLES[kind]})")[0][0]
             if status.identity != f"{kind}:{found}":
@@ -194,7 +196,7 @@ class SourceProbe:
             with contextlib.suppress(SourceError):
                 self._connection.close()
             self._connection = None
-        self._line.hang_up()
+        self._interrupter.hang_up()
 
 
 def _end(connection: SourceConnection) -> Place:
@@ -219,8 +221,8 @@ def _forgotten(state: LogState, connection: SourceConnection) -> Json:
     known, source = state.metadata.get(KEY_UNLOGGED), state.metadata.get(KEY_SOURCE)
     forgotten = dict(known) if isinstance(known, dict) else {}
     theirs = MariadbState.parse(connection.query("SELECT @@GLOBAL.gtid_binlog_state")[0][0] or "")
-    ours = state.executed.position() if isinstance(state.executed, MariadbState) else {}
-    lost = {domain: gtid for domain, gtid in ours.items() if theirs.newest(domain) is None}
+    log_gtids = state.executed.position() if isinstance(state.executed, MariadbState) else {}
+    lost = {domain: gtid for domain, gtid in log_gtids.items() if theirs.newest(domain) is None}
     new = [gtid for domain, gtid in lost.items() if _last(forgotten.get(str(domain))) != str(gtid)]
     if new:
         # The source has written nothing in these domains since its oldest file. If that file starts with an empty

@@ -161,11 +161,11 @@ class Switching:
         """Check the new source and start reading from it. Call this inside `left`."""
         result = self._checked(changes, force=force, accept_purged=accept_purged, reset_log=reset_log)
         state = self._log.state
-        wanted = settings.switched(self._config, state.metadata, changes, result.lacking)
+        wanted = settings.switched(self._config, state.metadata, changes, result.missing)
         if reset_log:
             wanted.pop(settings.GIVEN_UP, None)
-        elif result.lacking and isinstance(state.executed, MariadbState):
-            wanted[settings.GIVEN_UP] = [*settings.given_up(state.metadata), [result.lacking, state.executed.to_json()]]
+        elif result.missing and isinstance(state.executed, MariadbState):
+            wanted[settings.GIVEN_UP] = [*settings.given_up(state.metadata), [result.missing, state.executed.to_json()]]
         switch = settings.Switch(wanted, result.endpoint, accept_purged, reset_log, force)
         reason = self._ingest.take(switch, leader_term, COMMIT_TIMEOUT)
         if reason is not None:
@@ -184,13 +184,13 @@ class Switching:
         started = moved = time.monotonic()
         before = ""
         while True:
-            held = None if reset_log else state.executed
-            result = survey(wanted, replica, state.flavor, held, deleted, unlogged, _place(state))
+            log_gtids = None if reset_log else state.executed
+            result = survey(wanted, replica, state.flavor, log_gtids, deleted, unlogged, _place(state))
             wanted = wanted.model_copy(update={"endpoints": (result.endpoint,)})  # do not retry unreachable endpoints
             if not force:
                 self._refuse_own_replica(result)
-            if result.lacking != before:
-                before, moved = result.lacking, time.monotonic()
+            if result.missing != before:
+                before, moved = result.missing, time.monotonic()
             if result.without_gtid and not force:
                 raise CommandRejected(
                     HTTPStatus.CONFLICT,
@@ -205,28 +205,28 @@ class Switching:
                     "them are then refused",
                     missing=result.purged,
                 )
-            if not result.lacking or force:
-                if result.lacking:
-                    logger.warning("forcing the switch to %s, although it lacks %s", result.endpoint, result.lacking)
+            if not result.missing or force:
+                if result.missing:
+                    logger.warning("forcing the switch to %s, although it lacks %s", result.endpoint, result.missing)
                 return result
             now = time.monotonic()
             if now - moved >= STUCK or now - started >= CATCH_UP:
                 if again := reused(self._log, wanted, replica, result):
                     raise CommandRejected(
                         HTTPStatus.CONFLICT,
-                        f"{result.endpoint} lacks {result.lacking}, and has reused {again} for a different transaction: "
+                        f"{result.endpoint} lacks {result.missing}, and has reused {again} for a different transaction: "
                         "it was written to after a restore, so the missing transactions cannot be replayed to it. "
                         "Switch to a server that matches the log, or use --reset-log and rebuild the replicas",
-                        missing=result.lacking,
+                        missing=result.missing,
                     )
                 at = f"It is at {result.position}. " if result.position else ""
                 raise CommandRejected(
                     HTTPStatus.CONFLICT,
-                    f"{result.endpoint} lacks {result.lacking}, which the log holds. {at}"
+                    f"{result.endpoint} lacks {result.missing}, which the log holds. {at}"
                     "Let it catch up. If it was restored and has had no writes since, replay the transactions from "
                     "Kingbus (docs/operations.md, Source moved). With --force, the new source goes without them, "
                     "while replicas keep them",
-                    missing=result.lacking,
+                    missing=result.missing,
                 )
             time.sleep(_POLL_INTERVAL)  # another server's progress can only be polled
 

@@ -65,7 +65,7 @@ class VariableRefresher:
         self._due = threading.Event()
         self._stopping = False
         self._stop_signal = Wakeup()
-        self._line = Line()
+        self._interrupter = Line()
         self._detector = ChangeDetector()
         self._latest: SourceVariables | None = None
 
@@ -81,7 +81,7 @@ class VariableRefresher:
         self._stopping = True
         self._due.set()
         self._stop_signal.set()
-        self._line.end()
+        self._interrupter.end()
 
     def _run(self, status: Callable[[], SourceStatus]) -> None:
         pause, failing = INTERVAL, False
@@ -112,7 +112,7 @@ class VariableRefresher:
         """Read the variables on a short-lived connection, which cannot block the slot reserved for administrators."""
         try:
             opened = SourceConnection.open(
-                status.endpoint, self._settings, self._stop_signal, self._line.opened, _TIMEOUT
+                status.endpoint, self._settings, self._stop_signal, self._interrupter.opened, _TIMEOUT
             )
             with closing(opened) as connection:
                 connection.set_timeout(_TIMEOUT)
@@ -127,7 +127,7 @@ class VariableRefresher:
                 # Daylight saving time changes the offset without changing any variable of MariaDB.
                 return replace(self._latest, utc_offset=utc_offset(connection))
         finally:
-            self._line.hang_up()
+            self._interrupter.hang_up()
 
     def _store(self, identity: str, variables: SourceVariables) -> None:
         def change(metadata: Mapping[str, Json]) -> dict[str, Json]:

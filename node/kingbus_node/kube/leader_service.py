@@ -65,7 +65,7 @@ class LeaderService:
             return None
         return cls(services, service, pod)
 
-    def lead(self, leader_term: LeaderTerm | None) -> None:
+    def set_leader_term(self, leader_term: LeaderTerm | None) -> None:
         """Record a leadership change without blocking. This is a `TermListener`."""
         with self._changed:
             self._term = None if leader_term is None else leader_term.term

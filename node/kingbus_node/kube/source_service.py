@@ -50,7 +50,7 @@ class SourceService:
         name, slices = environ.get("KINGBUS_SOURCE_SERVICE"), ServiceApi.in_pod(environ, kind="endpointslices")
         return None if not name or slices is None else cls(slices, name, where)
 
-    def lead(self, leader_term: LeaderTerm | None) -> None:
+    def set_leader_term(self, leader_term: LeaderTerm | None) -> None:
         """Record a leadership change without blocking. This is a `TermListener`."""
         with self._changed:
             self._leader_term = leader_term

@@ -124,8 +124,8 @@ def statements(restore: Restore, host: str, port: int, user: str, password: str)
     both |= {"events": _EVENTS, "runs_events": _RUNS_EVENTS}
     if not isinstance(end, MariadbState):
         uuids, unlogged = ",".join(sorted(writers(state))), never_logged(state)
-        lacking = GtidSet.parse(accepted_missing(state.metadata))  # the log has them, and the source never had
-        sets = {"end": end, "untold": unlogged, "purged": state.purged or "", "given_up": lacking}
+        missing = GtidSet.parse(accepted_missing(state.metadata))  # the log has them, and the source never had
+        sets = {"end": end, "untold": unlogged, "purged": state.purged or "", "given_up": missing}
         both["too_old"] = _PURGED if restore.cold is None else _COLD.format(name=restore.cold.name.replace("'", "''"))
         return _MYSQL.format(**both, **sets, ids=",".join(ids), uuids=uuids)
     ids |= {str(gtid.server) for gtid in end}
@@ -148,8 +148,8 @@ def _at(position: Iterable[MariadbGtid]) -> str:
 def _not_given_up(metadata: Mapping[str, Json]) -> Iterator[str]:
     for switch in given_up(metadata):
         assert isinstance(switch, list)
-        lacking, then = (MariadbState.parse(str(text)) for text in switch)
-        for last in lacking.position().values():
+        missing, then = (MariadbState.parse(str(text)) for text in switch)
+        for last in missing.position().values():
             had = _had(gtid for gtid in then if gtid.domain == last.domain)
             yield _GIVEN_UP.format(last=last, at=_at([last]), had=had)
 

@@ -41,7 +41,7 @@ from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 
-_BEHIND: Final = 10_000
+_MAX_LAG: Final = 10_000
 """The delay in milliseconds between an event and its arrival, above which `reaches` reports both times."""
 
 
@@ -87,7 +87,7 @@ class Restore:
         came, written = 0 if obj is None else arrival_time(obj, self.last), 1000 * self.state.timestamp
         return (
             format_time(came)
-            if came - written < _BEHIND
+            if came - written < _MAX_LAG
             else f"{format_time(written)} (received by the cluster at {format_time(came)})"
         )
 

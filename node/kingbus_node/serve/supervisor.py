@@ -496,17 +496,17 @@ class Supervisor:
                 if self._stopping is not None:
                     self._send(worker, {"op": "stop"})
             case "ask":
-                what = text_of(message, "what")
-                if what in _BLOCKING:
-                    arguments = (worker, what, message)
+                kind = text_of(message, "what")
+                if kind in _BLOCKING:
+                    arguments = (worker, kind, message)
                     try:
-                        threading.Thread(target=self._handle_blocking, args=arguments, name=what, daemon=True).start()
+                        threading.Thread(target=self._handle_blocking, args=arguments, name=kind, daemon=True).start()
                     except RuntimeError as problem:  # thread limit: fail the request, not the node
-                        logger.warning("cannot handle a client's request (%s): %s", what, problem)
+                        logger.warning("cannot handle a client's request (%s): %s", kind, problem)
                         self._send(worker, {"op": "answer", "n": number_of(message, "n"), "problem": str(problem)})
                     return
                 self._send(
-                    worker, {"op": "answer", "n": number_of(message, "n"), **self._handle_request(what, message)}
+                    worker, {"op": "answer", "n": number_of(message, "n"), **self._handle_request(kind, message)}
                 )
             case "dump":
                 uuid, server_id = text_of(message, "uuid"), number_of(message, "server_id")
@@ -521,8 +521,8 @@ class Supervisor:
                 with self._lock:
                     self._table.apply_message(worker.slot, message)
 
-    def _handle_blocking(self, worker: _Worker, what: str, message: Message) -> None:
-        response = self._handle_request(what, message)
+    def _handle_blocking(self, worker: _Worker, kind: str, message: Message) -> None:
+        response = self._handle_request(kind, message)
         with self._wake_lock:  # excludes `stop`, as in `wake`
             if self._wake_fds:
                 self._call_soon(lambda: self._send(worker, {"op": "answer", "n": number_of(message, "n"), **response}))
@@ -549,8 +549,8 @@ class Supervisor:
             logger.warning("cannot get the source's status for SHOW REPLICA STATUS: %s", problem)
             return {"problem": str(problem)}
 
-    def _handle_request(self, what: str, message: Message) -> Message:
-        match what:
+    def _handle_request(self, kind: str, message: Message) -> Message:
+        match kind:
             case "replicas":
                 registered = (
                     ConnectedReplica(
@@ -576,7 +576,7 @@ class Supervisor:
                 seconds = message.get("within")
                 if self._ask_source is None or not isinstance(seconds, int | float):
                     return {}
-                return {"index": self._ask_source(what, seconds)}
+                return {"index": self._ask_source(kind, seconds)}
             case "mend":
                 return {"mended": self._wait_repaired(number_of(message, "entry"), _timeout_of(message))}
             case "fetch":

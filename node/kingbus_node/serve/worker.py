@@ -331,9 +331,9 @@ class Worker:
     def unlogged_gtids_index(self, seconds: float) -> int | None:
         return self._ask_source("untold", seconds)
 
-    def _ask_source(self, what: str, seconds: float) -> int | None:
+    def _ask_source(self, kind: str, seconds: float) -> int | None:
         try:
-            index = self.request(what, seconds, within=seconds).get("index")
+            index = self.request(kind, seconds, within=seconds).get("index")
         except MySQLError:  # no answer in time
             return None
         return index if isinstance(index, int) else None
@@ -443,14 +443,14 @@ class Worker:
             logger.debug("the core process is gone: message %s not sent", message.get("op"))
 
     def request(
-        self, what: str, timeout: float = _REQUEST_SECONDS, *, late: str = "try again", **more: Json
+        self, kind: str, timeout: float = _REQUEST_SECONDS, *, late: str = "try again", **more: Json
     ) -> Message:
         """Send a request to the core and return its response.
 
         :param late: advice to add to the timeout error
         :raises MySQLError: on timeout, which must not be mistaken for an empty result
         """
-        response = self._requests.request(what, timeout, **more)
+        response = self._requests.request(kind, timeout, **more)
         if response is None:
             raise error(ErrorCode.UNKNOWN_ERROR, f"The node's core process did not answer within {timeout:g} s: {late}")
         return response

@@ -43,7 +43,7 @@ class CommitMonitor:
         self._target = target
         self._stopping = False
         self._wakeup = Wakeup()
-        self._line = Line()
+        self._interrupter = Line()
         self._connection: SourceConnection | None = None
         self._finished: tuple[int, int] | None = None  # the source's commit counters when a commit was last waiting
         self._since = 0.0
@@ -58,7 +58,7 @@ class CommitMonitor:
         """Stop polling. Does not wait for a source that hangs."""
         self._stopping = True
         self._wakeup.set()
-        self._line.end()
+        self._interrupter.end()
 
     def _run(self) -> None:
         while not self._stopping:
@@ -80,7 +80,9 @@ class CommitMonitor:
         endpoint = settings.endpoints[0]
         if self._connection is None or self._connection.endpoint != endpoint:
             self._disconnect()
-            self._connection = SourceConnection.open(endpoint, settings, self._wakeup, self._line.opened, _TIMEOUT)
+            self._connection = SourceConnection.open(
+                endpoint, settings, self._wakeup, self._interrupter.opened, _TIMEOUT
+            )
             self._connection.set_timeout(_TIMEOUT)
         rows = self._connection.query(_STATUS)
         status = {str(name).lower().replace("master", "source"): int(value or 0) for name, value in rows}
@@ -108,4 +110,4 @@ class CommitMonitor:
         if self._connection is not None:
             self._connection.close()
             self._connection = None
-        self._line.hang_up()
+        self._interrupter.hang_up()

@@ -375,27 +375,27 @@ class SourceConnection:
         endpoint: Address,
         settings: SourceSettings,
         wakeup: Wakeup,
-        opened: Opened | None = None,
+        on_connect: Opened | None = None,
         timeout: float = CONNECT_TIMEOUT,
         login: ClientLogin | None = None,
     ) -> SourceConnection:
         """Connect and log in. Raises Disconnected, Refused, or Stopped if `wakeup` is set during the TCP connect.
 
-        `opened`: receives each connected socket (up to three, see `Forgotten`); a shutdown interrupts later waits.
+        `on_connect`: receives each connected socket (up to three, see `Forgotten`); a shutdown interrupts later waits.
         `timeout`: the timeout in seconds for the TCP connect and for each reply.
         """
         with contextlib.suppress(Forgotten):
-            return cls._open(endpoint, settings, wakeup, opened, timeout, login)
+            return cls._open(endpoint, settings, wakeup, on_connect, timeout, login)
         refusal: Refused | None = None
         try:
             without = settings.model_copy(update={"tls": SourceTls(mode="disabled")})
-            cls._open(endpoint, without, wakeup, opened, timeout, login).close()
+            cls._open(endpoint, without, wakeup, on_connect, timeout, login).close()
         except Refused as error:
             if error.code is None:
                 raise
             refusal = error  # perhaps refused only for lack of TLS
         try:
-            return cls._open(endpoint, settings, wakeup, opened, timeout, login)
+            return cls._open(endpoint, settings, wakeup, on_connect, timeout, login)
         except Forgotten as error:
             raise refusal or error from None
 
@@ -405,7 +405,7 @@ class SourceConnection:
         endpoint: Address,
         settings: SourceSettings,
         wakeup: Wakeup,
-        opened: Opened | None,
+        on_connect: Opened | None,
         timeout: float,
         login: ClientLogin | None,
     ) -> SourceConnection:
@@ -416,8 +416,8 @@ class SourceConnection:
         client = _Client(endpoint.host, user, password, settings, timeout, login)
         sock = _dial(endpoint, wakeup, timeout)
         try:
-            if opened is not None:
-                opened(sock)
+            if on_connect is not None:
+                on_connect(sock)
             client.connect(sock)
             client.set_timeout(QUERY_TIMEOUT)
         except pymysql.err.MySQLError as error:

@@ -24,8 +24,8 @@ def forgotten(log: ReadableLog) -> frozenset[int]:
     as on a server built from a backup, is not deleted: see `inherited_state`.
     """
     state, stored = log.state, log.state.metadata.get(KEY_SOURCE)
-    ours, inherited = state.executed, stored.get("inherited") if isinstance(stored, dict) else None
-    if known_identity(state) is None or not isinstance(ours, MariadbState) or not isinstance(inherited, str):
+    log_gtids, inherited = state.executed, stored.get("inherited") if isinstance(stored, dict) else None
+    if known_identity(state) is None or not isinstance(log_gtids, MariadbState) or not isinstance(inherited, str):
         return frozenset()
     assert state.file is not None
     listed = gtid_list(map(log.read, range(state.file.start_index, state.index + 1)))
@@ -35,7 +35,7 @@ def forgotten(log: ReadableLog) -> frozenset[int]:
     others = MariadbState.parse(inherited)
     return frozenset(
         domain
-        for domain, newest in ours.position().items()
+        for domain, newest in log_gtids.position().items()
         if listed.newest(domain) is None and before.newest(domain) == newest != others.newest(domain)
     )
 
@@ -58,7 +58,7 @@ def gtid_list(entries: Iterable[Entry]) -> MariadbState | None:
     return None
 
 
-def known_to(info: SourceInfo, ours: MariadbState) -> str:
+def known_to(info: SourceInfo, log_gtids: MariadbState) -> str:
     """Return the log's position in GTIDs that a MariaDB source knows, since it rejects unknown ones.
 
     It also knows a GTID that it applied without logging it. A domain that it has never seen is omitted: all of it will
@@ -68,10 +68,10 @@ def known_to(info: SourceInfo, ours: MariadbState) -> str:
     theirs = info.executed
     assert isinstance(theirs, MariadbState)
     parts = []
-    for newest in ours.position().values():
+    for newest in log_gtids.position().values():
         if theirs.has(newest):
             theirs_newest = theirs.newest(newest.domain)
-            all_held = all(ours.has(gtid) for gtid in theirs if gtid.domain == newest.domain)
+            all_held = all(log_gtids.has(gtid) for gtid in theirs if gtid.domain == newest.domain)
             # transactions replayed to the source come later in its binlog
             parts.append(str(theirs_newest if all_held else newest))
             continue
@@ -80,7 +80,7 @@ def known_to(info: SourceInfo, ours: MariadbState) -> str:
             continue
         common = [
             gtid._replace(sequence=min(gtid.sequence, last))
-            for gtid in ours
+            for gtid in log_gtids
             if gtid.domain == newest.domain and (last := theirs.last_sequence(gtid.domain, gtid.server)) is not None
         ]
         if common:
@@ -92,16 +92,16 @@ def refuse_skipped_errant(state: LogState, info: SourceInfo) -> None:
     """Refuse a MariaDB source with errant transactions that the dump would skip. A dump starts after the log's newest
     GTID of each domain, so it misses the source's own transactions with lower sequence numbers.
     """
-    ours, theirs = state.executed, info.executed
-    assert isinstance(ours, MariadbState)
+    log_gtids, theirs = state.executed, info.executed
+    assert isinstance(log_gtids, MariadbState)
     assert isinstance(theirs, MariadbState)
     log_purged = state.purged if isinstance(state.purged, MariadbState) else MariadbState()
-    for newest in ours.position().values():
+    for newest in log_gtids.position().values():
         own, before = theirs.last_sequence(newest.domain, info.server_id), log_purged.newest(newest.domain)
         if (
             own is None
             or not theirs.has(newest)
-            or ours.has(gtid := newest._replace(server=info.server_id, sequence=own))
+            or log_gtids.has(gtid := newest._replace(server=info.server_id, sequence=own))
         ):
             continue
         if (0 if before is None else before.sequence) < own < newest.sequence:
@@ -113,23 +113,23 @@ def refuse_skipped_errant(state: LogState, info: SourceInfo) -> None:
             )
 
 
-def lacking(ours: ExecutedSet, info: SourceInfo, accepted: str = "", deleted: Collection[int] = ()) -> str:
-    """Return the GTIDs of `ours` that the source lacks, except those in `accepted`, as text; '' if there are none.
+def lacking(log_gtids: ExecutedSet, info: SourceInfo, accepted: str = "", deleted: Collection[int] = ()) -> str:
+    """Return the GTIDs of `log_gtids` that the source lacks, except those in `accepted`, as text; '' if there are none.
     `deleted`: the MariaDB domains that the previous source deleted (`forgotten`).
     """
     theirs = info.executed
-    if isinstance(ours, GtidSet) and isinstance(theirs, GtidSet):
-        return str(ours - theirs - info.committing - GtidSet.parse(accepted))
-    assert isinstance(ours, MariadbState)
+    if isinstance(log_gtids, GtidSet) and isinstance(theirs, GtidSet):
+        return str(log_gtids - theirs - info.committing - GtidSet.parse(accepted))
+    assert isinstance(log_gtids, MariadbState)
     allowed = MariadbState.parse(accepted)
-    return ",".join(str(gtid) for gtid in domains_behind(ours, info, deleted) if not allowed.has(gtid))
+    return ",".join(str(gtid) for gtid in domains_behind(log_gtids, info, deleted) if not allowed.has(gtid))
 
 
-def domains_behind(ours: MariadbState, info: SourceInfo, deleted: Collection[int]) -> list[MariadbGtid]:
+def domains_behind(log_gtids: MariadbState, info: SourceInfo, deleted: Collection[int]) -> list[MariadbGtid]:
     """Return the log's newest GTID of each domain in which a MariaDB server is behind. One built from a backup has an
     idle domain only in gtid_slave_pos. A domain that is not there either is acceptable only if it was deleted.
     """
-    theirs, position = info.executed, ours.position()
+    theirs, position = info.executed, log_gtids.position()
     assert isinstance(theirs, MariadbState)
     lost = [gtid for gtid in position.values() if not theirs.has(gtid) and not _applied(gtid, info)]
     if len(lost) == len(position):
@@ -147,18 +147,18 @@ def _applied(gtid: MariadbGtid, info: SourceInfo) -> bool:
     return newest is not None and newest.sequence >= gtid.sequence
 
 
-def position_in(ours: ExecutedSet, info: SourceInfo) -> str:
+def position_in(log_gtids: ExecutedSet, info: SourceInfo) -> str:
     """Return a MariaDB server's position in the log: its last GTID of each domain that the log also has."""
     theirs, found = info.executed, []
-    if not isinstance(ours, MariadbState) or not isinstance(theirs, MariadbState):
+    if not isinstance(log_gtids, MariadbState) or not isinstance(theirs, MariadbState):
         return ""
-    for domain in ours.position():
-        known = [gtid for gtid in (theirs.newest(domain), info.applied.newest(domain)) if gtid and ours.has(gtid)]
+    for domain in log_gtids.position():
+        known = [gtid for gtid in (theirs.newest(domain), info.applied.newest(domain)) if gtid and log_gtids.has(gtid)]
         found += [max(known, key=lambda gtid: gtid.sequence)] if known else []
     return ",".join(map(str, found))
 
 
-def purged_at(ours: MariadbState, info: SourceInfo) -> MariadbState:
+def purged_at(log_gtids: MariadbState, info: SourceInfo) -> MariadbState:
     """Return the position up to which a MariaDB source has no binlogs; it would silently skip those transactions.
     For the log's domains this includes transactions that it applied without logging, and those removed by RESET MASTER,
     after which the first file has an empty GTID_LIST although the sequence numbers continue.
@@ -167,40 +167,40 @@ def purged_at(ours: MariadbState, info: SourceInfo) -> MariadbState:
     assert isinstance(purged, MariadbState)
     assert isinstance(info.executed, MariadbState)
     first = info.first
-    if first is not None and ours.newest(first.domain) and not purged.newest(first.domain) and first.sequence > 1:
+    if first is not None and log_gtids.newest(first.domain) and not purged.newest(first.domain) and first.sequence > 1:
         purged.update(first.domain, first.server, first.sequence - 1)
     for gtid in info.applied.position().values():
         known = purged.newest(gtid.domain)
         behind = known is None or known.sequence < gtid.sequence
-        if behind and ours.newest(gtid.domain) and not info.executed.has(gtid):
+        if behind and log_gtids.newest(gtid.domain) and not info.executed.has(gtid):
             purged.update(*gtid)
     return purged
 
 
-def purged_behind(ours: MariadbState, purged: MariadbState) -> str:
-    """Describe the GTIDs that a MariaDB source has purged and that `ours` lacks; '' if there are none.
+def purged_behind(log_gtids: MariadbState, purged: MariadbState) -> str:
+    """Describe the GTIDs that a MariaDB source has purged and that `log_gtids` lacks; '' if there are none.
     MariaDB has no notation for a range, and only the ends are known: "domain 0: after 0-1-10, up to 0-1-25".
     """
     parts = []
-    for last in purged_ends(ours, purged):
-        newest = ours.newest(last.domain)
+    for last in purged_ends(log_gtids, purged):
+        newest = log_gtids.newest(last.domain)
         after = "" if newest is None else f"after {newest}, "
         parts.append(f"domain {last.domain}: {after}up to {last}")
     return "; ".join(parts)
 
 
-def purged_ends(ours: MariadbState, purged: MariadbState) -> Iterator[MariadbGtid]:
+def purged_ends(log_gtids: MariadbState, purged: MariadbState) -> Iterator[MariadbGtid]:
     for domain, last in purged.position().items():
-        newest = ours.newest(domain)
-        if not ours.has(last) and (newest is None or newest.sequence < last.sequence):
+        newest = log_gtids.newest(domain)
+        if not log_gtids.has(last) and (newest is None or newest.sequence < last.sequence):
             yield last
 
 
-def refuse_purged(missing: GtidSet | str, ours: ExecutedSet) -> None:
+def refuse_purged(missing: GtidSet | str, log_gtids: ExecutedSet) -> None:
     if missing:
         raise Refused(
             f"the source has purged binary logs that Kingbus needs (missing: {missing}). The log holds "
-            f"{ours or 'nothing'}. Switch to a server that still has them, or skip them with "
+            f"{log_gtids or 'nothing'}. Switch to a server that still has them, or skip them with "
             "`kingbus source switch --accept-purged`",
             missing=str(missing),
         )

@@ -126,8 +126,8 @@ def _first_lacking(log: ReadableLog, info: SourceInfo) -> int:
     low, high = log.first_index, log.state.index
     while low < high:
         middle = (low + high) // 2
-        ours = log.state_at(middle).executed
-        if isinstance(ours, GtidSet) and isinstance(info.executed, GtidSet) and ours - info.executed:
+        log_gtids = log.state_at(middle).executed
+        if isinstance(log_gtids, GtidSet) and isinstance(info.executed, GtidSet) and log_gtids - info.executed:
             high = middle
         else:
             low = middle + 1
@@ -177,7 +177,7 @@ def _dump_request(
     newest: Gtid | MariadbGtidEvent, before: MariadbGtid | None, info: SourceInfo, log: ReadableLog, server_id: int
 ) -> _DumpRequest | None:
     """Build the dump request for `newest`. Returns None if it is not in the source's binlogs or cannot be compared."""
-    theirs, ours = info.executed, log.state.executed
+    theirs, log_gtids = info.executed, log.state.executed
     flags = int(DumpFlag.NON_BLOCK)
     if isinstance(newest, Gtid):
         assert isinstance(theirs, GtidSet)
@@ -191,9 +191,9 @@ def _dump_request(
             str(single), requests.binlog_dump_gtid("", FIRST_POSITION, flags, server_id, (theirs - single).encode())
         )
     assert isinstance(theirs, MariadbState)
-    assert isinstance(ours, MariadbState)
+    assert isinstance(log_gtids, MariadbState)
     assert isinstance(info.purged, MariadbState)
-    wanted, position = newest.gtid, MariadbState.parse(known_to(info, ours)).position()
+    wanted, position = newest.gtid, MariadbState.parse(known_to(info, log_gtids)).position()
     if not theirs.has(wanted):
         # The source applied it as a replica without logging it. Its own transactions are older, unless its binlogs were
         # reset and it counts from 1 again.
@@ -283,7 +283,7 @@ class Again:
     remedy: str
 
 
-def given_again(ours: ExecutedSet, info: SourceInfo, deleted: Collection[int] = ()) -> Again | None:
+def given_again(log_gtids: ExecutedSet, info: SourceInfo, deleted: Collection[int] = ()) -> Again | None:
     """Return the GTIDs of the log that a restored or reset server would reuse for its next writes, or None.
 
     MySQL uses the first free number of its server_uuid. MariaDB uses its server_id and the next sequence number of the
@@ -291,21 +291,21 @@ def given_again(ours: ExecutedSet, info: SourceInfo, deleted: Collection[int] = 
     stops replicas with gtid_strict_mode. Replicas are assumed to have the same mode as the source.
     """
     theirs = info.executed
-    if isinstance(ours, GtidSet) and isinstance(theirs, GtidSet):
-        own = (ours - theirs - info.committing).only(uuid.UUID(info.server_uuid).bytes)
+    if isinstance(log_gtids, GtidSet) and isinstance(theirs, GtidSet):
+        own = (log_gtids - theirs - info.committing).only(uuid.UUID(info.server_uuid).bytes)
         return Again(str(own), f"SET GLOBAL gtid_purged = '+{own}'") if own else None
-    assert isinstance(ours, MariadbState)
+    assert isinstance(log_gtids, MariadbState)
     assert isinstance(theirs, MariadbState)
-    numbered = [gtid for gtid in ours if gtid.server == info.server_id]
+    numbered = [gtid for gtid in log_gtids if gtid.server == info.server_id]
     if numbered and not theirs:
         # After a binlog reset it counts from 1, unless gtid_slave_pos was set since, which cannot be detected.
-        return Again(f"1 to {', '.join(map(str, numbered))}", f"SET GLOBAL gtid_binlog_state = '{ours}'")
+        return Again(f"1 to {', '.join(map(str, numbered))}", f"SET GLOBAL gtid_binlog_state = '{log_gtids}'")
     highest: dict[int, MariadbGtid] = {}
     for gtid in (*theirs, *info.applied):
         highest[gtid.domain] = max(gtid, highest.get(gtid.domain, gtid), key=lambda g: g.sequence)
-    unknown = {gtid.domain for gtid in domains_behind(ours, info, deleted)}
+    unknown = {gtid.domain for gtid in domains_behind(log_gtids, info, deleted)}
     again = []
-    for gtid in ours:
+    for gtid in log_gtids:
         last = highest.get(gtid.domain)
         begins = 1 if last is None else last.sequence + 1
         if (
@@ -314,7 +314,7 @@ def given_again(ours: ExecutedSet, info: SourceInfo, deleted: Collection[int] = 
             and (last or gtid.domain in unknown)
         ):
             again.append(f"{gtid._replace(sequence=begins)} to {gtid}")
-            newest = ours.newest(gtid.domain) or gtid
+            newest = log_gtids.newest(gtid.domain) or gtid
             highest[gtid.domain] = max(newest, gtid, key=lambda g: g.sequence)
     if not again:
         return None

@@ -28,7 +28,7 @@ def source_metadata(
     stored = None if switched else state.metadata.get(KEY_SOURCE)
     known = stored if isinstance(stored, dict) and stored.get("identity") == info.identity else {}
     since, inherited = known.get("since_file"), known.get("inherited")
-    held = str(state.executed or "") if info.flavor is Flavor.MARIADB and not reset_log else ""
+    log_gtids = str(state.executed or "") if info.flavor is Flavor.MARIADB and not reset_log else ""
     return {
         "flavor": info.flavor.value,
         "version": info.version,
@@ -39,7 +39,7 @@ def source_metadata(
         "row_metadata": info.row_metadata,
         "clusters": info.clusters,
         "since_file": since if isinstance(since, int) else state.file_id + 1,
-        "inherited": inherited if isinstance(inherited, str) else held,
+        "inherited": inherited if isinstance(inherited, str) else log_gtids,
     }
 
 

@@ -808,10 +808,10 @@ def _unconfirmed(plan: Plan, batcher: Batcher) -> bool:
 
 
 def _purged(state: LogState, info: SourceInfo, plan: Plan) -> str:
-    ours = state.executed if state.file is not None else plan.base
+    log_gtids = state.executed if state.file is not None else plan.base
     if not isinstance(info.purged, MariadbState):
         return ""
-    return purged_behind(ours if isinstance(ours, MariadbState) else MariadbState(), info.purged)
+    return purged_behind(log_gtids if isinstance(log_gtids, MariadbState) else MariadbState(), info.purged)
 
 
 def _changes(state: LogState, info: SourceInfo, plan: Plan, switch: Switch | None) -> dict[str, Json]:

@@ -164,13 +164,13 @@ def make_plan(
     settings = log.state.metadata if switch is None else {KEY_SETTINGS: dict(switch.settings)}
     same = switch is None and known_identity(log.state) == info.identity
     by_position = same and not file_is_gone
-    ours, flags = log.state.executed, int(DumpFlag.MARIADB_ANNOTATE_ROWS)
+    log_gtids, flags = log.state.executed, int(DumpFlag.MARIADB_ANNOTATE_ROWS)
     taken: tuple[MariadbGtid, ...] = ()
-    if isinstance(ours, MariadbState):
-        taken = tuple(inherited_state(log.state) if same else ours)
-    if by_position and isinstance(ours, MariadbState):
+    if isinstance(log_gtids, MariadbState):
+        taken = tuple(inherited_state(log.state) if same else log_gtids)
+    if by_position and isinstance(log_gtids, MariadbState):
         try:
-            confirmed = _is_confirmed(ours, info, held.file, gtid_position)
+            confirmed = _is_confirmed(log_gtids, info, held.file, gtid_position)
         except Diverged:
             _refuse_lacking(log, info, settings)  # its message is more specific
             raise
@@ -183,21 +183,21 @@ def make_plan(
     if info.flavor is Flavor.MYSQL:
         accepted = GtidSet.parse(accepted_missing(settings))
         return _continue_mysql(log, info, server_id, held, same, by_position, accepted, accept_purged=accept_purged)
-    assert isinstance(ours, MariadbState)
-    next_file = _next_file(ours, held.file, gtid_position) if same else None
+    assert isinstance(log_gtids, MariadbState)
+    next_file = _next_file(log_gtids, held.file, gtid_position) if same else None
     if next_file is not None:
         command = requests.binlog_dump(next_file, FIRST_POSITION, flags, server_id)
         return Plan(command, None, held, None, skips=False, same_source=True, taken=taken)
     command = requests.binlog_dump("", FIRST_POSITION, flags, server_id)
     if same:
-        return Plan(command, known_to(info, ours), held, None, skips=True, same_source=True, taken=taken)
-    purged = purged_at(ours, info)
+        return Plan(command, known_to(info, log_gtids), held, None, skips=True, same_source=True, taken=taken)
+    purged = purged_at(log_gtids, info)
     if not accept_purged:
-        refuse_purged(purged_behind(ours, purged), ours)
+        refuse_purged(purged_behind(log_gtids, purged), log_gtids)
     if switch is None or not switch.forced:
         refuse_skipped_errant(log.state, info)
-    base = MariadbState(purged_ends(ours, purged))
-    connect_state = known_to(info, MariadbState([*ours, *base]))
+    base = MariadbState(purged_ends(log_gtids, purged))
+    connect_state = known_to(info, MariadbState([*log_gtids, *base]))
     return Plan(command, connect_state, held, None, skips=True, same_source=False, base=base or None, taken=taken)
 
 
@@ -241,8 +241,8 @@ def _continue_mysql(
     *,
     accept_purged: bool,
 ) -> Plan:
-    ours, purged, flags = log.state.executed, info.purged, _mysql_flags(info)
-    assert isinstance(ours, GtidSet)
+    log_gtids, purged, flags = log.state.executed, info.purged, _mysql_flags(info)
+    assert isinstance(log_gtids, GtidSet)
     assert isinstance(purged, GtidSet)
     assert isinstance(info.executed, GtidSet)
     taken = accepted - purged
@@ -253,17 +253,20 @@ def _continue_mysql(
         for delta in held.overlap.gtids:
             repeated.apply_delta(delta)
         file, position = held.file.source_name, held.overlap.position
-        command = requests.binlog_dump_gtid(file, position, flags, server_id, (ours - repeated - taken).encode())
+        command = requests.binlog_dump_gtid(file, position, flags, server_id, (log_gtids - repeated - taken).encode())
         return Plan(command, None, held, position, skips=True, same_source=True, taken=taken)
-    missing = purged - ours - never_logged(log.state)
+    missing = purged - log_gtids - never_logged(log.state)
     if not accept_purged:
-        refuse_purged(missing, ours)
-    command = requests.binlog_dump_gtid("", FIRST_POSITION, flags, server_id, ((ours | purged) - taken).encode())
+        refuse_purged(missing, log_gtids)
+    command = requests.binlog_dump_gtid("", FIRST_POSITION, flags, server_id, ((log_gtids | purged) - taken).encode())
     return Plan(command, None, held, None, skips=True, same_source=same, base=missing or None, taken=taken)
 
 
 def _is_confirmed(
-    ours: MariadbState, info: SourceInfo, file: CurrentFile, gtid_position: Callable[[str, int], MariadbState | None]
+    log_gtids: MariadbState,
+    info: SourceInfo,
+    file: CurrentFile,
+    gtid_position: Callable[[str, int], MariadbState | None],
 ) -> bool:
     """Return whether a MariaDB dump can resume by position: source and log have the same GTID position there.
     Raises Diverged if the source has a different file of the same name.
@@ -273,17 +276,17 @@ def _is_confirmed(
     at_end = gtid_position(file.source_name, file.end_pos)
     theirs = info.executed
     assert isinstance(theirs, MariadbState)
-    known = _of_domains(ours, theirs)
-    if at_end is not None and _of_domains(at_end, theirs) == known and (known or not ours):
+    known = _of_domains(log_gtids, theirs)
+    if at_end is not None and _of_domains(at_end, theirs) == known and (known or not log_gtids):
         return True
     if gtid_position(file.source_name, FIRST_POSITION) is None:
         return False  # the source has purged the file
-    if at_end is not None and all(ours.has(gtid) for gtid in at_end.position().values()):
+    if at_end is not None and all(log_gtids.has(gtid) for gtid in at_end.position().values()):
         return False  # the log started in the middle of that file, and nothing has arrived since
     found = "has no event boundary" if at_end is None else f"is at {at_end}"
     raise Diverged(
         f"{file.source_name} on the source differs from the copy in the log: at position {file.end_pos} the log is at "
-        f"{ours}, but the source {found}. The source may have been reset (RESET MASTER) or restored from a backup"
+        f"{log_gtids}, but the source {found}. The source may have been reset (RESET MASTER) or restored from a backup"
     )
 
 
@@ -293,7 +296,7 @@ def _of_domains(state: MariadbState, theirs: MariadbState) -> dict[int, MariadbG
 
 
 def _next_file(
-    ours: MariadbState, file: CurrentFile, gtid_position: Callable[[str, int], MariadbState | None]
+    log_gtids: MariadbState, file: CurrentFile, gtid_position: Callable[[str, int], MariadbState | None]
 ) -> str | None:
     """Return a MariaDB source's oldest file, if the log's last file is purged and this one continues it exactly.
     In a dump by GTID, MariaDB 11.4 and later may skip the beginning of that file.
@@ -303,24 +306,24 @@ def _next_file(
     for name in following(file.source_name, _PURGED_FILES):
         before = gtid_position(name, FIRST_POSITION)
         if before is not None:
-            return name if before.position() == ours.position() else None
+            return name if before.position() == log_gtids.position() else None
     return None
 
 
 def _refuse_lacking(log: ReadableLog, info: SourceInfo, settings: Mapping[str, Json]) -> None:
     """Raise Diverged if the source lacks more of the log than a forced switch allows, or would reuse its GTIDs."""
-    ours = log.state.executed
-    if ours is None:
+    log_gtids = log.state.executed
+    if log_gtids is None:
         return
-    deleted = forgotten(log) if lacking(ours, info) else frozenset()
-    missing = lacking(ours, info, accepted_missing(settings), deleted)
+    deleted = forgotten(log) if lacking(log_gtids, info) else frozenset()
+    missing = lacking(log_gtids, info, accepted_missing(settings), deleted)
     if missing:
         raise Diverged(
             f"the source lacks {missing}, which the log holds. It was reset, lost its newest transactions in a crash, "
             "or is the wrong server",
             missing=missing,
         )
-    again = given_again(ours, info, deleted)
+    again = given_again(log_gtids, info, deleted)
     if again is not None:
         raise Diverged(
             f"the source would reuse GTIDs that the log holds for other transactions: {again.gtids}. Before clients "

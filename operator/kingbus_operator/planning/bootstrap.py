@@ -23,9 +23,9 @@ from kingbus_operator.planning.volume_ownership import (
 
 def bootstrap_steps(desired: Desired, observed: Observed) -> Iterator[Step]:
     """Yield the next of the three bootstrap steps. Each is observed to be complete before the next starts."""
-    place, claim = bootstrap_target(observed), chosen(observed)
-    if place is not None:
-        first, node = place
+    target, claim = bootstrap_target(observed), chosen(observed)
+    if target is not None:
+        first, node = target
         mark = MarkVolume(first.name, first.uid, first.version, desired.new_cluster_id, node.incarnation)
         yield Step(f"preparing to bootstrap a cluster on volume {first.name}", mark)
     if claim is None:

@@ -53,8 +53,8 @@ class _Condition:
     message: str
 
 
-def status(desired: Desired, observed: Observed, plan: Plan, present: Json, now: str) -> Json:
-    """Build the status. `present` is the current one, for transition times. `now` is in RFC 3339, UTC."""
+def status(desired: Desired, observed: Observed, plan: Plan, current: Json, now: str) -> Json:
+    """Build the status. `current` is the current one, for transition times. `now` is in RFC 3339, UTC."""
     cluster = desired.cluster
     view = quorum(observed)
     ready = _ready(observed)
@@ -86,18 +86,18 @@ def status(desired: Desired, observed: Observed, plan: Plan, present: Json, now:
     if cluster.spec.archive is not None:
         known = None if view is None or view.node.archive is None else view.node.archive.recoverable
         # Keep the last value while no leader reports one: archived data stays recoverable.
-        until = present.get("lastRecoverableTime") if known is None else f"{known:%Y-%m-%dT%H:%M:%SZ}"
+        until = current.get("lastRecoverableTime") if known is None else f"{known:%Y-%m-%dT%H:%M:%SZ}"
         result["lastRecoverableTime"] = until
-    conditions = _conditions(desired, observed, plan, view, _long_without_leader(observed, present, now))
+    conditions = _conditions(desired, observed, plan, view, _long_without_leader(observed, current, now))
     conditions += _routable(desired, observed)
     conditions += _archived(desired, view, now)
     result["phase"] = _phase(desired, conditions)
     result["verdict"] = _health_summary(conditions, view)
-    result["conditions"] = [_dated(condition, cluster.generation, present, now) for condition in conditions]
+    result["conditions"] = [_dated(condition, cluster.generation, current, now) for condition in conditions]
     return _drop_nones(result)
 
 
-def failing(present: Json, generation: int, why: str, now: str) -> Json:
+def failing(current: Json, generation: int, why: str, now: str) -> Json:
     """Return the last status, which may still be true, with conditions that report the operator's failure."""
     found = {
         "Progressing": _Condition(
@@ -105,12 +105,12 @@ def failing(present: Json, generation: int, why: str, now: str) -> Json:
         ),
         "Degraded": _Condition("Degraded", True, "OperatorFailed", why),
     }
-    dated = {kind: _dated(condition, generation, present, now) for kind, condition in found.items()}
+    dated = {kind: _dated(condition, generation, current, now) for kind, condition in found.items()}
     return {
-        **present,
+        **current,
         "phase": "Degraded",
         "verdict": f"Degraded: {why}",
-        "conditions": list({**_by_type(present), **dated}.values()),
+        "conditions": list({**_by_type(current), **dated}.values()),
     }
 
 
@@ -357,9 +357,9 @@ def standstill(cluster: str, plan: Plan) -> Problem:
     return Problem("Standstill", text)
 
 
-def _long_without_leader(observed: Observed, present: Json, now: str) -> list[Problem]:
+def _long_without_leader(observed: Observed, current: Json, now: str) -> list[Problem]:
     """Report why there has been no leader for a while. Nothing recovers automatically without one."""
-    healthy = _by_type(present).get("QuorumHealthy", {})
+    healthy = _by_type(current).get("QuorumHealthy", {})
     if quorum(observed) is not None or healthy.get("status") != "False":
         return []
     elapsed = datetime.fromisoformat(now) - datetime.fromisoformat(str(healthy["lastTransitionTime"]))
@@ -449,9 +449,9 @@ def _health_summary(conditions: Sequence[_Condition], view: Quorum | None) -> st
     return _short(f"{state.capitalize()}: {text}")
 
 
-def _dated(condition: _Condition, generation: int, present: Json, now: str) -> Json:
+def _dated(condition: _Condition, generation: int, current: Json, now: str) -> Json:
     value = "Unknown" if condition.holds is None else str(condition.holds)
-    before = _by_type(present).get(condition.kind, {})
+    before = _by_type(current).get(condition.kind, {})
     changed = before.get("lastTransitionTime") if before.get("status") == value else None
     return {
         "type": condition.kind,
@@ -463,8 +463,8 @@ def _dated(condition: _Condition, generation: int, present: Json, now: str) -> J
     }
 
 
-def _by_type(present: Json) -> Mapping[str, Json]:
-    conditions = present.get("conditions")
+def _by_type(current: Json) -> Mapping[str, Json]:
+    conditions = current.get("conditions")
     return {str(dig(found, "type")): found for found in conditions} if isinstance(conditions, list) else {}
 
 

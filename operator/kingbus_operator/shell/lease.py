@@ -82,11 +82,11 @@ class Lease:
     async def attempt(self) -> None:
         began = self._monotonic()
         try:
-            present = await self._api.get("Lease", self._namespace, NAME)
-            if present is None:
+            current = await self._api.get("Lease", self._namespace, NAME)
+            if current is None:
                 await self._api.create(self._body(None, 0))
-            elif self._free(present, began):
-                await self._api.replace(self._body(present, self._transitions(present)))
+            elif self._free(current, began):
+                await self._api.replace(self._body(current, self._transitions(current)))
             else:
                 self._renewed = None
                 return
@@ -97,27 +97,27 @@ class Lease:
             return
         self._renewed = began
 
-    def _free(self, present: Json, now: float) -> bool:
-        holder = dig(present, "spec", "holderIdentity")
+    def _free(self, current: Json, now: float) -> bool:
+        holder = dig(current, "spec", "holderIdentity")
         if not holder or holder == self._identity:
             return True
-        version = dig(present, "metadata", "resourceVersion")
+        version = dig(current, "metadata", "resourceVersion")
         if self._seen is None or self._seen[0] != version:
             self._seen = version, now
-        return now - self._seen[1] >= number(dig(present, "spec", "leaseDurationSeconds"), int(self._duration))
+        return now - self._seen[1] >= number(dig(current, "spec", "leaseDurationSeconds"), int(self._duration))
 
-    def _transitions(self, present: Json) -> int:
-        same = dig(present, "spec", "holderIdentity") == self._identity
-        return number(dig(present, "spec", "leaseTransitions")) + (0 if same else 1)
+    def _transitions(self, current: Json) -> int:
+        same = dig(current, "spec", "holderIdentity") == self._identity
+        return number(dig(current, "spec", "leaseTransitions")) + (0 if same else 1)
 
-    def _body(self, present: Json | None, transitions: int) -> Json:
+    def _body(self, current: Json | None, transitions: int) -> Json:
         now = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
         taken = (
-            dig(present, "spec", "acquireTime") if dig(present, "spec", "holderIdentity") == self._identity else None
+            dig(current, "spec", "acquireTime") if dig(current, "spec", "holderIdentity") == self._identity else None
         )
         metadata: Json = {"name": NAME, "namespace": self._namespace}
-        if present is not None:
-            metadata["resourceVersion"] = dig(present, "metadata", "resourceVersion")
+        if current is not None:
+            metadata["resourceVersion"] = dig(current, "metadata", "resourceVersion")
         return {
             "apiVersion": "coordination.k8s.io/v1",
             "kind": "Lease",
@@ -150,10 +150,10 @@ class Lease:
 
     async def _given_back(self) -> bool:
         """Try once to release the Lease. Return False on a conflict, usually with our own cancelled renewal."""
-        present = await self._api.get("Lease", self._namespace, NAME)
-        if present is None or dig(present, "spec", "holderIdentity") != self._identity:
+        current = await self._api.get("Lease", self._namespace, NAME)
+        if current is None or dig(current, "spec", "holderIdentity") != self._identity:
             return True  # this operator does not hold it
-        body = self._body(present, self._transitions(present))
+        body = self._body(current, self._transitions(current))
         spec = body["spec"]
         assert isinstance(spec, dict)
         spec["holderIdentity"] = ""

@@ -213,10 +213,10 @@ class Reconciler:
         metadata, found, now = body["metadata"], body.get("status"), self._clock()
         assert isinstance(metadata, dict)
         namespace, name = str(metadata["namespace"]), str(metadata["name"])
-        present: Json = found if isinstance(found, dict) else {}
-        wanted = failing(present, number(metadata.get("generation"), 1), why, now.strftime(_TIME))
+        current: Json = found if isinstance(found, dict) else {}
+        wanted = failing(current, number(metadata.get("generation"), 1), why, now.strftime(_TIME))
         self._metrics.set_phase(namespace, name, str(wanted["phase"]))
-        if wanted != present and self._may_act():
+        if wanted != current and self._may_act():
             try:
                 await self._apply_status(metadata, wanted)
             except ApiError as error:
@@ -303,11 +303,11 @@ class Reconciler:
 
     async def _write_status(self, desired: Desired, observed: Observed, made: Plan, body: Json, now: datetime) -> str:
         cluster, found = desired.cluster, body.get("status")
-        present: Json = found if isinstance(found, dict) else {}
+        current: Json = found if isinstance(found, dict) else {}
         memory = self._memories[(cluster.namespace, cluster.name)]
-        wanted = status(desired, observed, made, present, now.strftime(_TIME))
+        wanted = status(desired, observed, made, current, now.strftime(_TIME))
         stale = memory.status_written is None or now - memory.status_written > _CALM
-        if wanted != present and (stale or restless(wanted) != restless(present)):
+        if wanted != current and (stale or restless(wanted) != restless(current)):
             self._require_lease()
             metadata = body["metadata"]
             assert isinstance(metadata, dict)
@@ -323,7 +323,7 @@ class Reconciler:
                 log.info("the status update will be retried: %s", error)
                 return str(wanted["phase"])
             memory.status_written = now
-            for event in events(present, wanted):
+            for event in events(current, wanted):
                 await self._emit_event(cluster, event, now)
         return str(wanted["phase"])
 

@@ -24,7 +24,7 @@ from kingbus_node.admin.views import (
 from kingbus_node.cluster.bootstrap import BootstrapResult
 from kingbus_node.cluster.members import MemberKind
 from kingbus_node.failover.protection import Candidate, Protection
-from kingbus_node.failover.state import Primary, Promoted, Step
+from kingbus_node.failover.state import Primary, PromotionResult, Step
 from kingbus_node.ingest.status import Source, SourceDetails, SourceSettings
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.store.entry import Json
@@ -171,7 +171,7 @@ PRIMARY = Primary(
     candidates=[Candidate("db3:3306", False, ["its replication is stopped"], "readable")],
     promotion="db3:3306 takes the place of db1:3306: db3:3306 applies everything",
 )
-PROMOTED = Promoted(
+PROMOTED = PromotionResult(
     to="db3:3306",
     former="db1:3306",
     steps=[
@@ -227,7 +227,7 @@ class FakeOrders:
         self._note("primary")
         return PRIMARY
 
-    def promote(self, to: str | None, *, lossy: bool, rehearse: bool) -> Promoted:
+    def promote(self, to: str | None, *, lossy: bool, rehearse: bool) -> PromotionResult:
         self._note("promote", to, lossy, rehearse)
         return PROMOTED
 

@@ -144,12 +144,12 @@ def test_it_follows_elections_and_is_quiet_while_not_ready() -> None:
     services = FakeServices()
     follower = LeaderService(services, "orders", "orders-0")
     try:
-        follower.lead(None)
-        follower.lead(reign(3))
+        follower.set_leader_term(None)
+        follower.set_leader_term(reign(3))
         services.wait_for("orders-0", 3)
-        follower.lead(None)
+        follower.set_leader_term(None)
         point(services, "orders", "orders-1", 4)
-        follower.lead(reign(5))
+        follower.set_leader_term(reign(5))
         services.wait_for("orders-0", 5)
     finally:
         follower.close()
@@ -166,7 +166,7 @@ def test_it_tries_again_until_the_api_server_is_back() -> None:
     ]
     follower = LeaderService(services, "orders", "orders-0")
     try:
-        follower.lead(reign(3))
+        follower.set_leader_term(reign(3))
         services.wait_for("orders-0", 3)
     finally:
         follower.close()
@@ -183,9 +183,9 @@ def test_it_gives_up_when_the_leadership_is_lost() -> None:
 
     services.get = get  # type: ignore[method-assign]
     follower = LeaderService(services, "orders", "orders-0")
-    follower.lead(reign(3))
+    follower.set_leader_term(reign(3))
     assert asked.wait(_DEADLINE)
-    follower.lead(None)
+    follower.set_leader_term(None)
     follower.close()
     assert services.patches == 0
 

@@ -101,7 +101,7 @@ class Setup:
         )
         self.work = LeaderWork(self.config, self.cluster, lambda: self.cluster.cluster_id)
         self.cluster.add_commit_listener(self.work.committed)
-        self.cluster.listeners.append(self.work.lead)
+        self.cluster.listeners.append(self.work.set_leader_term)
         self.work.start()
 
     def write(self, row: bytes) -> None:
@@ -466,7 +466,7 @@ def test_a_reader_hears_of_the_commits_of_its_own_reign_only(setup: Setup) -> No
     first, second = FakeLeaderTerm(setup.cluster), FakeLeaderTerm(setup.cluster)
     work._reader, work._reading = reader, first
     for index, leader_term in enumerate((first, None, second)):
-        work.lead(leader_term)
+        work.set_leader_term(leader_term)
         work.committed(index)
     assert heard == [0]
 

@@ -22,7 +22,7 @@ from kingbus_node.cluster.members import MemberKind
 from kingbus_node.cluster.metadata import Metadata
 from kingbus_node.config.loader import parse
 from kingbus_node.config.schema import Config, SourceSettings
-from kingbus_node.failover.controller import Failover
+from kingbus_node.failover.controller import FailoverController
 from kingbus_node.ingest import switch as module
 from kingbus_node.ingest.preflight import Survey
 from kingbus_node.ingest.switch import Switching
@@ -206,7 +206,7 @@ FOUND = Survey(
         Flavor.MYSQL, "9.7.4", 2, UUID, ChecksumAlgorithm.CRC32, semi_sync=False, clock_offset=0.0, executed=HELD,
         purged=GtidSet(),
     ),
-    lacking="",
+    missing="",
     purged="",
 )  # fmt: skip
 
@@ -222,7 +222,9 @@ def bench(monkeypatch: pytest.MonkeyPatch) -> Bench:
     parts: tuple[Any, Any] = cluster, work
     switching = Switching(config(), log, *parts, readers.reports)
     keeper: Any = Keeper()
-    orders = AdminCommands(config(), log, *parts, keeper, switching, Failover(config(), log, *parts, switching))
+    orders = AdminCommands(
+        config(), log, *parts, keeper, switching, FailoverController(config(), log, *parts, switching)
+    )
     made = Bench(cluster, work, orders, readers, answers=[FOUND])
     monkeypatch.setattr(module, "survey", made.survey)
     monkeypatch.setattr(module, "reused", lambda *_: "")
@@ -271,14 +273,14 @@ def test_a_new_source_that_cannot_be_read_after_all_is_not_switched_to(bench: Be
 def test_a_new_source_may_catch_up_while_it_is_asked(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "STUCK", 60.0)
     monkeypatch.setattr(module, "_POLL_INTERVAL", 0.0)
-    bench.answers = [replace(FOUND, lacking=f"{UUID}:8-9"), replace(FOUND, lacking=f"{UUID}:9"), FOUND]
+    bench.answers = [replace(FOUND, missing=f"{UUID}:8-9"), replace(FOUND, missing=f"{UUID}:9"), FOUND]
     bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=False)
     assert len(bench.asked) == 3
     assert bench.settings["accept_missing"] == ""
 
 
 def test_one_that_lacks_something_is_refused_with_what_it_lacks_and_nothing_changes(bench: Bench) -> None:
-    bench.answers = [replace(FOUND, lacking=f"{UUID}:8-9")]
+    bench.answers = [replace(FOUND, missing=f"{UUID}:8-9")]
     before = bench.settings
     with pytest.raises(CommandRejected, match=f"db2:3306 lacks {UUID}:8-9") as refused:
         bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=False)
@@ -288,7 +290,7 @@ def test_one_that_lacks_something_is_refused_with_what_it_lacks_and_nothing_chan
 
 
 def test_force_takes_it_and_notes_what_it_may_lack(bench: Bench) -> None:
-    bench.answers = [replace(FOUND, lacking=f"{UUID}:8-9")]
+    bench.answers = [replace(FOUND, missing=f"{UUID}:8-9")]
     bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=True)
     assert bench.settings["accept_missing"] == f"{UUID}:8-9"
 

@@ -11,7 +11,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.server.status import AccessMode, ServerStatus
-from kingbus_node.failover.topology import Servers
+from kingbus_node.failover.topology import Topology
 from kingbus_node.source.errors import Disconnected
 from kingbus_node.util.addresses import Address
 
@@ -20,10 +20,10 @@ SOURCE, OTHER = Address("db1", 3306), Address("db2", 3306)
 
 def test_a_server_that_is_tried_again_and_again_does_not_hide_the_source(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise the metadata would keep calling the source protected, whatever its polls show."""
-    look = ServerStatus(Flavor.MYSQL, "9.7.4", "1", "uuid:1", AccessMode.OPEN, GtidSet())
-    monkeypatch.setattr(Servers, "polls", dict.fromkeys((SOURCE, OTHER), LastPoll(look, None, time.monotonic() - 1)))
-    monkeypatch.setattr(Servers, "connect", Mock(side_effect=Disconnected("it does not answer")))
-    servers = Servers(Mock(), Mock(), Mock(), Mock())
+    look = ServerStatus(Flavor.MYSQL, "9.7.4", "1", "uuid:1", AccessMode.READ_WRITE, GtidSet())
+    monkeypatch.setattr(Topology, "polls", dict.fromkeys((SOURCE, OTHER), LastPoll(look, None, time.monotonic() - 1)))
+    monkeypatch.setattr(Topology, "connect", Mock(side_effect=Disconnected("it does not answer")))
+    servers = Topology(Mock(), Mock(), Mock(), Mock())
     with pytest.raises(Disconnected), servers.changing(OTHER):
         pass
     assert servers.status(OTHER) is None

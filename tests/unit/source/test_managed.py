@@ -6,7 +6,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.failover.blockers import long_writes
 from kingbus_node.failover.server.base import Script, definer_privilege
-from kingbus_node.failover.server.connect import SERVERS
+from kingbus_node.failover.server.connect import SERVER_CLASSES
 from kingbus_node.failover.server.status import AccessMode, ServerStatus
 from kingbus_node.source.gtid_owned import parse_gtid_owned
 
@@ -32,7 +32,7 @@ def test_what_sessions_are_about_to_commit(told: str, meant: str) -> None:
 def test_a_commit_that_waits_at_the_source_is_not_lost_there() -> None:
     """The log has a commit before the source gets the acknowledgement; long before, in a large commit group."""
     executed, waiting = GtidSet.parse(f"{A}:1-8"), parse_gtid_owned(f"{A}:10#31:9#30")
-    look = ServerStatus(Flavor.MYSQL, "9.7.4", "1", f"uuid:{A}", AccessMode.OPEN, executed, committing=waiting)
+    look = ServerStatus(Flavor.MYSQL, "9.7.4", "1", f"uuid:{A}", AccessMode.READ_WRITE, executed, committing=waiting)
     assert look.lost(GtidSet.parse(f"{A}:1-9")) == ""
     assert look.lost(GtidSet.parse(f"{A}:1-11")) == f"{A}:11"
 
@@ -47,19 +47,21 @@ def test_the_definer_privilege_is_one_that_the_version_has(version, privilege):
 @pytest.mark.parametrize(
     ("value", "door"),
     [
-        ("OFF", AccessMode.OPEN),
-        ("ON", AccessMode.READABLE),
-        ("NO_LOCK", AccessMode.READABLE),
-        ("NO_LOCK_NO_ADMIN", AccessMode.READABLE),
+        ("OFF", AccessMode.READ_WRITE),
+        ("ON", AccessMode.READ_ONLY),
+        ("NO_LOCK", AccessMode.READ_ONLY),
+        ("NO_LOCK_NO_ADMIN", AccessMode.READ_ONLY),
     ],
 )
 def test_every_read_only_value_of_mariadb_12_is_understood(value, door):
-    assert SERVERS[Flavor.MARIADB](Script(), "12.1.2-MariaDB")._access_mode({"read_only": value}) is door
+    assert SERVER_CLASSES[Flavor.MARIADB](Script(), "12.1.2-MariaDB")._access_mode({"read_only": value}) is door
 
 
 @pytest.mark.parametrize(("version", "refused"), [("10.5.8-MariaDB", True), ("10.5.9-MariaDB", False)])
 def test_a_mariadb_without_slave_monitor_is_refused_by_its_version(version, refused):
-    reasons = SERVERS[Flavor.MARIADB](Script(), version)._unfit({"log_bin": "ON", "log_replica_updates": "ON"})
+    reasons = SERVER_CLASSES[Flavor.MARIADB](Script(), version)._blockers(
+        {"log_bin": "ON", "log_replica_updates": "ON"}
+    )
     assert list(reasons) == [f"runs MariaDB {version}: expected 10.5.9 or newer"] * refused
 
 

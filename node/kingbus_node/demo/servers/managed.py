@@ -14,8 +14,8 @@ from kingbus_node.demo.servers.releases import ServerBinaries
 from kingbus_node.demo.servers.replication import Upstream, replicate
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.failover.server.base import definer_privilege
-from kingbus_node.failover.server.connect import SERVERS
-from kingbus_node.failover.server.status import CLOSED
+from kingbus_node.failover.server.connect import SERVER_CLASSES
+from kingbus_node.failover.server.status import FENCE_INIT_CONNECT
 
 __all__ = [
     "ADMIN_PASSWORD",
@@ -36,7 +36,7 @@ _TIMEOUT = 120.0
 
 START_FENCED: Mapping[Flavor, Options] = {
     Flavor.MYSQL: {"plugin-load-add": "semisync_source.so", "innodb-flush-log-at-trx-commit": 1},
-    Flavor.MARIADB: {"read-only": "ON", "init-connect": CLOSED, "innodb-flush-log-at-trx-commit": 1},
+    Flavor.MARIADB: {"read-only": "ON", "init-connect": FENCE_INIT_CONNECT, "innodb-flush-log-at-trx-commit": 1},
 }
 """Options for servers that only Kingbus makes writable. On MySQL, Kingbus persists the fencing settings itself."""
 
@@ -45,7 +45,7 @@ def accounts(binaries: ServerBinaries) -> list[str]:
     """Return the statements that create the accounts on a source whose replicas are all of this release."""
     flavor = binaries.flavor
     definer = [definer_privilege(binaries.version)] if flavor is Flavor.MYSQL else []
-    privileges = ", ".join([*SERVERS[flavor].privileges, *definer])
+    privileges = ", ".join([*SERVER_CLASSES[flavor].privileges, *definer])
     connection_admin = "CONNECTION_ADMIN" if flavor is Flavor.MYSQL else "CONNECTION ADMIN"
     return [
         f"CREATE USER {ADMIN_USER}@'%' IDENTIFIED BY '{ADMIN_PASSWORD}'",

@@ -25,16 +25,16 @@ from kingbus_node.util.wakeup import Wakeup
 
 RESPONSE_TIMEOUT: Final = 3.0
 """Timeout in seconds for a server's response. All queries in this module are cheap."""
-COMMITS: Final = 2
+LOCK_WAIT_TIMEOUT: Final = 2
 """Seconds that setting read_only waits for commits in progress."""
-LASTING: Final = 7 * 86_400_000
+MIN_SEMI_SYNC_TIMEOUT: Final = 7 * 86_400_000
 """Shortest safe semi-sync timeout, in milliseconds. After the timeout, a partitioned source commits unacknowledged."""
-LOCKED: Final = 1205
+ER_LOCK_WAIT_TIMEOUT: Final = 1205
 _RECHECK_DELAY: Final = 0.2
-_SYNTAX: Final = 1064
-_NO_EVENTS: Final = 1408
+_ER_PARSE_ERROR: Final = 1064
+_ER_STARTUP: Final = 1408
 """MariaDB cannot set event_scheduler, because its event table is corrupt."""
-_WRONG_VALUE: Final = 1231
+_ER_WRONG_VALUE_FOR_VAR: Final = 1231
 _LATE: Final = "the change was not made in time, and another node may be the leader by now"
 
 _GRANT: Final = re.compile(r"GRANT (.*?) ON \*\.\* TO ")
@@ -47,13 +47,13 @@ SEMI_SYNC: Final = "rpl_semi_sync_source_"
 _FLUSH: Final = "innodb_flush_log_at_trx_commit"
 _DEFINER_PRIVILEGES: Final = ("SET_USER_ID", "SET_ANY_DEFINER")
 """The privilege to alter another account's event: before MySQL 8.2, and since."""
-_NOT_PEOPLE: Final = frozenset({"system user", "event_scheduler"})
+_SYSTEM_USERS: Final = frozenset({"system user", "event_scheduler"})
 _DUMP: Final = "Binlog Dump"
-_ACKNOWLEDGEMENT: Final = "semi-sync ACK"
+_ACK_WAIT_STATE: Final = "semi-sync ACK"
 """Part of the processlist state of a session that waits for a semi-sync acknowledgement."""
-_ROUNDS: Final = 20
+_KILL_ROUNDS: Final = 20
 PROBE_CHANNEL: Final = "kingbus_probe"
-_STATES: Final = (
+_STATUS_VARIABLES: Final = (
     "Threads_connected",
     "Uptime",
     *(f"Rpl_semi_sync_{word}_{name}" for word in ("source", "master") for name in ("status", "wait_sessions", "no_tx")),
@@ -76,7 +76,7 @@ class _Event:
 
 @dataclass(frozen=True, slots=True)
 class Session:
-    number: int
+    id: int
     user: str
     command: str
     state: str
@@ -91,10 +91,10 @@ class Statements(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Who:
+class ClusterIdentity:
     """The identities under which this cluster appears on a server."""
 
-    number: int = 0  # the id of the admin connection
+    connection_id: int = 0  # the id of the admin connection
     accounts: frozenset[str] = frozenset()  # the replication and admin users
     uuid: str = ""  # the UUID and server_id with which the cluster registers as a replica
     server_id: int = 0
@@ -124,16 +124,21 @@ class ManagedServer(ABC):
     flavor: ClassVar[Flavor]
     privileges: ClassVar[tuple[str, ...]]
     """The global privileges that the admin account needs on every version."""
-    admits: ClassVar[str]
+    fence_privilege: ClassVar[str]
     """The privilege that allows logging in while the server is fenced."""
 
     def __init__(
-        self, statements: Statements, version: str = "", who: Who | None = None, *, old_plugin: bool = False
+        self,
+        statements: Statements,
+        version: str = "",
+        cluster: ClusterIdentity | None = None,
+        *,
+        old_plugin: bool = False,
     ) -> None:
         self.version = version
         self._old_plugin = old_plugin
         self._statements = statements
-        self._who = who or Who()
+        self._cluster = cluster or ClusterIdentity()
 
     def close(self) -> None:
         if isinstance(self._statements, SourceConnection):
@@ -145,9 +150,9 @@ class ManagedServer(ABC):
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def do(self, deadline: float | None, *statements: str) -> None:
+    def execute(self, deadline: float | None, *statements: str) -> None:
         """Run the statements as one batch, or none of them if `deadline` has passed when the server receives it."""
-        text = list(statements)
+        batch = list(statements)
         if deadline is not None:
             clock = float(self._query_value("SELECT UNIX_TIMESTAMP(NOW(6))"))
             # read after the server's clock, so that the deadline errs on the early side
@@ -155,16 +160,16 @@ class ManagedServer(ABC):
             if left <= 0:
                 raise LateError(_LATE)
             condition = f"UNIX_TIMESTAMP(NOW(6)) < {clock + left:.6f}"
-            text.insert(0, f"SET SESSION sql_mode = IF({condition}, @@SESSION.sql_mode, 'too late')")
+            batch.insert(0, f"SET SESSION sql_mode = IF({condition}, @@SESSION.sql_mode, 'too late')")
         try:
-            self._statements.run(text)
+            self._statements.run(batch)
         except QueryError as error:
-            if error.code == _WRONG_VALUE and "too late" in error.text:
+            if error.code == _ER_WRONG_VALUE_FOR_VAR and "too late" in error.text:
                 raise LateError(_LATE) from error
             raise
 
     def _set(self, deadline: float | None, values: Mapping[str, str]) -> None:
-        self.do(deadline, "SET " + ", ".join(f"GLOBAL {name} = {value}" for name, value in values.items()))
+        self.execute(deadline, "SET " + ", ".join(f"GLOBAL {name} = {value}" for name, value in values.items()))
 
     def _set_semi_sync(self, deadline: float | None, values: Mapping[str, str]) -> None:
         old = self._has_old_plugin()
@@ -182,24 +187,24 @@ class ManagedServer(ABC):
     # Polling
 
     def poll(self) -> ServerStatus:
-        variables = self._named("VARIABLES")
-        status = self._named("STATUS")
-        lapses = tuple(self._lapses(variables, status))
+        variables = self._show_global("VARIABLES")
+        status = self._show_global("STATUS")
+        risks = tuple(self._semi_sync_risks(variables, status))
         readers = self._other_readers()
-        touched, begins_closed = self._beginning(variables)
-        unfit = [*self._unfit(variables), *self._missing_privileges()]
+        mode_changed, starts_fenced = self._startup_state(variables)
+        problems = [*self._blockers(variables), *self._missing_privileges()]
         lenient = (
             variables.get("replica_skip_errors", "OFF") != "OFF",
             variables.get("replica_exec_mode") == "IDEMPOTENT",
         )
         if any(lenient):
-            unfit.append("ignores replication errors: check slave_skip_errors and replica_exec_mode")
+            problems.append("ignores replication errors: check slave_skip_errors and replica_exec_mode")
         if variables.get(_FLUSH) in ("0", "2"):  # the binlog would keep the lost transactions, which hides the loss
-            unfit.append(f"may lose rows in a crash but keep their GTIDs: SET GLOBAL {_FLUSH} = 1, also in my.cnf")
+            problems.append(f"may lose rows in a crash but keep their GTIDs: SET GLOBAL {_FLUSH} = 1, also in my.cnf")
         upstream, waits = self._upstream(), int(status.get(f"{SEMI_SYNC}wait_sessions", "0"))
-        resting = None
+        disabled = None
         with contextlib.suppress(QueryError):  # MariaDB's event table may be locked, corrupt or disabled
-            resting = tuple(sorted(event.name for event in self._events("STATUS <> 'ENABLED'", self._briefly)))
+            disabled = tuple(sorted(event.name for event in self._events("STATUS <> 'ENABLED'", self._short_timeout)))
         # Read the GTIDs last, so that they include every commit made before the semi-sync state was read.
         committing, executed, applied = self._executed()
         return ServerStatus(
@@ -208,23 +213,23 @@ class ManagedServer(ABC):
             server_id=variables.get("server_id", ""),
             identity=self._identity(variables),
             access_mode=self._access_mode(variables),
-            touched=touched,
-            begins_closed=begins_closed,
-            events=variables.get("event_scheduler", "ON") == "ON",
+            mode_changed=mode_changed,
+            starts_fenced=starts_fenced,
+            scheduler_on=variables.get("event_scheduler", "ON") == "ON",
             executed=executed,
             committing=committing,
             applied=applied,
             unacknowledged=int(status.get(f"{SEMI_SYNC}no_tx", "0")),
-            waits=waits > 0,
-            crowded=waits > 0
+            commits_waiting=waits > 0,
+            out_of_connections=waits > 0
             and int(status.get("threads_connected", "0")) >= int(variables.get("max_connections", "0")),
-            demands=not lapses,
+            semi_sync_enforced=not risks,
             semi_sync=variables.get(f"{SEMI_SYNC}enabled") == "ON",
-            lapses=(*lapses, *readers),
-            readers=readers,
-            unfit=tuple(unfit),
+            risks=(*risks, *readers),
+            other_readers=readers,
+            blockers=tuple(problems),
             upstream=upstream,
-            resting=resting,
+            disabled_events=disabled,
             read_only=is_read_only(variables),
             backup="" if upstream is None else self._backup(),
             old_plugin=self._has_old_plugin(),
@@ -238,8 +243,8 @@ class ManagedServer(ABC):
         return None
 
     def long_writes(self) -> str:
-        """Describe the write statements that have run for longer than `refuse_writes` waits, or return ''."""
-        return blockers.long_writes(self._statements.table, COMMITS)
+        """Describe the write statements that have run for longer than `set_read_only` waits, or return ''."""
+        return blockers.long_writes(self._statements.table, LOCK_WAIT_TIMEOUT)
 
     def read_only_blockers(self) -> str:
         return blockers.read_only_blockers(self._statements.table)
@@ -249,19 +254,19 @@ class ManagedServer(ABC):
         try:
             rows = self._statements.table("SHOW MASTER STATUS")
         except QueryError as error:
-            if error.code != _SYNTAX:
+            if error.code != _ER_PARSE_ERROR:
                 raise
             rows = self._statements.table("SHOW BINARY LOG STATUS")  # since MySQL 8.4
         filters = [f"{name.lower()} = {row[name]}" for row in rows for name in _BINLOG_FILTERS if row[name]]
         return (f"{FILTERED} ({', '.join(filters)}): remove the filter and restart it",) if filters else ()
 
-    def _named(self, what: str) -> dict[str, str]:
+    def _show_global(self, kind: str) -> dict[str, str]:
         """Return global VARIABLES or STATUS values by lower-case name, with source/replica for master/slave."""
-        names = "', '".join((*self._variables(), _FLUSH) if what == "VARIABLES" else _STATES)
-        rows = self._statements.table(f"SHOW GLOBAL {what} WHERE Variable_name IN ('{names}')")
-        return {_newer(str(row["Variable_name"])): str(row["Value"]) for row in rows}
+        names = "', '".join((*self._variables(), _FLUSH) if kind == "VARIABLES" else _STATUS_VARIABLES)
+        rows = self._statements.table(f"SHOW GLOBAL {kind} WHERE Variable_name IN ('{names}')")
+        return {_new_terms(str(row["Variable_name"])): str(row["Value"]) for row in rows}
 
-    def _lapses(self, variables: Mapping[str, str], status: Mapping[str, str]) -> Iterable[str]:
+    def _semi_sync_risks(self, variables: Mapping[str, str], status: Mapping[str, str]) -> Iterable[str]:
         values = {name.removeprefix(SEMI_SYNC): value for name, value in (*variables.items(), *status.items())}
         if "enabled" not in values:
             yield "has no semi-sync plugin"
@@ -270,7 +275,7 @@ class ManagedServer(ABC):
             yield "has semi-sync off"
         elif values.get("status") != "ON":
             yield "has fallen back from semi-sync to asynchronous replication"
-        if int(values["timeout"]) < LASTING:
+        if int(values["timeout"]) < MIN_SEMI_SYNC_TIMEOUT:
             yield f"has a semi-sync timeout of only {int(values['timeout']) / 1000:g} s"
         if values["wait_point"] != "AFTER_SYNC":
             yield f"shows transactions before they are acknowledged (semi-sync's wait point is {values['wait_point']})"
@@ -280,12 +285,12 @@ class ManagedServer(ABC):
     def _other_readers(self) -> tuple[str, ...]:
         """Describe other readers of the binlog. They receive unacknowledged transactions, and may acknowledge them."""
         readers = self._readers()
-        others = sorted({*readers} - self._who.accounts) or [
+        others = sorted({*readers} - self._cluster.accounts) or [
             name for name, is_ours in self._registered() if not is_ours
         ]
-        if not others and len(readers) > self._most_readers:
+        if not others and len(readers) > self._max_readers:
             time.sleep(_RECHECK_DELAY)  # one of them may be disconnecting
-            others = ["an unregistered reader"] if len(self._readers()) > self._most_readers else []
+            others = ["an unregistered reader"] if len(self._readers()) > self._max_readers else []
         if not others:
             return ()
         return (f"has other readers of its binlog ({', '.join(others)}): point them at this cluster",)
@@ -294,30 +299,30 @@ class ManagedServer(ABC):
         return [s.user for s in self._sessions() if s.command.startswith(_DUMP)]
 
     def _missing_privileges(self) -> Iterable[str]:
-        given = _privileges(self._statements)
-        if "ALL PRIVILEGES" in given:
+        granted = _privileges(self._statements)
+        if "ALL PRIVILEGES" in granted:
             return
-        if missing := [name for name in self.privileges if name not in given]:
+        if missing := [name for name in self.privileges if name not in granted]:
             yield f"lacks privileges for the admin account: GRANT {', '.join(missing)} ON *.* is missing"
-        if self.flavor is Flavor.MYSQL and given.isdisjoint(_DEFINER_PRIVILEGES):
+        if self.flavor is Flavor.MYSQL and granted.isdisjoint(_DEFINER_PRIVILEGES):
             yield (
                 f"lacks privileges for the admin account: GRANT {definer_privilege(self.version)} ON *.* is "
                 "missing. Run it there with sql_log_bin = 0: in the binlog, it would stop replicas of other versions"
             )
 
-    def check_reader(self, endpoint: Address, settings: SourceSettings) -> str | None:
+    def check_replication_user(self, endpoint: Address, settings: SourceSettings) -> str | None:
         """Return a message if the replication account could not log in while this server is fenced."""
         if admin_settings(settings) is settings:
             return None
         with contextlib.closing(
             SourceConnection.open(endpoint, settings, Wakeup(), None, RESPONSE_TIMEOUT)
         ) as connection:
-            given = _privileges(connection)
+            granted = _privileges(connection)
         super_admits = self.flavor is Flavor.MYSQL or version_number(self.version) < (11, 0, 1)
-        if given & {self.admits, "ALL PRIVILEGES"} or (super_admits and "SUPER" in given):
+        if granted & {self.fence_privilege, "ALL PRIVILEGES"} or (super_admits and "SUPER" in granted):
             return None
         return (
-            f"would refuse the replication account while fenced, as after a crash: GRANT {self.admits} ON *.* TO "
+            f"would refuse the replication account while fenced, as after a crash: GRANT {self.fence_privilege} ON *.* TO "
             f"{read_user(settings)}"
         )
 
@@ -329,7 +334,8 @@ class ManagedServer(ABC):
 
     def _upstream(self) -> Upstream | None:
         rows = [
-            {_older(name): value or "" for name, value in row.items()} for row in self._statements.table(self._channels)
+            {_old_terms(name): value or "" for name, value in row.items()}
+            for row in self._statements.table(self._show_channels)
         ]
         rows = [row for row in rows if row.get("Channel_Name") != PROBE_CHANNEL]
         if not rows:
@@ -343,21 +349,21 @@ class ManagedServer(ABC):
             uuid=first.get("Master_UUID", "").lower(),
             server_id=int(first.get("Master_Server_Id") or 0),
             tls=first.get("Master_SSL_Allowed") == "Yes",
-            runs="No" not in running,
+            running="No" not in running,
             problem="; ".join(_replication_problems(rows)),
         )
 
     # Changes
 
-    def refuse_writes(self, deadline: float | None = None) -> None:
-        """Make the server read-only. Raises QueryError (`LOCKED`) if running commits take over `COMMITS` seconds."""
+    def set_read_only(self, deadline: float | None = None) -> None:
+        """Make the server read-only. Raises QueryError (`ER_LOCK_WAIT_TIMEOUT`) if running commits take over `LOCK_WAIT_TIMEOUT` seconds."""
         self._set(deadline, self._read_only)
 
-    def shut(self, deadline: float | None = None) -> None:
+    def fence(self, deadline: float | None = None) -> None:
         """Fence the server: admit only administrators, and kill all clients. None sees a waiting commit succeed."""
-        self._set(deadline, self._shut)
-        for _ in range(_ROUNDS):  # a client that was logging in shows up in a later round
-            others = [s for s in self._clients() if _ACKNOWLEDGEMENT not in s.state]
+        self._set(deadline, self._fenced)
+        for _ in range(_KILL_ROUNDS):  # a client that was logging in shows up in a later round
+            others = [s for s in self._clients() if _ACK_WAIT_STATE not in s.state]
             if not others:
                 break
             self._kill(others, deadline)
@@ -365,61 +371,61 @@ class ManagedServer(ABC):
         self._kill(self._clients(), deadline)
 
     def stop_writes(self, deadline: float | None = None) -> None:
-        """Stop the event scheduler and set read_only. `shut` alone keeps neither events nor administrators out.
+        """Stop the event scheduler and set read_only. `fence` alone keeps neither events nor administrators out.
         read_only is skipped while commits wait for an acknowledgement: it cannot be set, and they block later ones.
         """
-        variables = self._named("VARIABLES")
+        variables = self._show_global("VARIABLES")
         if variables.get("event_scheduler") == "ON":
             self._set(deadline, {"event_scheduler": "0"})
-        if not is_read_only(variables) and not int(self._named("STATUS").get(f"{SEMI_SYNC}wait_sessions", "0")):
-            self.refuse_writes(deadline)
+        if not is_read_only(variables) and not int(self._show_global("STATUS").get(f"{SEMI_SYNC}wait_sessions", "0")):
+            self.set_read_only(deadline)
 
     def _clients(self) -> list[Session]:
         """Return the client sessions: all except this cluster's and the server's own."""
         return [
             s
             for s in self._sessions()
-            if s.number != self._who.number
-            and s.user not in self._who.accounts | _NOT_PEOPLE
+            if s.id != self._cluster.connection_id
+            and s.user not in self._cluster.accounts | _SYSTEM_USERS
             and not s.command.startswith((_DUMP, "Daemon", "Killed"))
         ]
 
     def _kill(self, sessions: Sequence[Session], deadline: float | None) -> None:
         for session in sessions:
             with contextlib.suppress(QueryError, Refused):  # it has already ended, or has more privileges than ours
-                self.do(deadline, f"KILL {session.number}")
+                self.execute(deadline, f"KILL {session.id}")
 
-    def let_read(self, deadline: float | None = None) -> None:
+    def unfence(self, deadline: float | None = None) -> None:
         """Unfence the server, leaving read_only as it is."""
-        self._set(deadline, self._unshut)
+        self._set(deadline, self._unfenced)
 
-    def open(self, deadline: float | None = None, *, events: bool = False) -> None:
+    def make_writable(self, deadline: float | None = None, *, events: bool = False) -> None:
         """Unfence the server and make it writable. With `events`, also start the event scheduler."""
-        writable = {**self._writable, **self._unshut}
+        writable = {**self._writable, **self._unfenced}
         running = {"event_scheduler": "1"} if events and self._scheduler() != "DISABLED" else {}
         try:
             self._set(deadline, {**running, **writable})
         except QueryError as error:
-            if error.code != _NO_EVENTS:
+            if error.code != _ER_STARTUP:
                 raise
             self._set(deadline, writable)
-        if deadline is not None and self._access_mode(self._named("VARIABLES")) is not AccessMode.OPEN:
+        if deadline is not None and self._access_mode(self._show_global("VARIABLES")) is not AccessMode.READ_WRITE:
             raise LateError("the server was not made writable in time, and another node may be the leader by now")
 
     def _scheduler(self) -> str | None:
         """Return event_scheduler: ON, OFF, or DISABLED, which cannot be changed at run time."""
-        return self._named("VARIABLES").get("event_scheduler")
+        return self._show_global("VARIABLES").get("event_scheduler")
 
-    def demand_acknowledgements(self, deadline: float | None = None) -> None:
+    def enable_semi_sync(self, deadline: float | None = None) -> None:
         """Enable semi-sync without a timeout. On a replica this blocks the applier, whose commits wait too."""
-        self._set_semi_sync(deadline, self._waiting)
+        self._set_semi_sync(deadline, self._semi_sync)
 
     @abstractmethod
-    def demand_nothing(self, deadline: float | None = None) -> None: ...
+    def disable_semi_sync(self, deadline: float | None = None) -> None: ...
 
     def raise_max_connections(self) -> None:
         """Raise max_connections by one, so that the cluster can connect and acknowledge the waiting commits."""
-        self.do(None, "SET GLOBAL max_connections = @@GLOBAL.max_connections + 1")
+        self.execute(None, "SET GLOBAL max_connections = @@GLOBAL.max_connections + 1")
 
     def persist_fencing(self) -> None:
         """Make the server start fenced. This does nothing on MariaDB, which needs the settings in my.cnf."""
@@ -430,13 +436,13 @@ class ManagedServer(ABC):
         return False
 
     @abstractmethod
-    def pause_replication(self, deadline: float | None = None) -> None: ...
+    def stop_replication(self, deadline: float | None = None) -> None: ...
 
     @abstractmethod
-    def resume_replication(self, deadline: float | None = None) -> None: ...
+    def start_replication(self, deadline: float | None = None) -> None: ...
 
     @abstractmethod
-    def end_replication(self, deadline: float | None = None) -> None:
+    def reset_replication(self, deadline: float | None = None) -> None:
         """Stop replication and delete its configuration, so that it does not resume after a restart."""
 
     @abstractmethod
@@ -447,13 +453,13 @@ class ManagedServer(ABC):
     def await_applied(self, gtids: ExecutedSet, seconds: int) -> bool:
         """Wait up to `seconds` (less than `RESPONSE_TIMEOUT`) for the server to apply `gtids`, and return whether it did."""
 
-    def enable_events(self, resting: Collection[str]) -> tuple[list[str], list[str]]:
+    def enable_events(self, disabled: Collection[str]) -> tuple[list[str], list[str]]:
         """Enable the events that were replicated from the old source. Returns the enabled names, and the errors.
-        `resting` names the events that were disabled there: a replica gives all events the same status.
+        `disabled` names the events that were disabled there: a replica gives all events the same status.
         """
         enabled, errors = [], []
         for event in self._events("STATUS IN ('SLAVESIDE_DISABLED', 'REPLICA_SIDE_DISABLED')"):
-            if event.name not in resting:
+            if event.name not in disabled:
                 try:
                     self._enable(event)
                     enabled.append(event.name)
@@ -465,16 +471,16 @@ class ManagedServer(ABC):
         """ALTER EVENT stores the session's user, character set and collation in the event: use the event's own."""
         statement = f"ALTER DEFINER = {event.definer} EVENT {event.name} ENABLE".encode().hex()
         converted = self._query_value(
-            f"SELECT HEX(CONVERT(_utf8mb4 X'{statement}' USING {_quoted(event.character_set)}))"
+            f"SELECT HEX(CONVERT(_utf8mb4 X'{statement}' USING {_quote_name(event.character_set)}))"
         )
         session = (
             f"character_set_client = {quote(event.character_set)}, collation_connection = {quote(event.collation)}"
         )
         try:
-            self.do(None, f"SET SESSION {session}")
-            self.do(None, bytes.fromhex(converted).decode(errors="surrogateescape"))
+            self.execute(None, f"SET SESSION {session}")
+            self.execute(None, bytes.fromhex(converted).decode(errors="surrogateescape"))
         finally:
-            self.do(None, "SET NAMES utf8mb4")
+            self.execute(None, "SET NAMES utf8mb4")
 
     def _events(self, condition: str, prefix: str = "") -> list[_Event]:
         columns = "EVENT_SCHEMA, EVENT_NAME, DEFINER, CHARACTER_SET_CLIENT, COLLATION_CONNECTION"
@@ -482,21 +488,21 @@ class ManagedServer(ABC):
         for row in self._statements.table(f"{prefix}SELECT {columns} FROM information_schema.EVENTS WHERE {condition}"):
             schema, name, definer, character_set, collation = (value or "" for value in row.values())
             user, _, host = definer.rpartition("@")
-            quoted = f"{_quoted(schema)}.{_quoted(name)}", f"{_quoted(user)}@{_quoted(host)}"
+            quoted = f"{_quote_name(schema)}.{_quote_name(name)}", f"{_quote_name(user)}@{_quote_name(host)}"
             events.append(_Event(*quoted, character_set, collation))
         return events
 
     # Differences between MySQL and MariaDB
 
-    _briefly: ClassVar[str] = ""
-    _channels: ClassVar[str]
-    _most_readers: ClassVar[int]
+    _short_timeout: ClassVar[str] = ""
+    _show_channels: ClassVar[str]
+    _max_readers: ClassVar[int]
     """The most binlog dump threads that this cluster can have on a server, including those of former leaders."""
     _read_only: ClassVar[Mapping[str, str]]
     _writable: ClassVar[Mapping[str, str]]
-    _shut: ClassVar[Mapping[str, str]]
-    _unshut: ClassVar[Mapping[str, str]]
-    _waiting: ClassVar[Mapping[str, str]]
+    _fenced: ClassVar[Mapping[str, str]]
+    _unfenced: ClassVar[Mapping[str, str]]
+    _semi_sync: ClassVar[Mapping[str, str]]
     """The semi-sync settings that make commits wait. The one that enables semi-sync comes last."""
 
     @abstractmethod
@@ -517,11 +523,11 @@ class ManagedServer(ABC):
         """Return the name of each registered replica, and whether it is this cluster."""
 
     @abstractmethod
-    def _beginning(self, variables: Mapping[str, str]) -> tuple[bool, bool | None]:
-        """Return `ServerStatus.touched` and `ServerStatus.begins_closed`."""
+    def _startup_state(self, variables: Mapping[str, str]) -> tuple[bool, bool | None]:
+        """Return `ServerStatus.mode_changed` and `ServerStatus.starts_fenced`."""
 
     @abstractmethod
-    def _unfit(self, variables: Mapping[str, str]) -> Iterable[str]: ...
+    def _blockers(self, variables: Mapping[str, str]) -> Iterable[str]: ...
 
 
 def _replication_problems(rows: Sequence[Mapping[str, str]]) -> Iterable[str]:
@@ -540,14 +546,14 @@ def _replication_problems(rows: Sequence[Mapping[str, str]]) -> Iterable[str]:
 
 
 def _privileges(statements: Statements) -> set[str]:
-    given: set[str] = set()
+    granted: set[str] = set()
     for row in statements.table("SHOW GRANTS"):
         match = _GRANT.match(next(iter(row.values())) or "")
-        given |= {name.strip() for name in match[1].split(",")} if match else set()
-    return given
+        granted |= {name.strip() for name in match[1].split(",")} if match else set()
+    return granted
 
 
-def _newer(name: str) -> str:
+def _new_terms(name: str) -> str:
     return name.lower().replace("master", "source").replace("slave", "replica")
 
 
@@ -564,11 +570,11 @@ def definer_privilege(version: str) -> str:
     return _DEFINER_PRIVILEGES[version_number(version) >= (8, 2)]
 
 
-def _older(name: str) -> str:
+def _old_terms(name: str) -> str:
     return name.replace("Source", "Master").replace("Replica_", "Slave_")
 
 
-def _quoted(name: str) -> str:
+def _quote_name(name: str) -> str:
     return "`" + name.replace("`", "``") + "`"
 
 

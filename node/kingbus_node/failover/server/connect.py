@@ -7,7 +7,13 @@ from typing import Final
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import SourceSettings
-from kingbus_node.failover.server.base import COMMITS, RESPONSE_TIMEOUT, ManagedServer, Who, admin_settings
+from kingbus_node.failover.server.base import (
+    LOCK_WAIT_TIMEOUT,
+    RESPONSE_TIMEOUT,
+    ClusterIdentity,
+    ManagedServer,
+    admin_settings,
+)
 from kingbus_node.failover.server.mariadb import MariadbServer
 from kingbus_node.failover.server.mysql import MysqlServer
 from kingbus_node.source.checks import flavor_of, version_number
@@ -17,15 +23,19 @@ from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 
 _OLDEST_MYSQL: Final = (8, 0, 26)
-SERVERS: Final[Mapping[Flavor, type[ManagedServer]]] = {Flavor.MYSQL: MysqlServer, Flavor.MARIADB: MariadbServer}
+SERVER_CLASSES: Final[Mapping[Flavor, type[ManagedServer]]] = {Flavor.MYSQL: MysqlServer, Flavor.MARIADB: MariadbServer}
 
 
 def connect_admin(
-    endpoint: Address, settings: SourceSettings, uuid: str, wakeup: Wakeup | None = None, opened: Opened | None = None
+    endpoint: Address,
+    settings: SourceSettings,
+    uuid: str,
+    wakeup: Wakeup | None = None,
+    on_connect: Opened | None = None,
 ) -> ManagedServer:
     """Log in with the admin account from `settings`. `uuid` is the cluster's UUID as a replica."""
     administrator = admin_settings(settings)
-    connection = SourceConnection.open(endpoint, administrator, wakeup or Wakeup(), opened, RESPONSE_TIMEOUT)
+    connection = SourceConnection.open(endpoint, administrator, wakeup or Wakeup(), on_connect, RESPONSE_TIMEOUT)
     try:
         connection.set_timeout(RESPONSE_TIMEOUT)
         connection.allow_several()
@@ -36,11 +46,11 @@ def connect_admin(
                 "source.failover.mode to off"
             )
         # Override the defaults: a transaction prevents setting read_only, and some SQL modes change the syntax.
-        connection.query(f"SET SESSION autocommit = 1, sql_mode = '', lock_wait_timeout = {COMMITS}")
-        number = int(connection.query("SELECT CONNECTION_ID()")[0][0] or 0)
+        connection.query(f"SET SESSION autocommit = 1, sql_mode = '', lock_wait_timeout = {LOCK_WAIT_TIMEOUT}")
+        connection_id = int(connection.query("SELECT CONNECTION_ID()")[0][0] or 0)
         accounts = frozenset((read_user(settings), read_user(administrator)))
-        who = Who(number, accounts, uuid, settings.server_id)
-        return SERVERS[flavor](connection, version, who)
+        cluster = ClusterIdentity(connection_id, accounts, uuid, settings.server_id)
+        return SERVER_CLASSES[flavor](connection, version, cluster)
     except BaseException:
         connection.close()
         raise

@@ -11,11 +11,11 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.failover.server.base import ManagedServer, Session, is_read_only, quote
-from kingbus_node.failover.server.status import CLOSED, AccessMode, Upstream
+from kingbus_node.failover.server.status import FENCE_INIT_CONNECT, AccessMode, Upstream
 from kingbus_node.source.checks import version_number
 from kingbus_node.source.reader import STRIDE
 
-_GONE: Final = "1094, 1095"
+_IGNORED_KILL_ERRORS: Final = "1094, 1095"
 """ER_NO_SUCH_THREAD, ER_KILL_DENIED_ERROR: the session has already ended, or has more privileges than ours."""
 _OLDEST_MARIADB: Final = (10, 5, 9)
 """The first version with the SLAVE MONITOR privilege."""
@@ -23,20 +23,20 @@ _OLDEST_MARIADB: Final = (10, 5, 9)
 
 class MariadbServer(ManagedServer):
     flavor = Flavor.MARIADB
-    admits = "CONNECTION ADMIN"
+    fence_privilege = "CONNECTION ADMIN"
     privileges = (
         *("REPLICATION SLAVE", "BINLOG MONITOR", "RELOAD", "PROCESS", "EVENT", "SET USER", "SLAVE MONITOR"),
         *("CONNECTION ADMIN", "READ_ONLY ADMIN", "REPLICATION SLAVE ADMIN", "REPLICATION MASTER ADMIN"),
         "SUPER",
     )
-    _briefly = "SET STATEMENT max_statement_time = 0.5 FOR "
-    _channels = "SHOW ALL SLAVES STATUS"
-    _most_readers = 3
+    _short_timeout = "SET STATEMENT max_statement_time = 0.5 FOR "
+    _show_channels = "SHOW ALL SLAVES STATUS"
+    _max_readers = 3
     _read_only = MappingProxyType({"read_only": "1"})
     _writable = MappingProxyType({"read_only": "0"})
-    _shut = MappingProxyType({"init_connect": quote(CLOSED)})
-    _unshut = MappingProxyType({"init_connect": "''"})
-    _waiting = MappingProxyType(
+    _fenced = MappingProxyType({"init_connect": quote(FENCE_INIT_CONNECT)})
+    _unfenced = MappingProxyType({"init_connect": "''"})
+    _semi_sync = MappingProxyType(
         {
             "rpl_semi_sync_master_timeout": "18446744073709551615",
             "rpl_semi_sync_master_wait_point": "'AFTER_SYNC'",
@@ -49,7 +49,7 @@ class MariadbServer(ManagedServer):
         return (
             *("read_only", "init_connect", "max_connections", "server_id", "log_bin", "log_slave_updates"),
             *("slave_skip_errors", "slave_exec_mode", "event_scheduler"),
-            *self._waiting,
+            *self._semi_sync,
         )
 
     def _identity(self, variables: Mapping[str, str]) -> str:
@@ -57,57 +57,59 @@ class MariadbServer(ManagedServer):
 
     def _access_mode(self, variables: Mapping[str, str]) -> AccessMode:
         if variables.get("init_connect", "").startswith("SIGNAL"):
-            return AccessMode.CLOSED
-        return AccessMode.READABLE if is_read_only(variables) else AccessMode.OPEN
+            return AccessMode.FENCED
+        return AccessMode.READ_ONLY if is_read_only(variables) else AccessMode.READ_WRITE
 
     def _executed(self) -> tuple[GtidSet, ExecutedSet, MariadbState]:
         applied = MariadbState.parse(self._query_value("SELECT @@GLOBAL.gtid_slave_pos"))
         return GtidSet(), MariadbState.parse(self._query_value("SELECT @@GLOBAL.gtid_binlog_state")), applied
 
     def _registered(self) -> list[tuple[str, bool]]:
-        numbers = [int(row["Server_id"] or 0) for row in self._statements.table("SHOW SLAVE HOSTS")]
-        return [(f"server_id {number}", (number - self._who.server_id) % STRIDE == 0) for number in numbers]
+        ids = [int(row["Server_id"] or 0) for row in self._statements.table("SHOW SLAVE HOSTS")]
+        return [(f"server_id {id_}", (id_ - self._cluster.server_id) % STRIDE == 0) for id_ in ids]
 
-    def _unfit(self, variables: Mapping[str, str]) -> Iterable[str]:
+    def _blockers(self, variables: Mapping[str, str]) -> Iterable[str]:
         if version_number(self.version) < _OLDEST_MARIADB:
             yield f"runs MariaDB {self.version}: expected 10.5.9 or newer"
         for name in ("log_bin", "log_replica_updates"):
             if variables.get(name) != "ON":
                 yield f"has {name.replace('replica', 'slave')} off"
 
-    def _beginning(self, variables: Mapping[str, str]) -> tuple[bool, bool | None]:
-        touched = self._query_value(
+    def _startup_state(self, variables: Mapping[str, str]) -> tuple[bool, bool | None]:
+        changed = self._query_value(
             "SELECT COUNT(*) FROM information_schema.SYSTEM_VARIABLES "
             "WHERE VARIABLE_NAME IN ('READ_ONLY', 'INIT_CONNECT') AND GLOBAL_VALUE_ORIGIN = 'SQL'"
         )
-        if touched != "0":
+        if changed != "0":
             return True, None
-        return False, self._access_mode(variables) is AccessMode.CLOSED and is_read_only(variables)
+        return False, self._access_mode(variables) is AccessMode.FENCED and is_read_only(variables)
 
     def _kill(self, sessions: Sequence[Session], deadline: float | None) -> None:
         kills = " ".join(
-            f"KILL {session.number};" for session in sessions
+            f"KILL {session.id};" for session in sessions
         )  # one batch: a thousand round trips would be slow
         if kills:
-            self.do(deadline, f"BEGIN NOT ATOMIC DECLARE CONTINUE HANDLER FOR {_GONE} BEGIN END; {kills} END")
+            self.execute(
+                deadline, f"BEGIN NOT ATOMIC DECLARE CONTINUE HANDLER FOR {_IGNORED_KILL_ERRORS} BEGIN END; {kills} END"
+            )
 
-    def refuse_writes(self, deadline: float | None = None) -> None:
-        super().refuse_writes(deadline)
+    def set_read_only(self, deadline: float | None = None) -> None:
+        super().set_read_only(deadline)
         if self._scheduler() == "ON":
             self._set(deadline, {"event_scheduler": "0"})  # read_only does not stop events that are defined by root
 
-    def demand_nothing(self, deadline: float | None = None) -> None:
+    def disable_semi_sync(self, deadline: float | None = None) -> None:
         self._set(deadline, {"rpl_semi_sync_master_enabled": "0"})
 
-    def pause_replication(self, deadline: float | None = None) -> None:
-        self.do(deadline, "STOP ALL SLAVES")
+    def stop_replication(self, deadline: float | None = None) -> None:
+        self.execute(deadline, "STOP ALL SLAVES")
 
-    def resume_replication(self, deadline: float | None = None) -> None:
-        self.do(deadline, "START ALL SLAVES")
+    def start_replication(self, deadline: float | None = None) -> None:
+        self.execute(deadline, "START ALL SLAVES")
 
-    def end_replication(self, deadline: float | None = None) -> None:
-        names = [quote(row["Connection_name"] or "") for row in self._statements.table(self._channels)] or ["''"]
-        self.do(deadline, "STOP ALL SLAVES", *(f"RESET SLAVE {name} ALL" for name in names))
+    def reset_replication(self, deadline: float | None = None) -> None:
+        names = [quote(row["Connection_name"] or "") for row in self._statements.table(self._show_channels)] or ["''"]
+        self.execute(deadline, "STOP ALL SLAVES", *(f"RESET SLAVE {name} ALL" for name in names))
 
     def replicate(self, upstream: Upstream, password: str, deadline: float | None = None) -> None:
         options = {
@@ -122,13 +124,15 @@ class MariadbServer(ManagedServer):
         }
         change = ", ".join(f"{name} = {value}" for name, value in options.items())
         # Its own writes are only in its binlog, and gtid_current_pos finds them only under its current server_id.
-        _, executed, applied = self._executed() if self._who.number else (None, MariadbState(), MariadbState())
+        _, executed, applied = (
+            self._executed() if self._cluster.connection_id else (None, MariadbState(), MariadbState())
+        )
         assert isinstance(executed, MariadbState)
         newest: dict[int, MariadbGtid] = {}
         for gtid in (*executed, *applied):
             newest[gtid.domain] = max(gtid, newest.get(gtid.domain, gtid), key=lambda g: g.sequence)
-        place = f"SET GLOBAL gtid_slave_pos = '{','.join(map(str, newest.values()))}'"
-        self.do(deadline, "STOP SLAVE", place, f"CHANGE MASTER TO {change}", "START SLAVE")
+        set_position = f"SET GLOBAL gtid_slave_pos = '{','.join(map(str, newest.values()))}'"
+        self.execute(deadline, "STOP SLAVE", set_position, f"CHANGE MASTER TO {change}", "START SLAVE")
 
     def await_applied(self, gtids: ExecutedSet, seconds: int) -> bool:
         assert isinstance(gtids, MariadbState)

@@ -31,19 +31,19 @@ _POLL_INTERVAL: Final = 0.05
 
 class MysqlServer(ManagedServer):
     flavor = Flavor.MYSQL
-    admits = "CONNECTION_ADMIN"
+    fence_privilege = "CONNECTION_ADMIN"
     privileges = (
         *("REPLICATION SLAVE", "REPLICATION CLIENT", "RELOAD", "PROCESS", "EVENT"),
         *("CONNECTION_ADMIN", "SYSTEM_VARIABLES_ADMIN", "PERSIST_RO_VARIABLES_ADMIN", "REPLICATION_SLAVE_ADMIN"),
         "SYSTEM_USER",
     )
-    _channels = "SHOW REPLICA STATUS"
-    _most_readers = 1  # a new dump thread ends the previous one
+    _show_channels = "SHOW REPLICA STATUS"
+    _max_readers = 1  # a new dump thread ends the previous one
     _read_only = MappingProxyType({"super_read_only": "1"})
     _writable = MappingProxyType({"read_only": "0"})  # also clears super_read_only
-    _shut = MappingProxyType({"offline_mode": "1"})
-    _unshut = MappingProxyType({"offline_mode": "0"})
-    _waiting = MappingProxyType(
+    _fenced = MappingProxyType({"offline_mode": "1"})
+    _unfenced = MappingProxyType({"offline_mode": "0"})
+    _semi_sync = MappingProxyType(
         {
             "rpl_semi_sync_source_timeout": "4294967295",
             "rpl_semi_sync_source_wait_point": "'AFTER_SYNC'",
@@ -57,7 +57,7 @@ class MysqlServer(ManagedServer):
         return (
             *("read_only", "super_read_only", "offline_mode", "max_connections", "server_id", "server_uuid"),
             *("log_bin", "gtid_mode", "log_replica_updates", "replica_skip_errors", "replica_exec_mode"),
-            *("event_scheduler", "persisted_globals_load", *self._waiting, *map(old_variable, self._waiting)),
+            *("event_scheduler", "persisted_globals_load", *self._semi_sync, *map(old_variable, self._semi_sync)),
         )
 
     def _has_old_plugin(self) -> bool:
@@ -80,8 +80,8 @@ class MysqlServer(ManagedServer):
 
     def _access_mode(self, variables: Mapping[str, str]) -> AccessMode:
         if variables.get("offline_mode") == "ON":
-            return AccessMode.CLOSED
-        return AccessMode.READABLE if variables.get("read_only") == "ON" else AccessMode.OPEN
+            return AccessMode.FENCED
+        return AccessMode.READ_ONLY if variables.get("read_only") == "ON" else AccessMode.READ_WRITE
 
     def _executed(self) -> tuple[GtidSet, ExecutedSet, MariadbState]:
         committing = parse_gtid_owned(
@@ -92,19 +92,19 @@ class MysqlServer(ManagedServer):
     def _registered(self) -> list[tuple[str, bool]]:
         rows = self._statements.table("SHOW REPLICAS")
         known = [((row["Replica_UUID"] or "").lower(), row["Server_Id"]) for row in rows]
-        return [(uuid or f"server_id {number}", uuid == self._who.uuid.lower()) for uuid, number in known]
+        return [(uuid or f"server_id {server_id}", uuid == self._cluster.uuid.lower()) for uuid, server_id in known]
 
-    def _beginning(self, variables: Mapping[str, str]) -> tuple[bool, bool | None]:
+    def _startup_state(self, variables: Mapping[str, str]) -> tuple[bool, bool | None]:
         rows = self._statements.table("SELECT * FROM performance_schema.persisted_variables")
-        kept = {row["VARIABLE_NAME"]: row["VARIABLE_VALUE"] for row in rows}
-        closed = all(kept.get(name) == "ON" for name in ("super_read_only", "offline_mode"))
-        touched = self._query_value(
+        persisted = {row["VARIABLE_NAME"]: row["VARIABLE_VALUE"] for row in rows}
+        fenced = all(persisted.get(name) == "ON" for name in ("super_read_only", "offline_mode"))
+        changed = self._query_value(
             "SELECT COUNT(*) FROM performance_schema.variables_info WHERE VARIABLE_SOURCE = 'DYNAMIC' "
             "AND VARIABLE_NAME IN ('read_only', 'super_read_only', 'offline_mode')"
         )
-        return touched != "0", closed and variables.get("persisted_globals_load") == "ON"
+        return changed != "0", fenced and variables.get("persisted_globals_load") == "ON"
 
-    def _unfit(self, variables: Mapping[str, str]) -> Iterable[str]:
+    def _blockers(self, variables: Mapping[str, str]) -> Iterable[str]:
         for name in ("log_bin", "gtid_mode", "log_replica_updates"):
             if variables.get(name) != "ON":
                 yield f"has {name} off"
@@ -112,15 +112,15 @@ class MysqlServer(ManagedServer):
             yield "lacks semi-sync: INSTALL PLUGIN rpl_semi_sync_source SONAME 'semisync_source.so'"
 
     def persist_fencing(self) -> None:
-        self.do(None, "SET PERSIST_ONLY super_read_only = ON, PERSIST_ONLY offline_mode = ON")
+        self.execute(None, "SET PERSIST_ONLY super_read_only = ON, PERSIST_ONLY offline_mode = ON")
 
     def reaches(self, endpoint: Address) -> bool:
         """Probe through a temporary replication channel. Its user does not exist, so a refusal counts as reachable."""
         channel = f"FOR CHANNEL '{PROBE_CHANNEL}'"
-        place = f"SOURCE_HOST = {quote(endpoint.host)}, SOURCE_PORT = {endpoint.port}, SOURCE_USER = '{PROBE_CHANNEL}'"
-        self.do(
+        target = f"SOURCE_HOST = {quote(endpoint.host)}, SOURCE_PORT = {endpoint.port}, SOURCE_USER = '{PROBE_CHANNEL}'"
+        self.execute(
             None,
-            f"CHANGE REPLICATION SOURCE TO {place}, SOURCE_CONNECT_RETRY = 1, SOURCE_RETRY_COUNT = 1 {channel}",
+            f"CHANGE REPLICATION SOURCE TO {target}, SOURCE_CONNECT_RETRY = 1, SOURCE_RETRY_COUNT = 1 {channel}",
             f"START REPLICA IO_THREAD {channel}",
         )
         try:
@@ -132,19 +132,19 @@ class MysqlServer(ManagedServer):
                 time.sleep(_POLL_INTERVAL)
             return False
         finally:
-            self.do(None, f"STOP REPLICA {channel}", f"RESET REPLICA ALL {channel}")
+            self.execute(None, f"STOP REPLICA {channel}", f"RESET REPLICA ALL {channel}")
 
-    def demand_nothing(self, deadline: float | None = None) -> None:
+    def disable_semi_sync(self, deadline: float | None = None) -> None:
         self._set_semi_sync(deadline, {"rpl_semi_sync_source_enabled": "0"})
 
-    def pause_replication(self, deadline: float | None = None) -> None:
-        self.do(deadline, "STOP REPLICA")
+    def stop_replication(self, deadline: float | None = None) -> None:
+        self.execute(deadline, "STOP REPLICA")
 
-    def resume_replication(self, deadline: float | None = None) -> None:
-        self.do(deadline, "START REPLICA")
+    def start_replication(self, deadline: float | None = None) -> None:
+        self.execute(deadline, "START REPLICA")
 
-    def end_replication(self, deadline: float | None = None) -> None:
-        self.do(deadline, "STOP REPLICA", "RESET REPLICA ALL")
+    def reset_replication(self, deadline: float | None = None) -> None:
+        self.execute(deadline, "STOP REPLICA", "RESET REPLICA ALL")
 
     def replicate(self, upstream: Upstream, password: str, deadline: float | None = None) -> None:
         options = {
@@ -158,7 +158,7 @@ class MysqlServer(ManagedServer):
             **({"SOURCE_SSL": "1"} if upstream.tls else {"GET_SOURCE_PUBLIC_KEY": "1"}),
         }
         change = ", ".join(f"{name} = {value}" for name, value in options.items())
-        self.do(deadline, "STOP REPLICA", f"CHANGE REPLICATION SOURCE TO {change}", "START REPLICA")
+        self.execute(deadline, "STOP REPLICA", f"CHANGE REPLICATION SOURCE TO {change}", "START REPLICA")
 
     def await_applied(self, gtids: ExecutedSet, seconds: int) -> bool:
         return self._query_value(f"SELECT WAIT_FOR_EXECUTED_GTID_SET('{gtids}', {seconds})") == "0"

@@ -12,21 +12,23 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet, parse_uuid
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 
-CLOSED: Final = "SIGNAL SQLSTATE '08004' SET MESSAGE_TEXT = 'closed: Kingbus opens this server when it is the source'"
-BEGINS_CLOSED: Final[Mapping[Flavor, str]] = {
+FENCE_INIT_CONNECT: Final = (
+    "SIGNAL SQLSTATE '08004' SET MESSAGE_TEXT = 'closed: Kingbus opens this server when it is the source'"
+)
+START_FENCED_ADVICE: Final[Mapping[Flavor, str]] = {
     Flavor.MYSQL: "SET PERSIST_ONLY super_read_only = ON, PERSIST_ONLY offline_mode = ON",
-    Flavor.MARIADB: f'put read_only = 1 and init_connect = "{CLOSED}" into its my.cnf, and restart it',
+    Flavor.MARIADB: f'put read_only = 1 and init_connect = "{FENCE_INIT_CONNECT}" into its my.cnf, and restart it',
 }
 FILTERED: Final = "filters writes out of its binlog"
-"""Prefix of the only entry in `ServerStatus.lapses` that fencing the server does not resolve."""
+"""Prefix of the only entry in `ServerStatus.risks` that fencing the server does not resolve."""
 
 
 class AccessMode(StrEnum):
     """A server's access mode: fenced (only administrators can log in), read-only, or writable (the source)."""
 
-    CLOSED = "closed"
-    READABLE = "readable"
-    OPEN = "open"
+    FENCED = "closed"
+    READ_ONLY = "readable"
+    READ_WRITE = "open"
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +41,7 @@ class Upstream:
     uuid: str = ""  # the source's server_uuid (MySQL), once the replica has connected
     server_id: int = 0  # the source's server_id (MariaDB), once the replica has connected
     tls: bool = False
-    runs: bool = True  # neither replication thread is stopped
+    running: bool = True  # neither replication thread is stopped
     problem: str = ""  # why replication is stopped, delayed or filtered; empty if it is healthy
 
 
@@ -53,21 +55,25 @@ class ServerStatus:
     identity: str
     access_mode: AccessMode
     executed: ExecutedSet  # the transactions in its binlog
-    touched: bool = False  # the access mode has changed since the server started
-    begins_closed: bool | None = True  # fenced after a restart; None if a change of mode has hidden the startup setting
-    events: bool = True  # the event scheduler is on
+    mode_changed: bool = False  # the access mode has changed since the server started
+    starts_fenced: bool | None = True  # fenced after a restart; None if a change of mode has hidden the startup setting
+    scheduler_on: bool = True  # the event scheduler is on
     committing: GtidSet = field(default_factory=GtidSet)  # MySQL's gtid_owned: about to be committed or applied
     applied: MariadbState = field(default_factory=MariadbState)  # MariaDB's gtid_slave_pos
-    demands: bool = True  # every commit waits for a semi-sync acknowledgement, without a timeout
+    semi_sync_enforced: bool = True  # every commit waits for a semi-sync acknowledgement, without a timeout
     semi_sync: bool = False  # source-side semi-sync is enabled
-    lapses: tuple[str, ...] = ()  # why clients may see commits that the cluster lacks; includes `readers`
-    readers: tuple[str, ...] = ()  # a message about other readers of its binlog, if there are any
-    unfit: tuple[str, ...] = ()  # why it cannot be the source
+    risks: tuple[str, ...] = ()  # why clients may see commits that the cluster lacks; includes `other_readers`
+    other_readers: tuple[str, ...] = ()  # a message about other readers of its binlog, if there are any
+    blockers: tuple[str, ...] = ()  # why it cannot be the source
     upstream: Upstream | None = None
-    waits: bool = False  # commits are waiting for an acknowledgement
-    crowded: bool = False  # they also use up max_connections, so the cluster cannot connect to acknowledge them
+    commits_waiting: bool = False  # commits are waiting for an acknowledgement
+    out_of_connections: bool = (
+        False  # they also use up max_connections, so the cluster cannot connect to acknowledge them
+    )
     unacknowledged: int = 0  # the number of commits that returned to clients without an acknowledgement
-    resting: tuple[str, ...] | None = ()  # the scheduled events that are not enabled; None if they cannot be listed
+    disabled_events: (
+        tuple[str, ...] | None
+    ) = ()  # the scheduled events that are not enabled; None if they cannot be listed
     read_only: bool = False
     backup: str = ""
     """Why a running backup keeps this replica from stopping replication; empty if none does."""
@@ -78,45 +84,47 @@ class ServerStatus:
     would ignore ``SET PERSIST``, and that cannot be distinguished from an empty my.cnf.
     """
 
-    def lacking(self, ours: ExecutedSet) -> str:
-        if isinstance(ours, GtidSet) and isinstance(self.executed, GtidSet):
-            return str(ours - self.executed)
-        assert isinstance(ours, MariadbState)
+    def unapplied(self, log_gtids: ExecutedSet) -> str:
+        if isinstance(log_gtids, GtidSet) and isinstance(self.executed, GtidSet):
+            return str(log_gtids - self.executed)
+        assert isinstance(log_gtids, MariadbState)
         assert isinstance(self.executed, MariadbState)
-        newest = ours.position().values()
+        newest = log_gtids.position().values()
         # Idle domains can be deleted from a server's state, so ignore unknown ones, unless all are unknown.
         known = [gtid for gtid in newest if self.executed.newest(gtid.domain) or self.applied.newest(gtid.domain)]
         return ",".join(str(gtid) for gtid in known or newest if not self._has(gtid))
 
-    def lost(self, ours: ExecutedSet) -> str:
-        """Return the GTIDs in `ours` that a source has lost, as text. Commits that wait for an ack are not lost."""
-        return self.lacking(ours - self.committing if isinstance(ours, GtidSet) else ours)
+    def lost(self, log_gtids: ExecutedSet) -> str:
+        """Return the GTIDs in `log_gtids` that a source has lost, as text. Commits that wait for an ack are not lost."""
+        return self.unapplied(log_gtids - self.committing if isinstance(log_gtids, GtidSet) else log_gtids)
 
     def _has(self, gtid: MariadbGtid) -> bool:
         applied = self.applied.newest(gtid.domain)
         return self._wrote(gtid) or (applied is not None and applied.sequence >= gtid.sequence)
 
-    def forgotten(self, ours: ExecutedSet) -> str:
-        """Return the GTIDs in `ours` that this server wrote and then lost, as text. Replication would skip them."""
-        if isinstance(ours, GtidSet) and isinstance(self.executed, GtidSet):
-            return str((ours - self.executed - self.committing).only(parse_uuid(self.identity.removeprefix("uuid:"))))
-        assert isinstance(ours, MariadbState)
-        number = int(self.server_id)
-        return ",".join(str(gtid) for gtid in ours if gtid.server == number and not self._wrote(gtid))
+    def lost_own_writes(self, log_gtids: ExecutedSet) -> str:
+        """Return the GTIDs in `log_gtids` that this server wrote and then lost, as text. Replication would skip them."""
+        if isinstance(log_gtids, GtidSet) and isinstance(self.executed, GtidSet):
+            return str(
+                (log_gtids - self.executed - self.committing).only(parse_uuid(self.identity.removeprefix("uuid:")))
+            )
+        assert isinstance(log_gtids, MariadbState)
+        server_id = int(self.server_id)
+        return ",".join(str(gtid) for gtid in log_gtids if gtid.server == server_id and not self._wrote(gtid))
 
     def _wrote(self, gtid: MariadbGtid) -> bool:
         assert isinstance(self.executed, MariadbState)
         return (self.executed.last_sequence(gtid.domain, gtid.server) or 0) >= gtid.sequence
 
-    def own(self, ours: ExecutedSet, unlogged: GtidSet) -> str:
-        """Return the errant transactions (those not in `ours`), as text. For `unlogged`, see `never_logged`."""
-        if isinstance(ours, GtidSet) and isinstance(self.executed, GtidSet):
-            return str((self.executed | self.committing) - ours - unlogged)
-        assert isinstance(ours, MariadbState)
+    def errant(self, log_gtids: ExecutedSet, unlogged: GtidSet) -> str:
+        """Return the errant transactions (those not in `log_gtids`), as text. For `unlogged`, see `never_logged`."""
+        if isinstance(log_gtids, GtidSet) and isinstance(self.executed, GtidSet):
+            return str((self.executed | self.committing) - log_gtids - unlogged)
+        assert isinstance(log_gtids, MariadbState)
         assert isinstance(self.executed, MariadbState)
         errant = []
         for gtid in self.executed:
-            last = ours.last_sequence(gtid.domain, gtid.server)
+            last = log_gtids.last_sequence(gtid.domain, gtid.server)
             if last is None or last < gtid.sequence:
                 first = gtid if last is None else gtid._replace(sequence=last + 1)
                 errant.append(str(gtid) if first == gtid else f"{first} to {gtid}")
