@@ -36,8 +36,8 @@ from kingbus_node.config.loader import ConfigError, load
 from kingbus_node.config.schema import Config
 from kingbus_node.failover.controller import FailoverController
 from kingbus_node.failover.state import is_primary
-from kingbus_node.ingest.manager import LeaderWork
-from kingbus_node.ingest.switch import Switching
+from kingbus_node.ingest.manager import IngestManager
+from kingbus_node.ingest.switch import SourceSwitcher
 from kingbus_node.kube.leader_service import LeaderService
 from kingbus_node.kube.own_cluster import own_cluster
 from kingbus_node.kube.source_service import SourceService
@@ -163,7 +163,7 @@ class Node:
         self._bootstrap: Bootstrap | None = None
         self._existing: ExistingArchives | None = None
         self._lease: ReadLease
-        self._leader: LeaderWork
+        self._leader: IngestManager
         self._archiving: ArchiveController | None = None
 
     def start(self) -> None:
@@ -200,7 +200,7 @@ class Node:
         self._lease = ReadLease(cluster, self._log, config.raft.isolation, barred=lambda: cluster.ineligible_reason)
         self._undo.callback(self._lease.stop)
         on_ack = self._metrics.observe_ack
-        self._leader = LeaderWork(
+        self._leader = IngestManager(
             config,
             self._log,
             lambda: cluster.cluster_id,
@@ -239,7 +239,7 @@ class Node:
             self._archiving = ArchiveController(self._log, cluster, metadata, self._archive, purge, interval, source)
             self._undo.callback(self._archiving.stop)
             self._archiving.start()
-        switcher = Switching(config, self._log, cluster, self._leader, self._supervisor.replicas)
+        switcher = SourceSwitcher(config, self._log, cluster, self._leader, self._supervisor.replicas)
         failover = FailoverController(config, self._log, cluster, self._leader, switcher)
         commands = AdminCommands(
             config, self._log, cluster, self._leader, retention, switcher, failover, self._init_warnings

@@ -38,7 +38,7 @@ from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.config.schema import Config
 from kingbus_node.failover.controller import FailoverController
 from kingbus_node.failover.state import is_primary
-from kingbus_node.ingest.manager import LeaderWork
+from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.retention.controller import NO_ARCHIVE, RetentionController
 from kingbus_node.retention.known_replicas import KnownReplicas
 from kingbus_node.serve.read_lease import ReadLease
@@ -73,7 +73,7 @@ class NodeBackend:
     binlog_index: binlog_search.BinlogIndex
     cluster: Cluster
     lease: ReadLease
-    ingest: LeaderWork
+    ingest: IngestManager
     failover: FailoverController
     retention: RetentionController
     supervisor: Supervisor

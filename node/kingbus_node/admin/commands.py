@@ -18,9 +18,9 @@ from kingbus_node.cluster.members import MemberKind
 from kingbus_node.config.schema import Config
 from kingbus_node.failover.controller import FailoverController
 from kingbus_node.failover.state import Primary, PromotionResult
-from kingbus_node.ingest.manager import LeaderWork
+from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.status import SourceDetails, settings_view, source_view
-from kingbus_node.ingest.switch import COMMIT_TIMEOUT, Switching, explained
+from kingbus_node.ingest.switch import COMMIT_TIMEOUT, SourceSwitcher, as_rejection
 from kingbus_node.raft.errors import DeadlineError
 from kingbus_node.retention.controller import RetentionController
 from kingbus_node.serve.sql.view import PurgeOutcome
@@ -50,9 +50,9 @@ class AdminCommands:
         config: Config,
         log: ReadableLog,
         cluster: Cluster,
-        ingest: LeaderWork,
+        ingest: IngestManager,
         retention: RetentionController,
-        switcher: Switching,
+        switcher: SourceSwitcher,
         failover: FailoverController,
         init_warnings: Callable[[], Sequence[str]] = tuple,
     ) -> None:
@@ -176,7 +176,7 @@ class AdminCommands:
     def _details(self) -> SourceDetails:
         """Return the source details without checking leadership, which may have moved since a command succeeded."""
         status, state = self._ingest.status(), self._log.state
-        with explained():
+        with as_rejection():
             shown = settings.shown(self._config, state.metadata)
         return SourceDetails(
             settings=settings_view(shown),
@@ -205,8 +205,8 @@ class AdminCommands:
         leader_term = self._change_settings(
             action, lambda metadata: settings.stopped(self._config, metadata, value=True)
         )
-        with explained():
-            if not self._ingest.await_obeyed(leader_term, COMMIT_TIMEOUT):
+        with as_rejection():
+            if not self._ingest.await_applied(leader_term, COMMIT_TIMEOUT):
                 raise DeadlineError(
                     "replication is stopping, but its last events are not committed yet: check that the cluster has "
                     "a quorum"
@@ -222,7 +222,7 @@ class AdminCommands:
     def _await_source(self, leader_term: LeaderTerm) -> None:
         """Wait a few seconds for the reader to connect or fail, so that its status reflects the new settings."""
         deadline = time.monotonic() + _CONNECT_WAIT
-        applied = self._ingest.await_obeyed(leader_term, _CONNECT_WAIT)
+        applied = self._ingest.await_applied(leader_term, _CONNECT_WAIT)
         while applied and time.monotonic() < deadline:
             status = self._ingest.status()
             if status.error is not None or status.state is not SourceState.CONNECTING:
@@ -236,11 +236,11 @@ class AdminCommands:
             wanted = make(metadata)
             return {} if metadata.get(KEY_SETTINGS) == wanted else {KEY_SETTINGS: wanted}
 
-        with explained(), self._switcher.turn.take(what):
+        with as_rejection(), self._switcher.lock.hold(what):
             leader_term = self._cluster.leader_term()
             index = self._ingest.metadata.update(leader_term, changes, _deadline())
             if index is not None:
-                self._ingest.reconsider(leader_term, index)  # applies even if the commit comes after the timeout
+                self._ingest.reload_settings(leader_term, index)  # applies even if the commit comes after the timeout
                 if not leader_term.wait_committed(index, _deadline()):
                     raise DeadlineError(
                         "the change was not committed in time, but may still be: check that the cluster has a quorum"
@@ -253,7 +253,7 @@ class AdminCommands:
         leader_term = self._cluster.leader_term()
         if reset_log:
             changes = {"start": "earliest", **changes}
-        with explained():
+        with as_rejection():
             self._switcher.switch(leader_term, changes, force=force, accept_purged=accept_purged, reset_log=reset_log)
         return self._details()
 
@@ -262,18 +262,18 @@ class AdminCommands:
         return self._failover.view()
 
     def _promote(self, to: str | None, accept_loss: bool, dry_run: bool) -> PromotionResult:
-        with explained():
+        with as_rejection():
             return self._failover.dry_run(to) if dry_run else self._failover.promote(to, accept_loss=accept_loss)
 
     def _rejoin(self, server: str) -> None:
-        with explained():
+        with as_rejection():
             self._failover.rejoin(server)
 
     # -- this node
 
     def bootstrap(self, cluster_id: str | None, incarnation: str | None, voters: int) -> BootstrapResult:
         """Bootstrap a new cluster on this node, whose data directory must be empty."""
-        with leadership_errors(), explained():
+        with leadership_errors(), as_rejection():
             number = None if incarnation is None else int(incarnation)
             warnings = tuple(self._init_warnings())  # before the new cluster stores anything itself
             created = self._cluster.bootstrap(
@@ -283,7 +283,7 @@ class AdminCommands:
 
     def bootstrap_from_log(self) -> BootstrapResult:
         """Bootstrap a new cluster from this node's log, to recover from the permanent loss of a majority."""
-        with leadership_errors(), explained():
+        with leadership_errors(), as_rejection():
             return self._cluster.force_new_cluster(_deadline())
 
     # -- the cluster
@@ -295,27 +295,27 @@ class AdminCommands:
             raise CommandRejected(HTTPStatus.UNPROCESSABLE_ENTITY, f"address: {error}") from error
         if not parsed.port:
             raise CommandRejected(HTTPStatus.UNPROCESSABLE_ENTITY, f"address: {address} has no port")
-        with explained():
+        with as_rejection():
             self._cluster.add_member(
                 name or str(parsed), str(parsed), role=role, priority=priority, deadline=_deadline()
             )
 
     def _remove_member(self, name: str) -> None:
-        with explained():
+        with as_rejection():
             self._cluster.remove_member(name, _deadline())
 
     def _transfer(self, to: str | None) -> str:
-        with explained():
+        with as_rejection():
             return self._cluster.transfer(to, _deadline())
 
     def _purge(self, to: str | None, before: float | None, dry_run: bool) -> PurgeOutcome | None:
-        with _archive_errors(), explained():
+        with _archive_errors(), as_rejection():
             return self._retention.purge(to, before, dry_run=dry_run)
 
     def _free_disk(self, to: str | None, before: float | None, dry_run: bool) -> int:
         if self._config.archive.url is None:
             raise CommandRejected(HTTPStatus.CONFLICT, "--keep-archived needs an archive, and archive.url is not set")
-        with _archive_errors(), explained():
+        with _archive_errors(), as_rejection():
             return self._retention.free_disk(to, before, dry_run=dry_run)
 
 

@@ -10,7 +10,7 @@ from kingbus_node.admin.commands import AdminCommands
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.config.schema import Config
-from kingbus_node.ingest.manager import LeaderWork
+from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.store.errors import UnknownLogError
@@ -29,7 +29,9 @@ _MAX_NAME = 512  # of a binlog, including its directory
 class ServeBackend:
     """The callbacks of `Supervisor`, and the leader's side of their RPCs. Thread-safe."""
 
-    def __init__(self, config: Config, log: Log, cluster: Cluster, ingest: LeaderWork, commands: AdminCommands) -> None:
+    def __init__(
+        self, config: Config, log: Log, cluster: Cluster, ingest: IngestManager, commands: AdminCommands
+    ) -> None:
         self._config = config
         self._log = log
         self._cluster = cluster
@@ -48,7 +50,7 @@ class ServeBackend:
             raise kind(str(error)) from error
 
     def ask_source(self, what: str, seconds: float) -> int | None:
-        """Run `LeaderWork.ask_source` on the leader, the only node that is connected to the source."""
+        """Run `IngestManager.ask_source` on the leader, the only node that is connected to the source."""
         if self._cluster.is_leader:
             return self._ingest.ask_source(what, seconds)
         try:

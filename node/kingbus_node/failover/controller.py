@@ -54,8 +54,8 @@ from kingbus_node.failover.state import (
     is_primary,
 )
 from kingbus_node.failover.topology import METADATA_TIMEOUT, Topology
-from kingbus_node.ingest.manager import LeaderWork
-from kingbus_node.ingest.switch import Switching, explained
+from kingbus_node.ingest.manager import IngestManager
+from kingbus_node.ingest.switch import SourceSwitcher, as_rejection
 from kingbus_node.raft.errors import ConsensusError, DeadlineError, NotLeaderError, UndecidedError
 from kingbus_node.source.commit_monitor import STALLED
 from kingbus_node.source.errors import LateError, SourceError
@@ -79,7 +79,7 @@ class FailoverController:
     """The failover thread and its commands. Call `start` and `stop` once; everything else is thread-safe."""
 
     def __init__(
-        self, config: Config, log: ReadableLog, cluster: Cluster, ingest: LeaderWork, switcher: Switching
+        self, config: Config, log: ReadableLog, cluster: Cluster, ingest: IngestManager, switcher: SourceSwitcher
     ) -> None:
         self._cluster = cluster
         self._ingest = ingest
@@ -247,7 +247,7 @@ class FailoverController:
         """Make a former source a replica of this cluster. Raises CommandRejected, for instance for errant transactions."""
         leader_term = self._cluster.leader_term()
         endpoint = self._topology.resolve(name)
-        with explained(), self._switcher.turn.take(f"{endpoint} is being made a replica"):
+        with as_rejection(), self._switcher.lock.hold(f"{endpoint} is being made a replica"):
             if endpoint == self._topology.source():
                 raise CommandRejected(HTTPStatus.CONFLICT, f"{endpoint} is the source, so it cannot become a replica")
             if Promotion.current(self._topology.state.metadata) is not None:
@@ -299,7 +299,7 @@ class FailoverController:
             return {KEY_PROMOTION: replace(promotion, number=number).stored, KEY_PROMOTION_COUNT: number}
 
         deadline = time.monotonic() + METADATA_TIMEOUT
-        with explained():
+        with as_rejection():
             index = self._ingest.metadata.update(leader_term, change, deadline)
             if index is not None and not leader_term.wait_committed(index, deadline):
                 raise DeadlineError(

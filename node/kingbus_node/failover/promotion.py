@@ -26,8 +26,8 @@ from kingbus_node.failover.state import (
     event_metadata,
 )
 from kingbus_node.failover.topology import Topology
-from kingbus_node.ingest.manager import LeaderWork
-from kingbus_node.ingest.switch import Switching, explained
+from kingbus_node.ingest.manager import IngestManager
+from kingbus_node.ingest.switch import SourceSwitcher, as_rejection
 from kingbus_node.source.connection import QueryError
 from kingbus_node.source.errors import Disconnected, SourceError
 from kingbus_node.source.reader import SourceState
@@ -68,7 +68,7 @@ class Progress:
 class PromotionRunner:
     """The runner of promotions. Every method is idempotent, so any leader can repeat it."""
 
-    def __init__(self, topology: Topology, ingest: LeaderWork, switcher: Switching) -> None:
+    def __init__(self, topology: Topology, ingest: IngestManager, switcher: SourceSwitcher) -> None:
         self._topology = topology
         self._ingest = ingest
         self._switcher = switcher
@@ -77,7 +77,7 @@ class PromotionRunner:
         """Run the remaining steps of a promotion. On return it has either succeeded or been refused."""
         target = Address.parse(request.to)
         try:
-            with explained():
+            with as_rejection():
                 if self._topology.source() != target:
                     self._replace_source(leader_term, request, target, progress)
                 self.make_writable(leader_term, target, progress, request)
@@ -94,7 +94,7 @@ class PromotionRunner:
         """Run the steps up to recording `target` as the source in the cluster metadata."""
         source = progress.old_source = self._topology.source()
         with (
-            self._switcher.turn.take(f"{target} is being promoted to replace {source}"),
+            self._switcher.lock.hold(f"{target} is being promoted to replace {source}"),
             self._topology.changing(target) as server,
         ):
             status = server.poll()
@@ -102,7 +102,7 @@ class PromotionRunner:
                 server.disable_semi_sync(self._topology.deadline())
                 server.start_replication(self._topology.deadline())
             progress.is_switchover = self._try_switchover(leader_term, request, source, server, progress)
-            with self._switcher.left(leader_term):
+            with self._switcher.paused(leader_term):
                 with progress.step(f"wait for {target} to apply the whole log"):
                     failed = source if progress.read_only_at is None else None
                     self._await_applied(
@@ -221,7 +221,7 @@ class PromotionRunner:
             server.enable_semi_sync(self._topology.deadline())
         try:
             with progress.step(f"switch the cluster to {target}"):
-                self._switcher.take(leader_term, {"endpoints": [str(target)]})
+                self._switcher.switch_paused(leader_term, {"endpoints": [str(target)]})
         except (CommandRejected, SourceError):
             server.disable_semi_sync(self._topology.deadline())
             server.start_replication(self._topology.deadline())
@@ -286,7 +286,7 @@ class PromotionRunner:
             return
         try:
             with (
-                self._switcher.turn.take(f"{old} is being made a replica"),
+                self._switcher.lock.hold(f"{old} is being made a replica"),
                 progress.step(f"make {old} a replica of the cluster", str(old)),
                 self._topology.changing(old) as server,
             ):

@@ -22,7 +22,7 @@ from kingbus_node.failover.protection import KEY_SKIPPED, stored_list, why_start
 from kingbus_node.failover.server.status import AccessMode, ServerStatus
 from kingbus_node.failover.state import KEY_NEXT_SOURCES, Promotion, event_metadata
 from kingbus_node.failover.topology import Topology
-from kingbus_node.ingest.manager import LeaderWork
+from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.source.errors import Refused, SourceError
 from kingbus_node.source.metadata import known_identity
 from kingbus_node.source.reader import SourceState
@@ -48,7 +48,7 @@ class TopologyReconciler:
         self,
         topology: Topology,
         cluster: Cluster,
-        ingest: LeaderWork,
+        ingest: IngestManager,
         runner: PromotionRunner,
         request_promotion: Callable[[LeaderTerm, Promotion], object],
     ) -> None:

@@ -29,7 +29,7 @@ from kingbus_node.failover.server.base import ManagedServer
 from kingbus_node.failover.server.connect import connect_admin
 from kingbus_node.failover.server.status import FILTERED, ServerStatus, Upstream
 from kingbus_node.failover.state import KEY_UPSTREAM, Promotion
-from kingbus_node.ingest.manager import LeaderWork
+from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.raft.errors import DeadlineError
 from kingbus_node.source.metadata import known_identity, never_logged
 from kingbus_node.source.reader import SourceState
@@ -50,7 +50,7 @@ METADATA_TIMEOUT: Final = 10.0
 class Topology:
     """The managed servers. `polling` and `sample_gtids` are for a single thread; everything else is thread-safe."""
 
-    def __init__(self, config: Config, log: ReadableLog, cluster: Cluster, ingest: LeaderWork) -> None:
+    def __init__(self, config: Config, log: ReadableLog, cluster: Cluster, ingest: IngestManager) -> None:
         self.config = config
         self._log = log
         self._cluster = cluster

@@ -55,10 +55,10 @@ logger = logging.getLogger(__name__)
 _FIRST_RETRY: Final = 0.1
 _MAX_RETRY: Final = 5.0
 _POLL_INTERVAL: Final = 0.05
-REFUSING: Final = 3.0
+REFUSAL_TIMEOUT: Final = 3.0
 """Seconds of refusals after which a switch to a new source is abandoned."""
 FIRST_EVENT_TIMEOUT: Final = 15.0
-_LASTED: Final = 10.0
+_BACKOFF_RESET_AFTER: Final = 10.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,7 +82,7 @@ class _Totals:
         )
 
 
-class LeaderWork:
+class IngestManager:
     """The manager of the leader's source reader. Call `start` and `stop` once each; the rest is thread-safe."""
 
     def __init__(
@@ -112,15 +112,15 @@ class LeaderWork:
         self._closing = False
         self._reader_ended = False
         self._restart = False
-        self._due: set[int] = set()  # uncommitted entries that change the source settings
-        self._resting = False  # replication is stopped or paused by a command
-        self._obeys = False  # the last committed settings are in effect
+        self._pending: set[int] = set()  # uncommitted entries that change the source settings
+        self._idle = False  # replication is stopped or paused by a command
+        self._applied = False  # the last committed settings are in effect
         self._paused: LeaderTerm | None = None
         self._attempt: tuple[LeaderTerm, Switch] | None = None
         self._warned = False
         self._saw_semi_sync = False  # the log records it only when the reader connects
-        self._past = _Totals()
-        self._reading: LeaderTerm | None = None  # the leader term that `_reader` belongs to
+        self._totals = _Totals()
+        self._reader_term: LeaderTerm | None = None  # the leader term that `_reader` belongs to
         self._reader: SourceReader | None = None
         self._probe: tuple[LeaderTerm, SourceProbe] | None = None  # the probe connection of the running reader
         self._thread = threading.Thread(target=self._run, name="leader-work", daemon=True)
@@ -143,21 +143,21 @@ class LeaderWork:
         with self._changed:
             self._leader_term = leader_term
             if leader_term is None:
-                self._due.clear()
+                self._pending.clear()
             self._changed.notify_all()
 
-    def reconsider(self, leader_term: LeaderTerm, index: int) -> None:
+    def reload_settings(self, leader_term: LeaderTerm, index: int) -> None:
         """Reconnect with the source settings of entry `index` once it is committed. Does not block."""
         with self._changed:
-            self._due.add(index)
+            self._pending.add(index)
         self._reload_committed(leader_term.commit_index)
 
     def _reload_committed(self, committed: int) -> None:
         with self._changed:
-            due = {index for index in self._due if index <= committed}
+            due = {index for index in self._pending if index <= committed}
             if due:
-                self._due -= due
-                self._restart, self._obeys = True, False
+                self._pending -= due
+                self._restart, self._applied = True, False
                 self._changed.notify_all()
 
     def pause(self, leader_term: LeaderTerm, timeout: float) -> bool:
@@ -169,16 +169,16 @@ class LeaderWork:
             self._paused = leader_term
             self._restart = True
             self._changed.notify_all()
-            rests = self._changed.wait_for(lambda: self._resting or leader_term.ended, timeout)
+            is_idle = self._changed.wait_for(lambda: self._idle or leader_term.ended, timeout)
         try:
-            if rests and leader_term.wait_committed(leader_term.last_index, deadline):
+            if is_idle and leader_term.wait_committed(leader_term.last_index, deadline):
                 return True
         except UndecidedError as error:  # it concerns received events; the command has changed nothing yet
             raise NotLeaderError(error.leader) from error
         self.resume()
         return False
 
-    def await_obeyed(self, leader_term: LeaderTerm, timeout: float) -> bool:
+    def await_applied(self, leader_term: LeaderTerm, timeout: float) -> bool:
         """Wait until the committed source settings are in effect, and return False on a timeout.
         They are in effect when the reader has restarted with them, or has stopped and all that it read is committed.
         """
@@ -186,10 +186,12 @@ class LeaderWork:
         with self._changed:
             if self._leader_term is not leader_term:  # a new leader term starts with the committed settings
                 return True
-            applied = self._changed.wait_for(lambda: (self._obeys and not self._due) or leader_term.ended, timeout)
-            rests = self._resting
+            applied = self._changed.wait_for(
+                lambda: (self._applied and not self._pending) or leader_term.ended, timeout
+            )
+            is_idle = self._idle
         try:
-            return applied and (not rests or leader_term.wait_committed(leader_term.last_index, deadline))
+            return applied and (not is_idle or leader_term.wait_committed(leader_term.last_index, deadline))
         except NotLeaderError:
             return True
 
@@ -199,7 +201,7 @@ class LeaderWork:
             self._restart = True
             self._changed.notify_all()
 
-    def take(self, switch: Switch, leader_term: LeaderTerm, timeout: float) -> str | None:
+    def switch_source(self, switch: Switch, leader_term: LeaderTerm, timeout: float) -> str | None:
         """Switch to another source while paused. Return None once the log records it and replication has resumed.
 
         Otherwise return the reason; nothing has changed and replication is still paused. Raises `DeadlineError` if
@@ -213,14 +215,14 @@ class LeaderWork:
             self._changed.notify_all()
         try:
             reason = self._await_switch(switch, leader_term)
-            is_left = reason is not None and self.pause(leader_term, timeout)
+            is_paused = reason is not None and self.pause(leader_term, timeout)
         except NotLeaderError as error:  # the switch may still be committed
             raise UndecidedError(error.leader) from error
         if reason is None:
             with self._changed:
                 self._attempt = None  # the next reader uses the settings in the log
             return None
-        if not is_left:
+        if not is_paused:
             raise DeadlineError(
                 "the first events from the new source are not committed, so the outcome of the switch is unknown: "
                 "check `kingbus source show` once the cluster has a quorum"
@@ -233,23 +235,23 @@ class LeaderWork:
     def _await_switch(self, switch: Switch, leader_term: LeaderTerm) -> str | None:
         """Wait until a new source's first events are committed. Return None, or the reason for giving up."""
         started = time.monotonic()
-        refused: float | None = None
+        refused_at: float | None = None
         while not (switch.is_made(self._log.state.metadata) and known_identity(self._log.state)):
             leader_term.check()
             now, status = time.monotonic(), self.status()
-            refused = (refused or now) if status.state is SourceState.REFUSED else None
-            if now - started >= FIRST_EVENT_TIMEOUT or (refused is not None and now - refused >= REFUSING):
+            refused_at = (refused_at or now) if status.state is SourceState.REFUSED else None
+            if now - started >= FIRST_EVENT_TIMEOUT or (refused_at is not None and now - refused_at >= REFUSAL_TIMEOUT):
                 return status.error or f"no events were received from it for {now - started:.0f} s"
             time.sleep(_POLL_INTERVAL)  # there is no event to wait on, so poll
         return None
 
-    def ask_source(self, what: str, seconds: float) -> int | None:
+    def ask_source(self, query: str, seconds: float) -> int | None:
         """Answer a query of `serve.dump.replica_ahead.SourceQueries`. Return None on a timeout or without a reader."""
-        reading, deadline = self._probe, time.monotonic() + seconds
-        if reading is None:
+        running, deadline = self._probe, time.monotonic() + seconds
+        if running is None:
             return None
-        leader_term, probe = reading
-        if what == "level":
+        leader_term, probe = running
+        if query == "level":
             return probe.source_catch_up_index(seconds)
         unlogged = probe.unlogged_gtids_index(seconds)
         if unlogged is None:
@@ -267,34 +269,34 @@ class LeaderWork:
             return None
 
     def source_clock(self, seconds: float) -> float | None:
-        reading = self._probe
-        return None if reading is None else reading[1].clock(seconds)
+        running = self._probe
+        return None if running is None else running[1].clock(seconds)
 
     def committed(self, index: int) -> None:
         """Report commits up to `index`. Call it in the Raft thread, so that a reader sees only those of its term."""
-        if self._due:
+        if self._pending:
             self._reload_committed(index)
         reader, leader_term = self._reader, self._leader_term
-        if reader is not None and leader_term is not None and leader_term is self._reading:
+        if reader is not None and leader_term is not None and leader_term is self._reader_term:
             reader.committed(index)
 
     def status(self) -> SourceStatus:
         """Return the source status, with counters summed over all leader terms."""
         with self._changed:  # so that no reader is counted twice
-            reader, past, reads = self._reader, self._past, self._leader_term is not None
+            reader, totals, is_leader = self._reader, self._totals, self._leader_term is not None
         endpoint = first_endpoint(self._config, self._log.state.metadata)
         if reader is None:
             return SourceStatus(SourceState.STOPPED, endpoint, commit_wait_seconds=self._monitor.waiting_seconds)
         status = reader.status()
-        if not reads:
+        if not is_leader:
             status = replace(status, endpoint=endpoint)
         return replace(
             status,
-            events=past.events + status.events,
-            bytes=past.bytes + status.bytes,
-            transactions=past.transactions + status.transactions,
-            reconnects=max(0, past.connections + reader.connections - 1),
-            acks=past.acks + status.acks,
+            events=totals.events + status.events,
+            bytes=totals.bytes + status.bytes,
+            transactions=totals.transactions + status.transactions,
+            reconnects=max(0, totals.connections + reader.connections - 1),
+            acks=totals.acks + status.acks,
             warnings=self._current_warnings(status.warnings),
             commit_wait_seconds=self._monitor.waiting_seconds,
         )
@@ -327,7 +329,7 @@ class LeaderWork:
             while not self._is_over(leader_term):
                 started = time.monotonic()
                 try:
-                    if self._work(leader_term):
+                    if self._run_reader(leader_term):
                         continue
                 except ConfigError as error:
                     logger.error("cannot replicate from the source: %s", error)
@@ -337,7 +339,7 @@ class LeaderWork:
                     logger.warning("cannot start the source reader yet; retrying: %s", error)
                 except Exception:
                     logger.exception("unexpected error while running the source reader; retrying")
-                if time.monotonic() - started > _LASTED:
+                if time.monotonic() - started > _BACKOFF_RESET_AFTER:
                     backoff.reset()
                 self._back_off(leader_term, backoff.next())
 
@@ -354,19 +356,19 @@ class LeaderWork:
         with self._changed:
             self._changed.wait_for(lambda: self._closing or leader_term.ended or self._restart, seconds)
 
-    def _work(self, leader_term: LeaderTerm) -> bool:
+    def _run_reader(self, leader_term: LeaderTerm) -> bool:
         """Run one reader until the term ends, the reader ends or a restart is requested. Return True to restart."""
         with self._changed:
-            self._restart = self._reader_ended = self._resting = False
+            self._restart = self._reader_ended = self._idle = False
             switch = self._attempt[1] if self._attempt is not None and self._attempt[0] is leader_term else None
         self._cancel_open(leader_term)
-        uuid = self._agree(leader_term)
+        uuid = self._init_metadata(leader_term)
         metadata = self._log.state.metadata if switch is None else {KEY_SETTINGS: dict(switch.settings)}
         with self._changed:
-            self._resting = is_stopped(metadata) or self._paused is leader_term
-            self._obeys = self._resting and not self._restart
+            self._idle = is_stopped(metadata) or self._paused is leader_term
+            self._applied = self._idle and not self._restart
             self._changed.notify_all()
-        if self._resting:
+        if self._idle:
             reason = (
                 "resume it with `kingbus source start`" if is_stopped(metadata) else "a source switch is in progress"
             )
@@ -392,26 +394,26 @@ class LeaderWork:
         probe = SourceProbe(settings, reader, self._log)
         with self._changed:
             if self._reader is not None:
-                self._past = self._past.plus(self._reader)
-            self._reader, self._reading = reader, leader_term
+                self._totals = self._totals.plus(self._reader)
+            self._reader, self._reader_term = reader, leader_term
         try:
             reader.start()
             refresher.start(reader.status)
             with self._changed:
-                self._obeys = not self._restart
+                self._applied = not self._restart
                 self._changed.notify_all()
             self._probe = leader_term, probe
             self._wait(leader_term)
         finally:
             self._probe = None
             refresher.stop()
-            self._end(reader, leader_term)  # before anything else that may fail: nothing would stop it later
+            self._stop_reader(reader, leader_term)  # before anything else that may fail: nothing would stop it later
             probe.close()
         if switch is not None:  # the outcome of the switch is known once the reader's entries are committed
-            self._await(leader_term, leader_term.last_index)
+            self._await_commit(leader_term, leader_term.last_index)
         return self._restart
 
-    def _end(self, reader: SourceReader, leader_term: LeaderTerm) -> None:
+    def _stop_reader(self, reader: SourceReader, leader_term: LeaderTerm) -> None:
         """Stop the reader and wait for it. Its last proposals must not interleave with those of the next reader."""
         while not reader.stop():
             logger.warning("still waiting for the source reader to stop: the log is not accepting its entries")
@@ -429,26 +431,26 @@ class LeaderWork:
 
     def _cancel_open(self, leader_term: LeaderTerm) -> None:
         """Cancel a transaction that an earlier leader left unfinished. All earlier entries are committed by now."""
-        opened = self._log.state.open_index
-        if opened is not None:
-            logger.info("cancelling the unfinished transaction that begins with entry %d", opened)
-            self._await(leader_term, leader_term.propose([Entry(Kind.CANCEL)]))
+        index = self._log.state.open_index
+        if index is not None:
+            logger.info("cancelling the unfinished transaction that begins with entry %d", index)
+            self._await_commit(leader_term, leader_term.propose([Entry(Kind.CANCEL)]))
 
-    def _agree(self, leader_term: LeaderTerm) -> str:
+    def _init_metadata(self, leader_term: LeaderTerm) -> str:
         """Propose any missing initial metadata, and return the cluster's server_uuid."""
         metadata = self._log.state.metadata
         if not self._warned:
             self._warned = True
-            for sentence in ignored(self._config, metadata):
-                logger.warning("%s", sentence)
-        while self._missing(metadata):
+            for warning in ignored(self._config, metadata):
+                logger.warning("%s", warning)
+        while self._missing_metadata(metadata):
             with contextlib.suppress(DeadlineError):  # retry for as long as the term lasts
-                self.metadata.update(leader_term, self._missing, time.monotonic() + 0.5)
+                self.metadata.update(leader_term, self._missing_metadata, time.monotonic() + 0.5)
             self._check(leader_term)
             metadata = self._log.state.metadata
         return str(metadata[KEY_CLUSTER_UUID])
 
-    def _missing(self, metadata: Mapping[str, Json]) -> dict[str, Json]:
+    def _missing_metadata(self, metadata: Mapping[str, Json]) -> dict[str, Json]:
         """Return the initial cluster metadata that the log lacks.
 
         A cluster created from another cluster's log gets its own server_uuid. Both may be running, as after restoring a
@@ -457,15 +459,15 @@ class LeaderWork:
         """
         missing: dict[str, Json] = {}
         known, cluster = metadata.get(KEY_CLUSTER_UUID), self._cluster_id()
-        own = str(uuid.uuid5(uuid.NAMESPACE_OID, cluster)) if went_on(cluster) else None
-        if not isinstance(known, str) or known != (own or known):
-            missing[KEY_CLUSTER_UUID] = own or str(uuid.uuid4())
+        derived = str(uuid.uuid5(uuid.NAMESPACE_OID, cluster)) if went_on(cluster) else None
+        if not isinstance(known, str) or known != (derived or known):
+            missing[KEY_CLUSTER_UUID] = derived or str(uuid.uuid4())
             missing |= {key: None for key in (KEY_PROTECTED, KEY_PROMOTION) if key in metadata}
         if not is_seeded(metadata):
             missing[KEY_SETTINGS] = seed(self._config)
         return missing
 
-    def _await(self, leader_term: LeaderTerm, index: int) -> None:
+    def _await_commit(self, leader_term: LeaderTerm, index: int) -> None:
         while not leader_term.wait_committed(index, time.monotonic() + 0.5):
             self._check(leader_term)
 

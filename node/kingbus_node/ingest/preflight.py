@@ -39,7 +39,7 @@ class LogEnd:
 
 
 @dataclass(frozen=True, slots=True)
-class Survey:
+class Preflight:
     """The result of checking a candidate source."""
 
     endpoint: Address
@@ -50,50 +50,50 @@ class Survey:
     without_gtid: str = ""  # the position of its first transaction without a GTID after the end of the log
 
 
-def survey(
+def run_preflight(
     settings: SourceSettings,
     replica: Replica,
     flavor: Flavor | None,
     log_gtids: ExecutedSet | None,
     deleted: Collection[int] = (),
     unlogged: GtidSet | None = None,
-    place: LogEnd | None = None,
-) -> Survey:
+    end: LogEnd | None = None,
+) -> Preflight:
     """Check the first endpoint that responds. `flavor`, `log_gtids`: the log's flavor and GTIDs; None if it is empty.
-    `deleted`: see `lacking`. `unlogged`: see `never_logged`. `place`: the end of the log.
+    `deleted`: see `lacking`. `unlogged`: see `never_logged`. `end`: the end of the log.
     Raises Disconnected if none responds, or Refused if the server cannot be a source for this log at all.
     """
     failures: list[str] = []
     for endpoint in settings.endpoints:
         try:
-            info, without_gtid = _query_server(endpoint, settings, replica, flavor, place)
+            info, without_gtid = _query_server(endpoint, settings, replica, flavor, end)
         except Disconnected as error:
             failures.append(f"{endpoint}: {error}")
             continue
         if log_gtids is None:
-            return Survey(endpoint, info, "", "")
+            return Preflight(endpoint, info, "", "")
         purged = _purged(log_gtids, info, unlogged or GtidSet())
-        lacks = lacking(log_gtids, info, deleted=deleted)
-        return Survey(endpoint, info, lacks, purged, position_in(log_gtids, info), without_gtid)
+        missing = lacking(log_gtids, info, deleted=deleted)
+        return Preflight(endpoint, info, missing, purged, position_in(log_gtids, info), without_gtid)
     raise Disconnected(failures[0] if len(failures) == 1 else "no endpoint is reachable: " + "; ".join(failures))
 
 
 def _query_server(
-    endpoint: Address, settings: SourceSettings, replica: Replica, flavor: Flavor | None, place: LogEnd | None
+    endpoint: Address, settings: SourceSettings, replica: Replica, flavor: Flavor | None, end: LogEnd | None
 ) -> tuple[SourceInfo, str]:
     with contextlib.closing(SourceConnection.open(endpoint, settings, Wakeup())) as connection:
         info = with_oldest(connection, introduce(connection, settings, replica, _HEARTBEAT, flavor))
-        same = place is not None and info.flavor is Flavor.MYSQL and info.identity == place.identity
-        return info, _without_gtid(connection, place) if place is not None and same else ""
+        same = end is not None and info.flavor is Flavor.MYSQL and info.identity == end.identity
+        return info, _without_gtid(connection, end) if end is not None and same else ""
 
 
-def _without_gtid(connection: SourceConnection, place: LogEnd) -> str:
+def _without_gtid(connection: SourceConnection, end: LogEnd) -> str:
     """Find a transaction without a GTID, which a switch would skip. A change of gtid_mode starts a new file."""
     names: list[str] = []
     with contextlib.suppress(QueryError, Refused):  # the account may lack the privilege
         names = [str(row[0]) for row in connection.query("SHOW BINARY LOGS")]
-    offset = f" FROM {place.position}"
-    for name in names[names.index(place.file) :] if place.file in names else ():
+    offset = f" FROM {end.position}"
+    for name in names[names.index(end.file) :] if end.file in names else ():
         with contextlib.suppress(QueryError, Refused):  # or there may be no event after that position
             for row in connection.query(f"SHOW BINLOG EVENTS IN '{name}'{offset} LIMIT 4"):
                 if row[2] == "Anonymous_Gtid":
@@ -102,7 +102,7 @@ def _without_gtid(connection: SourceConnection, place: LogEnd) -> str:
     return ""
 
 
-def reused(log: ReadableLog, settings: SourceSettings, replica: Replica, result: Survey) -> str:
+def check_gtid_reuse(log: ReadableLog, settings: SourceSettings, replica: Replica, result: Preflight) -> str:
     if result.info.flavor is not Flavor.MYSQL:
         return ""
     wakeups, flavor = (Wakeup(), Wakeup()), result.info.flavor

@@ -43,10 +43,10 @@ T = TypeVar("T")
 
 logger = logging.getLogger(__name__)
 
-_STEP: Final = 0.01
+_POLL_INTERVAL: Final = 0.01
 
 
-Place = tuple[str, int]
+BinlogPosition = tuple[str, int]
 """A binlog file name on the source, and a position in it."""
 
 
@@ -63,8 +63,8 @@ class SourceProbe:
         self._closed = False
         self._interrupter = Line()
         self._connection: SourceConnection | None = None
-        self._whom: tuple[Address, str | None] | None = None  # the connected server's address and identity
-        self._turn = threading.Lock()
+        self._server: tuple[Address, str | None] | None = None  # the connected server's address and identity
+        self._unlogged_lock = threading.Lock()
         self._unlogged: tuple[float, Json] = -math.inf, None  # when the last query started, and its result
 
     def close(self) -> None:
@@ -72,13 +72,13 @@ class SourceProbe:
         self._closed = True
         self._closing.set()
         self._interrupter.end()
-        self._leave()
+        self._disconnect_if_closed()
 
-    def _leave(self) -> None:
+    def _disconnect_if_closed(self) -> None:
         """Disconnect after `close`. If another thread is using the connection, that thread does so when it finishes."""
         if self._closed and self._lock.acquire(blocking=False):
             try:
-                self._hang_up()
+                self._disconnect()
             finally:
                 self._lock.release()
 
@@ -87,19 +87,19 @@ class SourceProbe:
         deadline = time.monotonic() + seconds
         reader = self._reader
         status, connection = reader.status(), reader.connections
-        end = self._query(status, _end, seconds)
+        end = self._query(status, _binlog_end, seconds)
         if end is None:
             return None
-        received: Place | None = None
+        received: BinlogPosition | None = None
         while time.monotonic() < deadline and reader.connections == connection:
             if received is None and _reaches(reader.passed, end):
                 received = reader.position
             state = self._log.state
             if state.file is not None and received is not None and known_identity(state) == status.identity:
-                held = state.file.source_name, state.end_pos
-                if _reaches(held, received):
+                log_end = state.file.source_name, state.end_pos
+                if _reaches(log_end, received):
                     return state.visible_index
-            time.sleep(_STEP)
+            time.sleep(_POLL_INTERVAL)
         return None
 
     def unlogged_gtids_index(self, seconds: float) -> Json:
@@ -110,17 +110,19 @@ class SourceProbe:
         known to have it; the id of the source's first file, for an empty position; and whether a forced switch gave the
         domain up, in which case this source lacks its data but another may have them.
         """
-        asked = time.monotonic()
-        deadline = asked + seconds
-        if not self._turn.acquire(timeout=seconds):
+        asked_at = time.monotonic()
+        deadline = asked_at + seconds
+        if not self._unlogged_lock.acquire(timeout=seconds):
             return None
         try:
-            if self._unlogged[0] < asked:  # otherwise share a newer result: after a failover, all replicas ask at once
+            if (
+                self._unlogged[0] < asked_at
+            ):  # otherwise share a newer result: after a failover, all replicas ask at once
                 started = time.monotonic()
                 self._unlogged = started, self._query_unlogged(deadline)
             return self._unlogged[1]
         finally:
-            self._turn.release()
+            self._unlogged_lock.release()
 
     def clock(self, seconds: float) -> float | None:
         """Return the source's current time in Unix seconds, or None if it does not respond."""
@@ -135,18 +137,18 @@ class SourceProbe:
         if known_identity(state) != status.identity:
             return None  # the log has nothing from this source yet
         if isinstance(state.executed, MariadbState):
-            return self._query(status, partial(_forgotten, state), deadline - time.monotonic())
-        return self._never_logged(status, deadline)
+            return self._query(status, partial(_missing_domains, state), deadline - time.monotonic())
+        return self._query_mysql_unlogged(status, deadline)
 
-    def _never_logged(self, status: SourceStatus, deadline: float) -> str | None:
+    def _query_mysql_unlogged(self, status: SourceStatus, deadline: float) -> str | None:
         purged = self._query(status, _purged, deadline - time.monotonic())
         if purged is None:
             return None
-        if self._lacking(purged) and self.source_catch_up_index(deadline - time.monotonic()) is None:
+        if self._not_in_log(purged) and self.source_catch_up_index(deadline - time.monotonic()) is None:
             return None  # some of them may still arrive
-        return str(self._lacking(purged))
+        return str(self._not_in_log(purged))
 
-    def _lacking(self, gtids: GtidSet) -> GtidSet:
+    def _not_in_log(self, gtids: GtidSet) -> GtidSet:
         executed = self._log.state.executed
         return gtids - executed if isinstance(executed, GtidSet) else gtids
 
@@ -154,31 +156,31 @@ class SourceProbe:
         """Run `query` on the source. Returns None if the reader is not connected, or on an error or timeout."""
         if status.state is not SourceState.CONNECTED or not self._lock.acquire(timeout=max(0.0, seconds)):
             return None
-        deadline, rested = time.monotonic() + seconds, self._connection is not None
-        impatience = threading.Timer(seconds, self._interrupter.cut)
+        deadline, reused = time.monotonic() + seconds, self._connection is not None
+        timer = threading.Timer(seconds, self._interrupter.cut)
         try:
-            impatience.start()
+            timer.start()
             try:
                 return query(self._connected(status))
             except SourceError:
-                if not rested or time.monotonic() >= deadline:
+                if not reused or time.monotonic() >= deadline:
                     raise
-                self._hang_up()  # the source may have closed an idle connection
+                self._disconnect()  # the source may have closed an idle connection
                 return query(self._connected(status))
         except Exception as error:  # noqa: BLE001 - dumps can start without the result
             logger.debug("cannot query the source on the second connection: %s", error)
-            self._hang_up()
+            self._disconnect()
             return None
         finally:
-            impatience.cancel()
+            timer.cancel()
             self._lock.release()
-            self._leave()
+            self._disconnect_if_closed()
 
     def _connected(self, status: SourceStatus) -> SourceConnection:
         """Return the connection, opening it if needed. Raises SourceError, also if a different server responds."""
-        whom = status.endpoint, status.identity
-        if self._connection is None or self._whom != whom:
-            self._hang_up()
+        server = status.endpoint, status.identity
+        if self._connection is None or self._server != server:
+            self._disconnect()
             self._connection = SourceConnection.open(
                 status.endpoint, self._settings, self._closing, self._interrupter.opened
             )
@@ -188,10 +190,10 @@ class SourceProbe:
                 raise Refused(
                     f"{status.endpoint} leads to several servers: expected {status.identity}, found {kind}:{found}"
                 )
-            self._whom = whom
+            self._server = server
         return self._connection
 
-    def _hang_up(self) -> None:
+    def _disconnect(self) -> None:
         if self._connection is not None:
             with contextlib.suppress(SourceError):
                 self._connection.close()
@@ -199,7 +201,7 @@ class SourceProbe:
         self._interrupter.hang_up()
 
 
-def _end(connection: SourceConnection) -> Place:
+def _binlog_end(connection: SourceConnection) -> BinlogPosition:
     try:
         rows = connection.query("SHOW BINARY LOG STATUS")
     except QueryError:  # MariaDB, and MySQL before 8.2
@@ -214,16 +216,16 @@ def _purged(connection: SourceConnection) -> GtidSet:
     return GtidSet.parse(connection.query("SELECT @@GLOBAL.gtid_purged")[0][0] or "")
 
 
-def _forgotten(state: LogState, connection: SourceConnection) -> Json:
+def _missing_domains(state: LogState, connection: SourceConnection) -> Json:
     """Return ``unlogged_gtids_index`` with newly missing domains added. None is removed: a replica that may omit a domain once may
     also omit it after a source switch. `still_untold` is the exception.
     """
     known, source = state.metadata.get(KEY_UNLOGGED), state.metadata.get(KEY_SOURCE)
-    forgotten = dict(known) if isinstance(known, dict) else {}
-    theirs = MariadbState.parse(connection.query("SELECT @@GLOBAL.gtid_binlog_state")[0][0] or "")
+    missing = dict(known) if isinstance(known, dict) else {}
+    source_gtids = MariadbState.parse(connection.query("SELECT @@GLOBAL.gtid_binlog_state")[0][0] or "")
     log_gtids = state.executed.position() if isinstance(state.executed, MariadbState) else {}
-    lost = {domain: gtid for domain, gtid in log_gtids.items() if theirs.newest(domain) is None}
-    new = [gtid for domain, gtid in lost.items() if _last(forgotten.get(str(domain))) != str(gtid)]
+    lost = {domain: gtid for domain, gtid in log_gtids.items() if source_gtids.newest(domain) is None}
+    new = [gtid for domain, gtid in lost.items() if _last_gtid(missing.get(str(domain))) != str(gtid)]
     if new:
         # The source has written nothing in these domains since its oldest file. If that file starts with an empty
         # position, it is the log's first file from this source.
@@ -232,16 +234,16 @@ def _forgotten(state: LogState, connection: SourceConnection) -> Json:
         since = () if oldest is None else (gtid for gtid in oldest.position().values() if gtid.domain not in lost)
         file = source.get("since_file") if isinstance(source, dict) else None
         position = ",".join(map(str, since))
-        given_up = MariadbState.parse(accepted_missing(state.metadata))
-        forgotten |= {str(gtid.domain): [str(gtid), position, file, given_up.has(gtid)] for gtid in new}
-    return forgotten
+        abandoned = MariadbState.parse(accepted_missing(state.metadata))
+        missing |= {str(gtid.domain): [str(gtid), position, file, abandoned.has(gtid)] for gtid in new}
+    return missing
 
 
-def _last(entry: Json) -> Json:
+def _last_gtid(entry: Json) -> Json:
     return entry[0] if isinstance(entry, list) else None
 
 
-def _reaches(position: Place, end: Place) -> bool:
+def _reaches(position: BinlogPosition, end: BinlogPosition) -> bool:
     """Return whether `position` is at or after `end`. Both are positions on the same server."""
     (_, number), (_, other) = split(position[0]), split(end[0])
     return (number or 0, position[1]) >= (other or 0, end[1])

@@ -96,18 +96,18 @@ def _source_state(status: SourceStatus, state: LogState, *, is_leader: bool) -> 
     return "stopped" if is_stopped(state.metadata) else "connecting"
 
 
-def settings_view(shown: Mapping[str, Json]) -> SourceSettings:
-    tls, retry, endpoints, compression = shown["tls"], shown["retry"], shown["endpoints"], shown["compression"]
+def settings_view(stored: Mapping[str, Json]) -> SourceSettings:
+    tls, retry, endpoints, compression = stored["tls"], stored["retry"], stored["endpoints"], stored["compression"]
     return SourceSettings(
         endpoints=[str(endpoint) for endpoint in endpoints] if isinstance(endpoints, list) else [],
-        flavor=str(shown["flavor"]),
-        user=str(shown["user"]),
-        server_id=int(str(shown["server_id"])),
-        semi_sync=shown["semi_sync"] is True,
+        flavor=str(stored["flavor"]),
+        user=str(stored["user"]),
+        server_id=int(str(stored["server_id"])),
+        semi_sync=stored["semi_sync"] is True,
         compression=[str(name) for name in compression] if isinstance(compression, list) else [],
         tls={key: str(value) for key, value in tls.items()} if isinstance(tls, dict) else {},
-        start=str(shown["start"]),
+        start=str(stored["start"]),
         retry={key: float(str(value)) for key, value in retry.items()} if isinstance(retry, dict) else {},
-        stopped=shown["stopped"] is True,
-        accept_missing=str(shown["accept_missing"]),
+        stopped=stored["stopped"] is True,
+        accept_missing=str(stored["accept_missing"]),
     )

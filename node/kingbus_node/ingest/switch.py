@@ -17,8 +17,8 @@ from kingbus_node.cluster.forwarding import outcome_unknown
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.config.schema import Config
-from kingbus_node.ingest.manager import LeaderWork
-from kingbus_node.ingest.preflight import LogEnd, Survey, reused, survey
+from kingbus_node.ingest.manager import IngestManager
+from kingbus_node.ingest.preflight import LogEnd, Preflight, check_gtid_reuse, run_preflight
 from kingbus_node.raft.errors import (
     ChangeRefusedError,
     ConsensusClosedError,
@@ -44,15 +44,15 @@ from kingbus_node.util.errors import CommandRejected
 logger = logging.getLogger(__name__)
 
 COMMIT_TIMEOUT: Final = 60.0
-CATCH_UP: Final = 30.0
-STUCK: Final = 3.0
+CATCH_UP_TIMEOUT: Final = 30.0
+STALL_TIMEOUT: Final = 3.0
 """Seconds without progress after which the wait for the new source ends."""
 MAX_QUEUE_TIME: Final = 2.0
 """Seconds that a source command may run before other commands are rejected instead of queued."""
 _POLL_INTERVAL: Final = 0.5
 
 
-class Turn:
+class CommandLock:
     """A lock that serializes source commands, since each depends on the result of the previous one.
 
     A command waits for a short one. Once the holder has run for `MAX_QUEUE_TIME`, further commands are rejected at once,
@@ -61,42 +61,42 @@ class Turn:
 
     def __init__(self) -> None:
         self._changed = threading.Condition()
-        self._under_way: tuple[str, float] | None = None
+        self._holder: tuple[str, float] | None = None
 
     @contextlib.contextmanager
-    def take(self, what: str) -> Iterator[None]:
-        """Hold the lock. `what` describes the command, for the error that concurrent commands get."""
+    def hold(self, command: str) -> Iterator[None]:
+        """Hold the lock. `command` describes the command, for the error that concurrent commands get."""
         with self._changed:
-            while self._under_way is not None:
-                other, started = self._under_way
-                lasts = time.monotonic() - started
-                if lasts >= MAX_QUEUE_TIME:
+            while self._holder is not None:
+                other, started = self._holder
+                elapsed = time.monotonic() - started
+                if elapsed >= MAX_QUEUE_TIME:
                     raise CommandRejected(
                         HTTPStatus.SERVICE_UNAVAILABLE,
-                        f"{other} (for {lasts:.0f} s so far): try again when it has finished",
+                        f"{other} (for {elapsed:.0f} s so far): try again when it has finished",
                     )
-                self._changed.wait(MAX_QUEUE_TIME - lasts)
-            self._under_way = what, time.monotonic()
+                self._changed.wait(MAX_QUEUE_TIME - elapsed)
+            self._holder = command, time.monotonic()
         try:
             yield
         finally:
             with self._changed:
-                self._under_way = None
+                self._holder = None
                 self._changed.notify_all()
 
 
-class Switching:
-    """The runner of source switches. Thread-safe. Raises `CommandRejected`, or errors that `explained` converts to it."""
+class SourceSwitcher:
+    """The runner of source switches. Thread-safe. Raises `CommandRejected`, or errors that `as_rejection` converts to it."""
 
     def __init__(
         self,
         config: Config,
         log: ReadableLog,
         cluster: Cluster,
-        ingest: LeaderWork,
+        ingest: IngestManager,
         replicas: Callable[[], Iterable[ReplicaReport]] = tuple,
     ) -> None:
-        self.turn = Turn()
+        self.lock = CommandLock()
         self._config = config
         self._log = log
         self._cluster = cluster
@@ -111,12 +111,12 @@ class Switching:
         one leader term, because another leader may have read more than the new source has.
         """
         self._refuse_bypassing_failover(changes)
-        with self.turn.take("the source is being switched"):
+        with self.lock.hold("the source is being switched"):
             if self._cluster.expected_voters:
                 raise ConsensusError(f"replication has not started yet: {self._cluster.waiting_for}")
             self._ingest.ask_source("untold", MAX_QUEUE_TIME)  # the last chance to query the old source
-            with self.left(leader_term):
-                self.take(leader_term, changes, force=force, accept_purged=accept_purged, reset_log=reset_log)
+            with self.paused(leader_term):
+                self.switch_paused(leader_term, changes, force=force, accept_purged=accept_purged, reset_log=reset_log)
 
     def _refuse_bypassing_failover(self, changes: Mapping[str, Json]) -> None:
         """With failover on, only a promotion may change the server: it fences the old source first.
@@ -139,8 +139,8 @@ class Switching:
             )
 
     @contextlib.contextmanager
-    def left(self, leader_term: LeaderTerm) -> Iterator[None]:
-        """Pause the reader once all that it has read is committed. It resumes after an error, or through `take`."""
+    def paused(self, leader_term: LeaderTerm) -> Iterator[None]:
+        """Pause the reader once all that it has read is committed. It resumes after an error, or through `switch_paused`."""
         if not self._ingest.pause(leader_term, COMMIT_TIMEOUT):
             raise DeadlineError("events from the current source are not committed yet: check that there is a quorum")
         try:
@@ -149,7 +149,7 @@ class Switching:
             self._ingest.resume()
             raise
 
-    def take(
+    def switch_paused(
         self,
         leader_term: LeaderTerm,
         changes: Mapping[str, Json],
@@ -158,8 +158,8 @@ class Switching:
         accept_purged: bool = False,
         reset_log: bool = False,
     ) -> None:
-        """Check the new source and start reading from it. Call this inside `left`."""
-        result = self._checked(changes, force=force, accept_purged=accept_purged, reset_log=reset_log)
+        """Check the new source and start reading from it. Call this inside `paused`."""
+        result = self._check_source(changes, force=force, accept_purged=accept_purged, reset_log=reset_log)
         state = self._log.state
         wanted = settings.switched(self._config, state.metadata, changes, result.missing)
         if reset_log:
@@ -167,13 +167,15 @@ class Switching:
         elif result.missing and isinstance(state.executed, MariadbState):
             wanted[settings.GIVEN_UP] = [*settings.given_up(state.metadata), [result.missing, state.executed.to_json()]]
         switch = settings.Switch(wanted, result.endpoint, accept_purged, reset_log, force)
-        reason = self._ingest.take(switch, leader_term, COMMIT_TIMEOUT)
+        reason = self._ingest.switch_source(switch, leader_term, COMMIT_TIMEOUT)
         if reason is not None:
             raise CommandRejected(
                 HTTPStatus.CONFLICT, f"cannot replicate from the new source: {reason}. Nothing was changed"
             )
 
-    def _checked(self, changes: Mapping[str, Json], *, force: bool, accept_purged: bool, reset_log: bool) -> Survey:
+    def _check_source(
+        self, changes: Mapping[str, Json], *, force: bool, accept_purged: bool, reset_log: bool
+    ) -> Preflight:
         """Check the new source, or raise `CommandRejected`. The result lists missing GTIDs only with `force`."""
         state = self._log.state
         stored = settings.switched(self._config, state.metadata, changes)
@@ -181,16 +183,16 @@ class Switching:
         uuid = state.metadata.get(KEY_CLUSTER_UUID)
         replica = Replica(wanted.server_id, str(uuid or ""), port=self._config.serve.listen.port)
         deleted, unlogged = forgotten(self._log), never_logged(state)
-        started = moved = time.monotonic()
+        started = progressed = time.monotonic()
         before = ""
         while True:
             log_gtids = None if reset_log else state.executed
-            result = survey(wanted, replica, state.flavor, log_gtids, deleted, unlogged, _place(state))
+            result = run_preflight(wanted, replica, state.flavor, log_gtids, deleted, unlogged, _log_end(state))
             wanted = wanted.model_copy(update={"endpoints": (result.endpoint,)})  # do not retry unreachable endpoints
             if not force:
                 self._refuse_own_replica(result)
             if result.missing != before:
-                before, moved = result.missing, time.monotonic()
+                before, progressed = result.missing, time.monotonic()
             if result.without_gtid and not force:
                 raise CommandRejected(
                     HTTPStatus.CONFLICT,
@@ -210,11 +212,11 @@ class Switching:
                     logger.warning("forcing the switch to %s, although it lacks %s", result.endpoint, result.missing)
                 return result
             now = time.monotonic()
-            if now - moved >= STUCK or now - started >= CATCH_UP:
-                if again := reused(self._log, wanted, replica, result):
+            if now - progressed >= STALL_TIMEOUT or now - started >= CATCH_UP_TIMEOUT:
+                if gtid := check_gtid_reuse(self._log, wanted, replica, result):
                     raise CommandRejected(
                         HTTPStatus.CONFLICT,
-                        f"{result.endpoint} lacks {result.missing}, and has reused {again} for a different transaction: "
+                        f"{result.endpoint} lacks {result.missing}, and has reused {gtid} for a different transaction: "
                         "it was written to after a restore, so the missing transactions cannot be replayed to it. "
                         "Switch to a server that matches the log, or use --reset-log and rebuild the replicas",
                         missing=result.missing,
@@ -230,7 +232,7 @@ class Switching:
                 )
             time.sleep(_POLL_INTERVAL)  # another server's progress can only be polled
 
-    def _refuse_own_replica(self, result: Survey) -> None:
+    def _refuse_own_replica(self, result: Preflight) -> None:
         """Refuse a MariaDB server that seems to replicate from this node. MariaDB does not reveal its source to this
         account, and a matching server_id is no proof, because any client can choose one.
         """
@@ -247,7 +249,7 @@ class Switching:
 
 
 @contextlib.contextmanager
-def explained() -> Iterator[None]:
+def as_rejection() -> Iterator[None]:
     """Convert a command's errors to `CommandRejected`. NotLeaderError and LateError pass through, for the caller to handle."""
     try:
         yield
@@ -273,7 +275,7 @@ def explained() -> Iterator[None]:
         raise CommandRejected(HTTPStatus.SERVICE_UNAVAILABLE, str(error)) from error
 
 
-def _place(state: LogState) -> LogEnd | None:
+def _log_end(state: LogState) -> LogEnd | None:
     identity, file = known_identity(state), state.file
     if identity is None or file is None or not file.source_name:
         return None

@@ -24,7 +24,7 @@ from kingbus_node.util.pem import client_context
 from kingbus_node.util.tokens import authorization, read_token
 
 _DEADLINE = 20.0
-_STEP = 0.1
+_POLL_INTERVAL = 0.1
 
 
 class _AdminError(Exception):
@@ -55,7 +55,7 @@ def _wait_until_elsewhere(services: ServiceApi, service: str, pod: str) -> bool:
         selector = spec.get("selector") if isinstance(spec, dict) else None
         if not isinstance(selector, dict) or selector.get(POD_NAME_LABEL) != pod:
             return True
-        time.sleep(_STEP)
+        time.sleep(_POLL_INTERVAL)
     return False
 
 

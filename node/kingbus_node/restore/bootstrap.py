@@ -33,7 +33,7 @@ from kingbus_node.archive.format import ObjectError, ObjectMetadata, headers_in
 from kingbus_node.cluster.bootstrap import CLAIM_SECONDS
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.config.schema import Config
-from kingbus_node.ingest.switch import COMMIT_TIMEOUT, explained
+from kingbus_node.ingest.switch import COMMIT_TIMEOUT, as_rejection
 from kingbus_node.raft.configuration import Configuration, Member
 from kingbus_node.restore.select_archive import open_archive
 from kingbus_node.source import settings
@@ -102,7 +102,7 @@ class Bootstrap:
         try:
             try:
                 self.progress = f"looking for the end of {self._config.archive.url}"
-                with explained():
+                with as_rejection():
                     result = self._bootstrap(request)
             finally:
                 self.progress = ""

@@ -65,13 +65,13 @@ def known_to(info: SourceInfo, log_gtids: MariadbState) -> str:
     be new. If it lacks a domain's newest GTID, after a forced switch, the dump starts after the highest common GTID, or
     else at the beginning of the domain.
     """
-    theirs = info.executed
-    assert isinstance(theirs, MariadbState)
+    source_gtids = info.executed
+    assert isinstance(source_gtids, MariadbState)
     parts = []
     for newest in log_gtids.position().values():
-        if theirs.has(newest):
-            theirs_newest = theirs.newest(newest.domain)
-            all_held = all(log_gtids.has(gtid) for gtid in theirs if gtid.domain == newest.domain)
+        if source_gtids.has(newest):
+            theirs_newest = source_gtids.newest(newest.domain)
+            all_held = all(log_gtids.has(gtid) for gtid in source_gtids if gtid.domain == newest.domain)
             # transactions replayed to the source come later in its binlog
             parts.append(str(theirs_newest if all_held else newest))
             continue
@@ -81,7 +81,8 @@ def known_to(info: SourceInfo, log_gtids: MariadbState) -> str:
         common = [
             gtid._replace(sequence=min(gtid.sequence, last))
             for gtid in log_gtids
-            if gtid.domain == newest.domain and (last := theirs.last_sequence(gtid.domain, gtid.server)) is not None
+            if gtid.domain == newest.domain
+            and (last := source_gtids.last_sequence(gtid.domain, gtid.server)) is not None
         ]
         if common:
             parts.append(str(max(common, key=lambda gtid: gtid.sequence)))
@@ -92,15 +93,15 @@ def refuse_skipped_errant(state: LogState, info: SourceInfo) -> None:
     """Refuse a MariaDB source with errant transactions that the dump would skip. A dump starts after the log's newest
     GTID of each domain, so it misses the source's own transactions with lower sequence numbers.
     """
-    log_gtids, theirs = state.executed, info.executed
+    log_gtids, source_gtids = state.executed, info.executed
     assert isinstance(log_gtids, MariadbState)
-    assert isinstance(theirs, MariadbState)
+    assert isinstance(source_gtids, MariadbState)
     log_purged = state.purged if isinstance(state.purged, MariadbState) else MariadbState()
     for newest in log_gtids.position().values():
-        own, before = theirs.last_sequence(newest.domain, info.server_id), log_purged.newest(newest.domain)
+        own, before = source_gtids.last_sequence(newest.domain, info.server_id), log_purged.newest(newest.domain)
         if (
             own is None
-            or not theirs.has(newest)
+            or not source_gtids.has(newest)
             or log_gtids.has(gtid := newest._replace(server=info.server_id, sequence=own))
         ):
             continue
@@ -117,9 +118,9 @@ def lacking(log_gtids: ExecutedSet, info: SourceInfo, accepted: str = "", delete
     """Return the GTIDs of `log_gtids` that the source lacks, except those in `accepted`, as text; '' if there are none.
     `deleted`: the MariaDB domains that the previous source deleted (`forgotten`).
     """
-    theirs = info.executed
-    if isinstance(log_gtids, GtidSet) and isinstance(theirs, GtidSet):
-        return str(log_gtids - theirs - info.committing - GtidSet.parse(accepted))
+    source_gtids = info.executed
+    if isinstance(log_gtids, GtidSet) and isinstance(source_gtids, GtidSet):
+        return str(log_gtids - source_gtids - info.committing - GtidSet.parse(accepted))
     assert isinstance(log_gtids, MariadbState)
     allowed = MariadbState.parse(accepted)
     return ",".join(str(gtid) for gtid in domains_behind(log_gtids, info, deleted) if not allowed.has(gtid))
@@ -129,15 +130,15 @@ def domains_behind(log_gtids: MariadbState, info: SourceInfo, deleted: Collectio
     """Return the log's newest GTID of each domain in which a MariaDB server is behind. One built from a backup has an
     idle domain only in gtid_slave_pos. A domain that is not there either is acceptable only if it was deleted.
     """
-    theirs, position = info.executed, log_gtids.position()
-    assert isinstance(theirs, MariadbState)
-    lost = [gtid for gtid in position.values() if not theirs.has(gtid) and not _applied(gtid, info)]
+    source_gtids, position = info.executed, log_gtids.position()
+    assert isinstance(source_gtids, MariadbState)
+    lost = [gtid for gtid in position.values() if not source_gtids.has(gtid) and not _applied(gtid, info)]
     if len(lost) == len(position):
         return lost  # an empty server knows no domain at all
     return [
         gtid
         for gtid in lost
-        if gtid.domain not in deleted or theirs.newest(gtid.domain) or info.applied.newest(gtid.domain)
+        if gtid.domain not in deleted or source_gtids.newest(gtid.domain) or info.applied.newest(gtid.domain)
     ]
 
 
@@ -149,11 +150,13 @@ def _applied(gtid: MariadbGtid, info: SourceInfo) -> bool:
 
 def position_in(log_gtids: ExecutedSet, info: SourceInfo) -> str:
     """Return a MariaDB server's position in the log: its last GTID of each domain that the log also has."""
-    theirs, found = info.executed, []
-    if not isinstance(log_gtids, MariadbState) or not isinstance(theirs, MariadbState):
+    source_gtids, found = info.executed, []
+    if not isinstance(log_gtids, MariadbState) or not isinstance(source_gtids, MariadbState):
         return ""
     for domain in log_gtids.position():
-        known = [gtid for gtid in (theirs.newest(domain), info.applied.newest(domain)) if gtid and log_gtids.has(gtid)]
+        known = [
+            gtid for gtid in (source_gtids.newest(domain), info.applied.newest(domain)) if gtid and log_gtids.has(gtid)
+        ]
         found += [max(known, key=lambda gtid: gtid.sequence)] if known else []
     return ",".join(map(str, found))
 

@@ -177,27 +177,28 @@ def _dump_request(
     newest: Gtid | MariadbGtidEvent, before: MariadbGtid | None, info: SourceInfo, log: ReadableLog, server_id: int
 ) -> _DumpRequest | None:
     """Build the dump request for `newest`. Returns None if it is not in the source's binlogs or cannot be compared."""
-    theirs, log_gtids = info.executed, log.state.executed
+    source_gtids, log_gtids = info.executed, log.state.executed
     flags = int(DumpFlag.NON_BLOCK)
     if isinstance(newest, Gtid):
-        assert isinstance(theirs, GtidSet)
+        assert isinstance(source_gtids, GtidSet)
         assert isinstance(info.purged, GtidSet)
         single = GtidSet()
         if newest.number:
             single.add(newest.uuid, newest.number, newest.tag)
-        if not newest.original_commit_timestamp or not (theirs - info.purged).overlaps(single):
+        if not newest.original_commit_timestamp or not (source_gtids - info.purged).overlaps(single):
             return None
         return _DumpRequest(
-            str(single), requests.binlog_dump_gtid("", FIRST_POSITION, flags, server_id, (theirs - single).encode())
+            str(single),
+            requests.binlog_dump_gtid("", FIRST_POSITION, flags, server_id, (source_gtids - single).encode()),
         )
-    assert isinstance(theirs, MariadbState)
+    assert isinstance(source_gtids, MariadbState)
     assert isinstance(log_gtids, MariadbState)
     assert isinstance(info.purged, MariadbState)
     wanted, position = newest.gtid, MariadbState.parse(known_to(info, log_gtids)).position()
-    if not theirs.has(wanted):
+    if not source_gtids.has(wanted):
         # The source applied it as a replica without logging it. Its own transactions are older, unless its binlogs were
         # reset and it counts from 1 again.
-        own = theirs.last_sequence(wanted.domain, info.server_id)
+        own = source_gtids.last_sequence(wanted.domain, info.server_id)
         if own is None or own > wanted.sequence:
             return None
         wanted = MariadbGtid(wanted.domain, info.server_id, own)
@@ -290,18 +291,18 @@ def given_again(log_gtids: ExecutedSet, info: SourceInfo, deleted: Collection[in
     domain, from its binlogs or gtid_slave_pos. A number below another server's is harmless, except that it permanently
     stops replicas with gtid_strict_mode. Replicas are assumed to have the same mode as the source.
     """
-    theirs = info.executed
-    if isinstance(log_gtids, GtidSet) and isinstance(theirs, GtidSet):
-        own = (log_gtids - theirs - info.committing).only(uuid.UUID(info.server_uuid).bytes)
+    source_gtids = info.executed
+    if isinstance(log_gtids, GtidSet) and isinstance(source_gtids, GtidSet):
+        own = (log_gtids - source_gtids - info.committing).only(uuid.UUID(info.server_uuid).bytes)
         return Again(str(own), f"SET GLOBAL gtid_purged = '+{own}'") if own else None
     assert isinstance(log_gtids, MariadbState)
-    assert isinstance(theirs, MariadbState)
+    assert isinstance(source_gtids, MariadbState)
     numbered = [gtid for gtid in log_gtids if gtid.server == info.server_id]
-    if numbered and not theirs:
+    if numbered and not source_gtids:
         # After a binlog reset it counts from 1, unless gtid_slave_pos was set since, which cannot be detected.
         return Again(f"1 to {', '.join(map(str, numbered))}", f"SET GLOBAL gtid_binlog_state = '{log_gtids}'")
     highest: dict[int, MariadbGtid] = {}
-    for gtid in (*theirs, *info.applied):
+    for gtid in (*source_gtids, *info.applied):
         highest[gtid.domain] = max(gtid, highest.get(gtid.domain, gtid), key=lambda g: g.sequence)
     unknown = {gtid.domain for gtid in domains_behind(log_gtids, info, deleted)}
     again = []

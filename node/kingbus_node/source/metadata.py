@@ -58,12 +58,12 @@ def unlogged_after_switch(unlogged: Mapping[str, Json], info: SourceInfo) -> dic
     """Return the unlogged MariaDB domain changes that still apply after a source switch. The new source may have a
     domain that a forced switch gave up. Replicas of the old source lack that domain, and must now receive it.
     """
-    theirs = info.executed
-    assert isinstance(theirs, MariadbState)
+    source_gtids = info.executed
+    assert isinstance(source_gtids, MariadbState)
     return {
         domain: entry
         for domain, entry in unlogged.items()
-        if not (isinstance(entry, list) and entry[-1] is True and theirs.newest(int(domain)))
+        if not (isinstance(entry, list) and entry[-1] is True and source_gtids.newest(int(domain)))
     }
 
 

@@ -202,7 +202,7 @@ def make_plan(
 
 
 def _first_plan(info: SourceInfo, server_id: int, start: str) -> Plan:
-    theirs, purged = info.executed, info.purged
+    source_gtids, purged = info.executed, info.purged
     flags = _mysql_flags(info) if info.flavor is Flavor.MYSQL else int(DumpFlag.MARIADB_ANNOTATE_ROWS)
     first_file = requests.binlog_dump("", FIRST_POSITION, flags, server_id)
     base: ExecutedSet
@@ -210,7 +210,7 @@ def _first_plan(info: SourceInfo, server_id: int, start: str) -> Plan:
         if start == "earliest":
             base = executed_set(info.flavor)
         elif start == "current":
-            base = theirs.copy()
+            base = source_gtids.copy()
         else:
             base = MariadbState.parse(start) if info.flavor is Flavor.MARIADB else GtidSet.parse(start)
     except BinlogError:
@@ -274,10 +274,10 @@ def _is_confirmed(
     if file.end_pos > _MAX_FILE_POSITION:
         return False
     at_end = gtid_position(file.source_name, file.end_pos)
-    theirs = info.executed
-    assert isinstance(theirs, MariadbState)
-    known = _of_domains(log_gtids, theirs)
-    if at_end is not None and _of_domains(at_end, theirs) == known and (known or not log_gtids):
+    source_gtids = info.executed
+    assert isinstance(source_gtids, MariadbState)
+    known = _of_domains(log_gtids, source_gtids)
+    if at_end is not None and _of_domains(at_end, source_gtids) == known and (known or not log_gtids):
         return True
     if gtid_position(file.source_name, FIRST_POSITION) is None:
         return False  # the source has purged the file
@@ -290,9 +290,9 @@ def _is_confirmed(
     )
 
 
-def _of_domains(state: MariadbState, theirs: MariadbState) -> dict[int, MariadbGtid]:
+def _of_domains(state: MariadbState, source_gtids: MariadbState) -> dict[int, MariadbGtid]:
     """Return the position in the domains that the source still has. Its older files also list deleted domains."""
-    return {domain: gtid for domain, gtid in state.position().items() if theirs.newest(domain) is not None}
+    return {domain: gtid for domain, gtid in state.position().items() if source_gtids.newest(domain) is not None}
 
 
 def _next_file(

@@ -38,7 +38,7 @@ class Commits:
         self._directory = directory
         self._segments = segments
         self._snapshot: LogState | None = None
-        self._due: list[Callable[[], None]] = []  # pending writes for committed entries
+        self._pending: list[Callable[[], None]] = []  # pending writes for committed entries
         self._catalogue = self._open_catalogue()
 
     def snapshot(self) -> LogState:
@@ -61,13 +61,13 @@ class Commits:
                 self._apply(located.header, partial(fold_stored, self.state, located, segment))
         if self.state.file_id != file_id:
             # Sync before the mark records this commit, because `Log.open` trusts any intact record.
-            self._due.append(self._catalogue.sync)
+            self._pending.append(self._catalogue.sync)
 
     def settle(self) -> None:
         """Perform the pending writes. Raises OSError; retry if the disk was full."""
-        while self._due:
-            self._due[0]()
-            del self._due[0]
+        while self._pending:
+            self._pending[0]()
+            del self._pending[0]
 
     def renew_catalogue(self) -> None:
         """Rebuild the catalogue if it is corrupt. Raises OSError."""
@@ -90,7 +90,7 @@ class Commits:
     def reset(self, state: LogState) -> None:
         """Switch to the state and catalogue of the log that has replaced this one."""
         self.state, self._snapshot, self.purged = state, None, False
-        self._due.clear()
+        self._pending.clear()
         self._catalogue = Catalogue(self._directory)
 
     def _apply(self, header: Header, fold: Callable[[], object]) -> None:
@@ -99,10 +99,10 @@ class Commits:
         fold()
         self.purged = self.purged or state.first_index != first
         if header.kind == Kind.CANCEL and opened is not None:
-            self._due.append(partial(self._mark_cancelled, opened, header.index, position))
+            self._pending.append(partial(self._mark_cancelled, opened, header.index, position))
         if state.file is not None and state.file_id != (0 if file is None else file.id):
             both = [FileInfo(*f) for f in (file, state.file) if f is not None]
-            self._due.append(partial(self._put_files, both))
+            self._pending.append(partial(self._put_files, both))
 
     def _put_files(self, files: Sequence[FileInfo]) -> None:
         for info in files:

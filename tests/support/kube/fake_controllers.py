@@ -112,8 +112,8 @@ class FakeNodes:
         self.endpoints = endpoints
 
     @contextmanager
-    def _ordered(self, what: str) -> Iterator[None]:
-        self.commands.append(what)
+    def _ordered(self, command: str) -> Iterator[None]:
+        self.commands.append(command)
         try:
             yield
         except RefusedError as error:

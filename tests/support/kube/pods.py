@@ -31,7 +31,7 @@ from support.manifests import containers, mapping, mappings
 
 NAME = "orders"
 MOST = 7
-_STEP = 0.2
+_POLL_INTERVAL = 0.2
 
 _ENTER = """
 lay() { mount -t overlay overlay -o "lowerdir=$SKELETON/$1:/$1" "/$1"; }
@@ -116,7 +116,7 @@ class Pods:
                 except ApiError as error:
                     if not (error.conflict or error.status == 404):
                         raise
-                await asyncio.sleep(_STEP)
+                await asyncio.sleep(_POLL_INTERVAL)
 
     async def _controllers(self, api: Api) -> None:
         """Run one round of the StatefulSet and disruption controllers."""

@@ -105,8 +105,8 @@ class Gate:
         if fate in _REFUSALS:
             status, data = int(fate), f"<Error><Code>{_REFUSALS[fate]}</Code></Error>".encode()
         else:
-            turn = self._uploading if handler.command == "PUT" else contextlib.nullcontext()
-            with turn, contextlib.closing(http.client.HTTPConnection("127.0.0.1", self._target, timeout=120)) as store:
+            lock = self._uploading if handler.command == "PUT" else contextlib.nullcontext()
+            with lock, contextlib.closing(http.client.HTTPConnection("127.0.0.1", self._target, timeout=120)) as store:
                 store.request(handler.command, handler.path, body, dict(handler.headers))
                 response = store.getresponse()
                 status, headers, data = response.status, response.getheaders(), response.read()

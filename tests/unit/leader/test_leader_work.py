@@ -22,7 +22,7 @@ from kingbus_node.cluster.leader_term import TermListener
 from kingbus_node.config.schema import Config
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.ingest import manager as leader
-from kingbus_node.ingest.manager import LeaderWork
+from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.source_probe import SourceProbe
 from kingbus_node.raft.errors import (
     ConsensusError,
@@ -99,7 +99,7 @@ class Setup:
                 }
             }
         )
-        self.work = LeaderWork(self.config, self.cluster, lambda: self.cluster.cluster_id)
+        self.work = IngestManager(self.config, self.cluster, lambda: self.cluster.cluster_id)
         self.cluster.add_commit_listener(self.work.committed)
         self.cluster.listeners.append(self.work.set_leader_term)
         self.work.start()
@@ -111,7 +111,7 @@ class Setup:
 
     def change_settings(self, value: dict[str, Json]) -> None:
         index = self.cluster.propose([Entry(Kind.STATE, meta=Meta(json={KEY_SETTINGS: value}))])
-        self.work.reconsider(self.cluster.leader_term(), index)
+        self.work.reload_settings(self.cluster.leader_term(), index)
 
     def holds_all(self) -> bool:
         return self.cluster.files() == {file.name: file.bytes for file in self.source.origin.files}
@@ -266,7 +266,7 @@ def test_a_source_that_was_stopped_by_command_is_not_read_until_it_is_started(se
     eventually(setup.holds_all, "the log to hold the source's file")
     facts = setup.cluster.state.metadata
     setup.change_settings(stopped(setup.config, facts, True))
-    assert setup.work.await_obeyed(setup.cluster.leader_term(), 60)
+    assert setup.work.await_applied(setup.cluster.leader_term(), 60)
     assert not is_reading(setup)
     setup.write(b"two")
     setup.cluster.lose()
@@ -321,7 +321,7 @@ def test_another_source_is_named_by_the_log_when_something_has_come_of_it(setup:
         leader_term = setup.cluster.leader_term()
         assert setup.work.pause(leader_term, 60)
         switch = switch_to(setup, other.endpoint)
-        assert setup.work.take(switch, leader_term, 60) is None
+        assert setup.work.switch_source(switch, leader_term, 60) is None
         assert is_reading(setup)
         assert setup.work.status().endpoint == other.endpoint
         assert setup.cluster.state.metadata[KEY_SETTINGS] == switch.settings
@@ -348,7 +348,7 @@ def test_one_that_does_not_answer_changes_nothing(setup: Setup, monkeypatch: pyt
         gone = other.endpoint
     leader_term = setup.cluster.leader_term()
     assert setup.work.pause(leader_term, 60)
-    assert "cannot connect" in (setup.work.take(switch_to(setup, gone), leader_term, 60) or "")
+    assert "cannot connect" in (setup.work.switch_source(switch_to(setup, gone), leader_term, 60) or "")
     assert setup.cluster.entries == before
     setup.work.resume()
     setup.write(b"two")
@@ -366,7 +366,7 @@ def test_a_switch_ends_with_the_leadership_that_it_began_in(setup: Setup) -> Non
         setup.cluster.lose()
         setup.cluster.lead(2)
         with pytest.raises(NotLeaderError):
-            setup.work.take(switch, leader_term, 60)
+            setup.work.switch_source(switch, leader_term, 60)
         setup.write(b"two")
         eventually(setup.holds_all, "the old source to be read on")
         assert setup.cluster.state.metadata[KEY_SETTINGS] == before
@@ -402,7 +402,7 @@ def test_there_is_no_second_reader_before_the_first_has_ended(setup: Setup, monk
     setup.cluster.room.clear()
     setup.write(b"two")
     eventually(lambda: setup.cluster.waiting, "the reader to propose")
-    setup.work.reconsider(setup.cluster.leader_term(), setup.cluster.commit_index)
+    setup.work.reload_settings(setup.cluster.leader_term(), setup.cluster.commit_index)
     eventually(lambda: len(stops) > 1 or readers() > 1, "another attempt to end it")
     assert readers() == 1
     setup.cluster.room.set()
@@ -434,7 +434,7 @@ def test_nobody_else_reads_while_a_reader_does_not_end(setup: Setup, monkeypatch
     setup.work.resume()
 
 
-@pytest.mark.parametrize("step", [(SourceProbe, "__init__"), (SourceReader, "start"), (LeaderWork, "_wait")])
+@pytest.mark.parametrize("step", [(SourceProbe, "__init__"), (SourceReader, "start"), (IngestManager, "_wait")])
 def test_whatever_fails_a_reader_does_not_outlive_its_work(
     setup: Setup, monkeypatch: pytest.MonkeyPatch, step: tuple[type, str]
 ) -> None:
@@ -461,10 +461,10 @@ def test_whatever_fails_a_reader_does_not_outlive_its_work(
 
 def test_a_reader_hears_of_the_commits_of_its_own_reign_only(setup: Setup) -> None:
     """At the places of its last entries there may be another leader's."""
-    work, heard = LeaderWork(setup.config, setup.cluster, str), list[int]()
+    work, heard = IngestManager(setup.config, setup.cluster, str), list[int]()
     reader: Any = SimpleNamespace(committed=heard.append)
     first, second = FakeLeaderTerm(setup.cluster), FakeLeaderTerm(setup.cluster)
-    work._reader, work._reading = reader, first
+    work._reader, work._reader_term = reader, first
     for index, leader_term in enumerate((first, None, second)):
         work.set_leader_term(leader_term)
         work.committed(index)

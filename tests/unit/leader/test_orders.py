@@ -24,8 +24,8 @@ from kingbus_node.config.loader import parse
 from kingbus_node.config.schema import Config, SourceSettings
 from kingbus_node.failover.controller import FailoverController
 from kingbus_node.ingest import switch as module
-from kingbus_node.ingest.preflight import Survey
-from kingbus_node.ingest.switch import Switching
+from kingbus_node.ingest.preflight import Preflight
+from kingbus_node.ingest.switch import SourceSwitcher
 from kingbus_node.raft.errors import ChangeRefusedError, NotLeaderError
 from kingbus_node.serve.connections import ConnectionTable
 from kingbus_node.serve.sql.view import PurgeOutcome
@@ -118,7 +118,7 @@ class Cluster:
 
 @dataclass
 class Work:
-    """A fake `LeaderWork` that records its calls."""
+    """A fake `IngestManager` that records its calls."""
 
     metadata: Metadata
     told: list[str] = field(default_factory=list)
@@ -128,14 +128,14 @@ class Work:
     def ask_source(self, _what: str, _seconds: float) -> int | None:
         return None
 
-    def reconsider(self, _reign: FakeLeaderTerm, _index: int) -> None:
+    def reload_settings(self, _reign: FakeLeaderTerm, _index: int) -> None:
         self.told.append("reconsider")
 
     def pause(self, _reign: FakeLeaderTerm, _timeout: float) -> bool:
         self.told.append("pause")
         return self.settles
 
-    def take(self, switch: Switch, leader_term: FakeLeaderTerm, _timeout: float) -> str | None:
+    def switch_source(self, switch: Switch, leader_term: FakeLeaderTerm, _timeout: float) -> str | None:
         self.told.append("take")
         if self.why_not is None:
             self.metadata.update(leader_term, lambda _: {KEY_SETTINGS: dict(switch.settings)}, 0.0)
@@ -144,7 +144,7 @@ class Work:
     def resume(self) -> None:
         self.told.append("resume")
 
-    def await_obeyed(self, _reign: FakeLeaderTerm, _timeout: float) -> bool:
+    def await_applied(self, _reign: FakeLeaderTerm, _timeout: float) -> bool:
         self.told.append("obeyed")
         return self.settles
 
@@ -180,11 +180,11 @@ class Bench:
     orders: AdminCommands
     readers: ConnectionTable
     asked: list[SourceSettings] = field(default_factory=list)
-    answers: list[Survey | Exception] = field(default_factory=list)
+    answers: list[Preflight | Exception] = field(default_factory=list)
     meanwhile: Callable[[], object] = lambda: None
     """Called while the new source is being checked."""
 
-    def survey(self, settings: SourceSettings, _who: Replica, flavor: Flavor | None, *_held: object) -> Survey:
+    def survey(self, settings: SourceSettings, _who: Replica, flavor: Flavor | None, *_held: object) -> Preflight:
         assert flavor is Flavor.MYSQL
         self.asked.append(settings)
         self.meanwhile()
@@ -200,7 +200,7 @@ class Bench:
         return dict(value)
 
 
-FOUND = Survey(
+FOUND = Preflight(
     Address("db2", 3306),
     SourceInfo(
         Flavor.MYSQL, "9.7.4", 2, UUID, ChecksumAlgorithm.CRC32, semi_sync=False, clock_offset=0.0, executed=HELD,
@@ -220,15 +220,15 @@ def bench(monkeypatch: pytest.MonkeyPatch) -> Bench:
     cluster, work = Cluster(log), Work(Metadata(log))
     readers = ConnectionTable()
     parts: tuple[Any, Any] = cluster, work
-    switching = Switching(config(), log, *parts, readers.reports)
+    switching = SourceSwitcher(config(), log, *parts, readers.reports)
     keeper: Any = Keeper()
     orders = AdminCommands(
         config(), log, *parts, keeper, switching, FailoverController(config(), log, *parts, switching)
     )
     made = Bench(cluster, work, orders, readers, answers=[FOUND])
-    monkeypatch.setattr(module, "survey", made.survey)
-    monkeypatch.setattr(module, "reused", lambda *_: "")
-    monkeypatch.setattr(module, "STUCK", 0.0)
+    monkeypatch.setattr(module, "run_preflight", made.survey)
+    monkeypatch.setattr(module, "check_gtid_reuse", lambda *_: "")
+    monkeypatch.setattr(module, "STALL_TIMEOUT", 0.0)
     return made
 
 
@@ -271,7 +271,7 @@ def test_a_new_source_that_cannot_be_read_after_all_is_not_switched_to(bench: Be
 
 
 def test_a_new_source_may_catch_up_while_it_is_asked(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "STUCK", 60.0)
+    monkeypatch.setattr(module, "STALL_TIMEOUT", 60.0)
     monkeypatch.setattr(module, "_POLL_INTERVAL", 0.0)
     bench.answers = [replace(FOUND, missing=f"{UUID}:8-9"), replace(FOUND, missing=f"{UUID}:9"), FOUND]
     bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=False)
@@ -388,7 +388,7 @@ def test_whoever_comes_while_the_source_is_being_switched_is_told_so(
 def test_of_two_orders_at_once_both_are_carried_out(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each command rewrites all settings, so the second must not read them before the first has written."""
     monkeypatch.setattr(module, "MAX_QUEUE_TIME", 60.0)
-    turn, propose, waits = bench.orders._switcher.turn._changed, bench.cluster.propose, threading.Event()
+    turn, propose, waits = bench.orders._switcher.lock._changed, bench.cluster.propose, threading.Event()
     others: list[Future[None]] = []
 
     def wait(seconds: float) -> bool:

@@ -142,12 +142,12 @@ class MariadbFilter:
         self._executed = executed
         self._passed = MariadbState()  # sent or skipped by this dump; tracked while there is a position to reach
         self._skipping = False  # the previous block ended in a skipped group
-        self._due: list[_Due] = []  # to insert when that group ends
+        self._pending: list[_Due] = []  # to insert when that group ends
         self._end = 0  # where the last block ended
 
     @property
     def _at_work(self) -> bool:
-        return bool(self._start.gtids) or self._until is not None or self._skipping or bool(self._due)
+        return bool(self._start.gtids) or self._until is not None or self._skipping or bool(self._pending)
 
     @property
     def done(self) -> bool:
@@ -159,7 +159,7 @@ class MariadbFilter:
 
     @property
     def shareable(self) -> bool:
-        return self._old is None and self._until is None and not self._skipping and not self._due
+        return self._old is None and self._until is None and not self._skipping and not self._pending
 
     @property
     def omits_annotations(self) -> bool:
@@ -198,7 +198,7 @@ class MariadbFilter:
             return Choice(keep, carried=True)
         groups = _Groups.of(view, self._artificial.checksum)
         plan = Choice(keep, carried=not self._skipping)
-        due = self._due
+        due = self._pending
         due += self._reach_start(groups, plan)
         if self._until is not None:
             due += self._reach_until(groups, self._until)
@@ -266,7 +266,7 @@ class MariadbFilter:
 
     def _list(self, groups: _Groups, due: list[_Due], plan: Choice) -> None:
         """Insert the GTID_LIST events. Defer those whose group continues in the next block."""
-        self._due = []
+        self._pending = []
         view = groups.view
         if self._met and len(view):
             # The UNTIL position is already reached: send only the start of the file.
@@ -281,7 +281,7 @@ class MariadbFilter:
             if not item.until and item.group >= 0 and not groups.skip[item.group]:
                 row = groups.begin(item.group) + 1  # rule 2: the group itself is sent
             if row is None:
-                self._due.append(_Due(-1, item.until))
+                self._pending.append(_Due(-1, item.until))
                 continue
             plan.inserts.append((row, self._made(view, row, until_reached=item.until)))
             if item.until:
