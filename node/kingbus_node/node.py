@@ -39,7 +39,7 @@ from kingbus_node.failover.state import is_primary
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.switch import SourceSwitcher
 from kingbus_node.kube.leader_service import LeaderService
-from kingbus_node.kube.own_cluster import own_cluster
+from kingbus_node.kube.own_cluster import expected_cluster
 from kingbus_node.kube.source_service import SourceService
 from kingbus_node.raft.errors import ConsensusError, RestoredError
 from kingbus_node.retention.connected_replicas import RequiredIndexes
@@ -305,7 +305,7 @@ class Node:
             config.raft,
             info={} if admin is None else {admin_status.INFO_ADMIN: admin},
             min_free_bytes=config.storage.min_free_bytes,
-            own_cluster=own_cluster(),
+            own_cluster=expected_cluster(),
         )
         try:
             return Cluster(

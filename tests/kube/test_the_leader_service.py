@@ -18,7 +18,7 @@ from unit.source.harness import MemoryLog
 
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.kube.api import ApiError, Json, ServiceApi
-from kingbus_node.kube.leader_service import LeaderService, point
+from kingbus_node.kube.leader_service import LeaderService, select_pod
 from kingbus_operator.kube.client import Api
 from kingbus_operator.kube.resources import path
 from kingbus_operator.planning.observed import dig
@@ -78,9 +78,9 @@ class Paused:
 
 
 def test_the_elected_node_names_itself_with_its_own_rights(pod_api: ServiceApi) -> None:
-    assert point(pod_api, "orders", "orders-1", 1000)
+    assert select_pod(pod_api, "orders", "orders-1", 1000)
     assert names(pod_api) == ("orders-1", "1000")
-    assert point(pod_api, "orders", "orders-1", 1000), "nothing to write, and no error"
+    assert select_pod(pod_api, "orders", "orders-1", 1000), "nothing to write, and no error"
 
 
 def test_a_stale_leader_that_wakes_up_late_cannot_overwrite_its_successor(pod_api: ServiceApi) -> None:
@@ -89,20 +89,20 @@ def test_a_stale_leader_that_wakes_up_late_cannot_overwrite_its_successor(pod_ap
 
     def old_leader() -> None:
         try:
-            point(paused, "orders", "orders-0", 1001)
+            select_pod(paused, "orders", "orders-0", 1001)
         except ApiError as error:
             told.append(error)
 
     thread = threading.Thread(target=old_leader)
     thread.start()
     assert paused.has_read.wait(_DEADLINE)
-    assert point(pod_api, "orders", "orders-2", 1002)
+    assert select_pod(pod_api, "orders", "orders-2", 1002)
     paused.go_on.set()
     thread.join(_DEADLINE)
 
     assert [error.conflict for error in told] == [True]
     assert names(pod_api) == ("orders-2", "1002")
-    assert not point(pod_api, "orders", "orders-0", 1001)
+    assert not select_pod(pod_api, "orders", "orders-0", 1001)
     assert names(pod_api) == ("orders-2", "1002")
 
 
@@ -125,7 +125,7 @@ def test_many_leaders_at_once_end_with_the_latest(pod_api: ServiceApi) -> None:
 
 
 def test_the_operator_does_not_take_the_selector_back(namespace: Namespace, pod_api: ServiceApi) -> None:
-    point(pod_api, "orders", "orders-0", 3000)
+    select_pod(pod_api, "orders", "orders-0", 3000)
 
     async def story() -> None:
         async with Api(namespace.plane.admin) as api:
@@ -141,7 +141,7 @@ def test_the_operator_does_not_take_the_selector_back(namespace: Namespace, pod_
 
 def test_a_pod_may_change_nothing_but_who_leads(pod_api: ServiceApi) -> None:
     """Its image is the choice of whoever makes a BinlogCluster, and RBAC lets it patch the whole Service."""
-    assert point(pod_api, "orders", "orders-0", 5000)
+    assert select_pod(pod_api, "orders", "orders-0", 5000)
     numbers = itertools.count(1)
 
     def refusal(where: str, value: object) -> str:
@@ -161,13 +161,13 @@ def test_a_pod_may_change_nothing_but_who_leads(pod_api: ServiceApi) -> None:
     for where in ("/metadata/annotations/x", "/metadata/annotations/kingbus.io~1applied", "/metadata/labels/x"):
         assert "may change only the annotation kingbus.io/term" in refusal(where, "y")
     assert "may change only the annotation kingbus.io/term" in refusal("/metadata/ownerReferences", [])
-    assert point(pod_api, "orders", "orders-1", 5001)
+    assert select_pod(pod_api, "orders", "orders-1", 5001)
     assert names(pod_api) == ("orders-1", "5001")
 
 
 def test_a_token_that_does_not_count_is_an_error_and_not_a_crash(pod_api: ServiceApi) -> None:
     pod_api.token_file.write_text("not-a-token")
     with pytest.raises(ApiError) as caught:
-        point(pod_api, "orders", "orders-0", 4000)
+        select_pod(pod_api, "orders", "orders-0", 4000)
     assert caught.value.status == 401
     assert "not-a-token" not in str(caught.value)

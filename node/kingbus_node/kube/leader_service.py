@@ -30,8 +30,8 @@ TERM_ANNOTATION = "kingbus.io/term"
 POD_NAME_LABEL = "statefulset.kubernetes.io/pod-name"
 MANAGER = "kingbus-leader"
 
-_FIRST_WAIT = 0.05
-_LONGEST_WAIT = 1.0
+_MIN_BACKOFF = 0.05
+_MAX_BACKOFF = 1.0
 
 
 class Services(Protocol):
@@ -86,15 +86,15 @@ class LeaderService:
                     return
                 term = self._term
             assert term is not None
-            self._follow(term)
+            self._update(term)
             self._done = term
 
-    def _follow(self, term: int) -> None:
+    def _update(self, term: int) -> None:
         """Retry until the Service selects this pod or has a later term, or this leader term ends."""
-        backoff = Backoff(_FIRST_WAIT, _LONGEST_WAIT)
-        while self._leads(term):
+        backoff = Backoff(_MIN_BACKOFF, _MAX_BACKOFF)
+        while self._is_leader(term):
             try:
-                outcome = point(self._services, self._service, self._pod, term)
+                outcome = select_pod(self._services, self._service, self._pod, term)
             except ApiError as error:
                 wait = backoff.next()
                 logger.log(
@@ -113,12 +113,12 @@ class LeaderService:
                 )
             return
 
-    def _leads(self, term: int) -> bool:
+    def _is_leader(self, term: int) -> bool:
         with self._changed:
             return not self._closed and self._term == term
 
 
-def point(services: Services, service: str, pod: str, term: int) -> bool:
+def select_pod(services: Services, service: str, pod: str, term: int) -> bool:
     """Point the Service at `pod`, the leader of `term`. Return False if it has a later term. Raises ApiError."""
     found = services.get(service)
     metadata, spec = found.get("metadata"), found.get("spec")
@@ -132,11 +132,11 @@ def point(services: Services, service: str, pod: str, term: int) -> bool:
     if known == term and spec.get("selector") == selector:
         return True
     change: Json = {"op": "add", "path": "/spec/selector", "value": selector}
-    services.patch(service, [*in_term(metadata, term), change], MANAGER)
+    services.patch(service, [*term_patch(metadata, term), change], MANAGER)
     return True
 
 
-def in_term(metadata: Json, term: int) -> list[Json]:
+def term_patch(metadata: Json, term: int) -> list[Json]:
     """Return the patch operations that require an unchanged resourceVersion and record `term`."""
     operations: list[Json] = [
         {"op": "test", "path": "/metadata/resourceVersion", "value": metadata.get("resourceVersion")}

@@ -6,7 +6,7 @@ import os
 from collections.abc import Mapping
 
 
-def own_cluster(environ: Mapping[str, str] = os.environ) -> str | None:
+def expected_cluster(environ: Mapping[str, str] = os.environ) -> str | None:
     """Return the id, "" if the pod was created before bootstrap, or None if no operator manages this node."""
     cluster_id = environ.get("KINGBUS_CLUSTER_ID", "")
     return cluster_id if cluster_id or environ.get("KINGBUS_LEADER_SERVICE") else None

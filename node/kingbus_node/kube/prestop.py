@@ -23,7 +23,7 @@ from kingbus_node.kube.leader_service import POD_NAME_LABEL
 from kingbus_node.util.pem import client_context
 from kingbus_node.util.tokens import authorization, read_token
 
-_DEADLINE = 20.0
+_TIMEOUT = 20.0
 _POLL_INTERVAL = 0.1
 
 
@@ -40,14 +40,14 @@ def main(environ: Mapping[str, str] = os.environ, report: Callable[[str], object
         report(f"could not transfer leadership: {error}\n")
         return 0
     service, pod, services = environ.get("KINGBUS_LEADER_SERVICE"), environ.get("POD_NAME"), ServiceApi.in_pod(environ)
-    if service and pod and services is not None and not _wait_until_elsewhere(services, service, pod):
+    if service and pod and services is not None and not _wait_until_deselected(services, service, pod):
         report(f"Service {service} still selects {pod}\n")
     return 0
 
 
-def _wait_until_elsewhere(services: ServiceApi, service: str, pod: str) -> bool:
-    end = time.monotonic() + _DEADLINE
-    while time.monotonic() < end:
+def _wait_until_deselected(services: ServiceApi, service: str, pod: str) -> bool:
+    deadline = time.monotonic() + _TIMEOUT
+    while time.monotonic() < deadline:
         try:
             spec = services.get(service).get("spec")
         except ApiError:
@@ -70,9 +70,9 @@ def _admin(environ: Mapping[str, str], method: str, path: str, body: Json | None
         host = url.hostname or "localhost"
         if url.scheme == "https":
             context = client_context(Path(ca_file) if ca_file else None)
-            connection = http.client.HTTPSConnection(host, url.port, timeout=_DEADLINE, context=context)
+            connection = http.client.HTTPSConnection(host, url.port, timeout=_TIMEOUT, context=context)
         else:
-            connection = http.client.HTTPConnection(host, url.port, timeout=_DEADLINE)
+            connection = http.client.HTTPConnection(host, url.port, timeout=_TIMEOUT)
         try:
             connection.request(method, path, None if body is None else json.dumps(body), headers)
             response = connection.getresponse()

@@ -16,7 +16,7 @@ from typing import Final
 
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.kube.api import ApiError, Json, ServiceApi
-from kingbus_node.kube.leader_service import MANAGER, Services, in_term, term_of
+from kingbus_node.kube.leader_service import MANAGER, Services, term_of, term_patch
 from kingbus_node.util.addresses import Address
 
 logger = logging.getLogger(__name__)
@@ -26,16 +26,16 @@ SOURCE_ANNOTATION: Final = "kingbus.io/source"
 
 _NO_SUCH_NAME: Final = (socket.EAI_NONAME, socket.EAI_NODATA)  # others, such as EAI_AGAIN, are inconclusive
 _POLL_INTERVAL: Final = 0.25  # seconds between polls of the current source
-_AGAIN: Final = 20  # after this many polls, the EndpointSlice is reread to detect outside changes
+_RESYNC_POLLS: Final = 20  # after this many polls, the EndpointSlice is reread to detect outside changes
 
 
 class SourceService:
-    """A background thread that tracks the source while this node leads. `where` returns the writable server."""
+    """A background thread that tracks the source while this node leads. `primary` returns the writable server."""
 
-    def __init__(self, slices: Services, name: str, where: Callable[[], Address | None]) -> None:
+    def __init__(self, slices: Services, name: str, primary: Callable[[], Address | None]) -> None:
         self._slices = slices
         self._name = name
-        self._where = where
+        self._primary = primary
         self._changed = threading.Condition()
         self._leader_term: LeaderTerm | None = None
         self._closed = False
@@ -44,11 +44,11 @@ class SourceService:
 
     @classmethod
     def in_pod(
-        cls, where: Callable[[], Address | None], environ: Mapping[str, str] = os.environ
+        cls, primary: Callable[[], Address | None], environ: Mapping[str, str] = os.environ
     ) -> SourceService | None:
         """Create an instance from the pod's environment, or return None if there is no source Service."""
         name, slices = environ.get("KINGBUS_SOURCE_SERVICE"), ServiceApi.in_pod(environ, kind="endpointslices")
-        return None if not name or slices is None else cls(slices, name, where)
+        return None if not name or slices is None else cls(slices, name, primary)
 
     def set_leader_term(self, leader_term: LeaderTerm | None) -> None:
         """Record a leadership change without blocking. This is a `TermListener`."""
@@ -74,13 +74,13 @@ class SourceService:
                 leader_term = self._leader_term
             assert leader_term is not None
             try:
-                server = self._where()
+                server = self._primary()
                 addresses = resolve(server)
                 now = leader_term, server, addresses
                 polls += 1
-                if now != written or polls % _AGAIN == 0:
+                if now != written or polls % _RESYNC_POLLS == 0:
                     details = {"service": self._name, "where": str(server), "addresses": addresses}
-                    if lead_to(self._slices, self._name, server, addresses, leader_term.term):
+                    if update_slice(self._slices, self._name, server, addresses, leader_term.term):
                         logger.info("the source's Service was updated", extra=details)
                     if addresses is None and now != written:
                         logger.warning(
@@ -111,7 +111,9 @@ def resolve(server: Address | None) -> tuple[str, ...] | None:
     return tuple(sorted({str(address[0]) for *_, address in known}))
 
 
-def lead_to(slices: Services, name: str, server: Address | None, addresses: Sequence[str] | None, term: int) -> bool:
+def update_slice(
+    slices: Services, name: str, server: Address | None, addresses: Sequence[str] | None, term: int
+) -> bool:
     """Point the EndpointSlice at `server`. Return False if it is current or has a later `term`. Raises ApiError. With
     `addresses` None it keeps only an address of this server: it must not lead to a former source.
     """
@@ -134,7 +136,7 @@ def lead_to(slices: Services, name: str, server: Address | None, addresses: Sequ
     if present == (term, source, endpoints) and live.get("ports") == ports:
         return False
     operations: list[Json] = [
-        *in_term(metadata, term),
+        *term_patch(metadata, term),
         {"op": "add", "path": f"/metadata/annotations/{SOURCE_ANNOTATION.replace('/', '~1')}", "value": source},
         {"op": "add", "path": "/endpoints", "value": endpoints},
         {"op": "add", "path": "/ports", "value": ports},

@@ -26,7 +26,7 @@ _FURTHER = {
     "Namespace": "v1/namespaces",
     "Node": "v1/nodes",
 }
-_DEADLINE = 60.0
+_TIMEOUT = 60.0
 
 
 def plain(name: str = "orders", replicas: int = 3) -> Json:
@@ -90,7 +90,7 @@ async def install_crd(admin: Configuration) -> None:
 
 async def eventually(condition: Callable[[], Awaitable[bool]]) -> None:
     """Wait up to a minute for a condition."""
-    async with asyncio.timeout(_DEADLINE):
+    async with asyncio.timeout(_TIMEOUT):
         while not await condition():
             await asyncio.sleep(0.05)
 

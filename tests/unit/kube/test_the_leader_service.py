@@ -13,7 +13,7 @@ from unit.leader.played import FakeLeaderTerm
 from unit.source.harness import MemoryLog
 
 from kingbus_node.kube.api import ApiError, Json
-from kingbus_node.kube.leader_service import MANAGER, POD_NAME_LABEL, TERM_ANNOTATION, LeaderService, point
+from kingbus_node.kube.leader_service import MANAGER, POD_NAME_LABEL, TERM_ANNOTATION, LeaderService, select_pod
 
 _DEADLINE = 60.0
 
@@ -85,40 +85,40 @@ class FakeServices:
 def test_the_elected_node_points_the_service_at_its_pod() -> None:
     services = FakeServices()
 
-    assert point(services, "orders", "orders-1", 7)
+    assert select_pod(services, "orders", "orders-1", 7)
 
     assert services.names == ("orders-1", "7")
 
 
 def test_a_service_that_is_right_already_is_not_written() -> None:
     services = FakeServices()
-    point(services, "orders", "orders-1", 7)
+    select_pod(services, "orders", "orders-1", 7)
 
-    assert point(services, "orders", "orders-1", 7)
+    assert select_pod(services, "orders", "orders-1", 7)
 
     assert services.patches == 1
 
 
 def test_a_leader_of_an_older_term_changes_nothing() -> None:
     services = FakeServices()
-    point(services, "orders", "orders-1", 7)
+    select_pod(services, "orders", "orders-1", 7)
 
-    assert not point(services, "orders", "orders-0", 6)
+    assert not select_pod(services, "orders", "orders-0", 6)
 
     assert services.names == ("orders-1", "7")
 
 
 def test_a_leader_that_was_paused_between_reading_and_patching_loses_to_its_successor() -> None:
     services = FakeServices()
-    point(services, "orders", "orders-2", 5)
+    select_pod(services, "orders", "orders-2", 5)
 
     def successor() -> None:
         services.before_patch = lambda: None
-        assert point(services, "orders", "orders-1", 7)
+        assert select_pod(services, "orders", "orders-1", 7)
 
     services.before_patch = successor
     with pytest.raises(ApiError) as caught:
-        point(services, "orders", "orders-0", 6)
+        select_pod(services, "orders", "orders-0", 6)
 
     assert caught.value.conflict
     assert services.names == ("orders-1", "7")
@@ -127,7 +127,7 @@ def test_a_leader_that_was_paused_between_reading_and_patching_loses_to_its_succ
 def test_a_term_that_is_no_number_is_replaced() -> None:
     services = FakeServices({TERM_ANNOTATION: "x", "other": "kept"})
 
-    assert point(services, "orders", "orders-1", 1)
+    assert select_pod(services, "orders", "orders-1", 1)
 
     assert services.metadata["annotations"] == {TERM_ANNOTATION: "1", "other": "kept"}
 
@@ -136,7 +136,7 @@ def test_a_term_that_is_no_number_is_replaced() -> None:
 def test_in_any_order_of_attempts_the_highest_term_wins(terms: list[int], retries: list[int]) -> None:
     services = FakeServices()
     for term in [*terms, *(terms[i] for i in retries)]:
-        point(services, "orders", f"orders-{term}", term)
+        select_pod(services, "orders", f"orders-{term}", term)
     assert services.names == ("orders-6", "6")
 
 
@@ -148,7 +148,7 @@ def test_it_follows_elections_and_is_quiet_while_not_ready() -> None:
         follower.set_leader_term(reign(3))
         services.wait_for("orders-0", 3)
         follower.set_leader_term(None)
-        point(services, "orders", "orders-1", 4)
+        select_pod(services, "orders", "orders-1", 4)
         follower.set_leader_term(reign(5))
         services.wait_for("orders-0", 5)
     finally:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kingbus_node.kube.own_cluster import own_cluster
+from kingbus_node.kube.own_cluster import expected_cluster
 from kingbus_node.raft.errors import ChangeRefusedError
 from kingbus_node.raft.expected_cluster import check_bootstrap, cluster_mismatch
 from kingbus_node.raft.incarnation import successor
@@ -43,6 +43,6 @@ def test_no_other_one_begins_where_the_operator_is(wanted: str | None, own: str 
 
 
 def test_the_operator_tells_by_the_environment() -> None:
-    assert own_cluster({}) is None
-    assert own_cluster({"KINGBUS_LEADER_SERVICE": "orders"}) == ""
-    assert own_cluster({"KINGBUS_LEADER_SERVICE": "orders", "KINGBUS_CLUSTER_ID": "ours"}) == "ours"
+    assert expected_cluster({}) is None
+    assert expected_cluster({"KINGBUS_LEADER_SERVICE": "orders"}) == ""
+    assert expected_cluster({"KINGBUS_LEADER_SERVICE": "orders", "KINGBUS_CLUSTER_ID": "ours"}) == "ours"
