@@ -74,21 +74,21 @@ if TYPE_CHECKING:  # only a node with an archive imports these
 
 logger = logging.getLogger(__name__)
 
-_WATCH_SECONDS = 0.5
-_READER_SECONDS = 5.0
-_HAND_OVER_SECONDS = 5.0
+_POLL_INTERVAL = 0.5
+_INGEST_STOP_TIMEOUT = 5.0
+_TRANSFER_TIMEOUT = 5.0
 SET_ASIDE = "log-set-aside"
 """The directory, next to the log, that keeps an outdated log while the node copies the cluster's."""
-_CLOCK_SECONDS = 3.0  # timeout for querying the source's clock
+_CLOCK_TIMEOUT = 3.0  # timeout for querying the source's clock
 _REPAIR_TIMEOUT = 5.0  # how long a read of a corrupt segment waits for its repair
-_SWITCH_SECONDS = 0.0005  # Python's thread switch interval: see docs/decisions/0011-links-and-loop.md
+_SWITCH_INTERVAL = 0.0005  # Python's thread switch interval: see docs/decisions/0011-links-and-loop.md
 
 
 class FatalError(Exception):
     """An error that keeps the node from starting or continuing. The message is for the user."""
 
 
-class ForgottenError(FatalError):
+class StaleDataError(FatalError):
     """A data directory that was restored from an old copy. The node can continue with an empty log."""
 
 
@@ -101,19 +101,19 @@ def run(path: Path) -> int:
         sys.stderr.write(f"kingbus: {error}\n")
         return 1
     logging_setup.configure(config.log.level, config.log.format)
-    sys.setswitchinterval(_SWITCH_SECONDS)
+    sys.setswitchinterval(_SWITCH_INTERVAL)
     allow_all_descriptors()
     logger.info("starting", extra={"node": config.node.name, "version": __version__, "pid": os.getpid()})
     for warning in warnings:
         logger.warning("%s", warning)
-    with catch_shutdown_signals() as stop_signal, _crashes() as crashes:
+    with catch_shutdown_signals() as stop_signal, _collect_crashes() as crashes:
         while not stop_signal.wait(0):
             node = Node(config)
             try:
                 node.start()
                 sd_notify("READY=1")
                 node.wait(stop_signal, crashes)
-            except ForgottenError as error:
+            except StaleDataError as error:
                 logger.critical("%s", error)
                 node.stop()
                 set_aside(config)
@@ -141,11 +141,11 @@ class Node:
 
     def __init__(self, config: Config) -> None:
         self._config = config
-        self._undo = contextlib.ExitStack()
+        self._cleanup = contextlib.ExitStack()
         self._stopping = False
         self._metrics = Metrics(__version__)
         self._users_file = UsersFileCheck(config.serve.users_file)
-        self._archive = self._archive_of(config)
+        self._archive = self._create_archive(config)
         fetch = (lambda _entry, _seconds: None) if self._archive is None else self._archive.fetch
         self._supervisor = Supervisor(
             self._serve_options(),
@@ -163,8 +163,8 @@ class Node:
         self._bootstrap: Bootstrap | None = None
         self._existing: ExistingArchives | None = None
         self._lease: ReadLease
-        self._leader: IngestManager
-        self._archiving: ArchiveController | None = None
+        self._ingest: IngestManager
+        self._archiver: ArchiveController | None = None
 
     def start(self) -> None:
         """Start all components. Raises ``FatalError``; call ``stop`` in either case."""
@@ -181,10 +181,10 @@ class Node:
         except OSError as error:
             raise FatalError(f"node.data_dir {config.node.data_dir} cannot be used: {error}") from error
         # Callbacks run last to first. The stop order is not exactly the reverse of the start order.
-        self._undo.callback(self._log.close)
+        self._cleanup.callback(self._log.close)
         if self._archive is not None:
             self._archive.start()
-            self._undo.callback(self._archive.stop)
+            self._cleanup.callback(self._archive.stop)
             self._log.set_remote(self._archive)
         reader = LogReader(
             directory,
@@ -194,13 +194,13 @@ class Node:
         self._log.on_drop = reader.let_go
         archived_files = None if self._archive is None else FileStarts(self._archive.file_start)
         binlog_index = binlog_search.BinlogIndex(reader, archived_files)
-        self._undo.callback(reader.close)
-        self._cluster = cluster = self._join()
-        self._undo.callback(cluster.close)
+        self._cleanup.callback(reader.close)
+        self._cluster = cluster = self._start_raft()
+        self._cleanup.callback(cluster.close)
         self._lease = ReadLease(cluster, self._log, config.raft.isolation, barred=lambda: cluster.ineligible_reason)
-        self._undo.callback(self._lease.stop)
+        self._cleanup.callback(self._lease.stop)
         on_ack = self._metrics.observe_ack
-        self._leader = IngestManager(
+        self._ingest = IngestManager(
             config,
             self._log,
             lambda: cluster.cluster_id,
@@ -214,11 +214,11 @@ class Node:
             self._log,
             cluster,
             policy_of(config.storage),
-            source_clock=lambda: self._leader.source_clock(_CLOCK_SECONDS),
+            source_clock=lambda: self._ingest.source_clock(_CLOCK_TIMEOUT),
             required_indexes=positions,
             purged=LeaderStart(cluster, self._log, has_archive=self._archive is not None),
-            archived=self._archived,
-            on_gap=lambda text: logger.error(text) if self._archiving is None else self._archiving.record_gap(text),
+            archived=self._archived_index,
+            on_gap=lambda text: logger.error(text) if self._archiver is None else self._archiver.record_gap(text),
             disconnected=known.resumable,
             fetch_disconnected=known.file.sync_from_peers,
             capacity=ClusterCapacity(cluster, self._log, config.storage.min_free_bytes),
@@ -231,20 +231,20 @@ class Node:
 
             self._bootstrap = Bootstrap(config, self._log, cluster)
             self._existing = ExistingArchives(config.archive, lambda: cluster.is_new)
-            self._undo.callback(self._existing.stop)
+            self._cleanup.callback(self._existing.stop)
             self._existing.start()
             cluster.bootstrap_advice = self._empty_node_advice
             purge, interval = retention.give_up, config.archive.interval
-            metadata, source = self._leader.metadata, self._leader.status
-            self._archiving = ArchiveController(self._log, cluster, metadata, self._archive, purge, interval, source)
-            self._undo.callback(self._archiving.stop)
-            self._archiving.start()
-        switcher = SourceSwitcher(config, self._log, cluster, self._leader, self._supervisor.replicas)
-        failover = FailoverController(config, self._log, cluster, self._leader, switcher)
+            metadata, source = self._ingest.metadata, self._ingest.status
+            self._archiver = ArchiveController(self._log, cluster, metadata, self._archive, purge, interval, source)
+            self._cleanup.callback(self._archiver.stop)
+            self._archiver.start()
+        switcher = SourceSwitcher(config, self._log, cluster, self._ingest, self._supervisor.replicas)
+        failover = FailoverController(config, self._log, cluster, self._ingest, switcher)
         commands = AdminCommands(
-            config, self._log, cluster, self._leader, retention, switcher, failover, self._init_warnings
+            config, self._log, cluster, self._ingest, retention, switcher, failover, self._init_warnings
         )
-        self._serve_backend = ServeBackend(config, self._log, cluster, self._leader, commands)
+        self._serve_backend = ServeBackend(config, self._log, cluster, self._ingest, commands)
         scrub = Scrub(directory, config.storage.scrub, lambda corruptions: self.backend.report_corruption(corruptions))
         self.backend = NodeBackend(
             config=config,
@@ -253,7 +253,7 @@ class Node:
             binlog_index=binlog_index,
             cluster=cluster,
             lease=self._lease,
-            ingest=self._leader,
+            ingest=self._ingest,
             failover=failover,
             retention=retention,
             supervisor=self._supervisor,
@@ -262,29 +262,29 @@ class Node:
             scrub=scrub,
             metrics=self._metrics,
             archive=self._archive,
-            archive_controller=self._archiving,
-            archived_index=self._archived,
+            archive_controller=self._archiver,
+            archived_index=self._archived_index,
             bootstrapper=None if self._bootstrap is None else self._bootstrap.start,
             is_stopping=lambda: self._stopping,
         )
         admin = AdminServer(config.admin, config.node.name, self.backend, commands, self._metrics)
-        self._undo.callback(admin.stop)
-        self._undo.callback(known.file.stop)
-        self._undo.callback(self._supervisor.stop)
-        self._undo.callback(self._hand_over)
-        self._undo.callback(retention.stop)
-        self._undo.callback(self._leader.stop, _READER_SECONDS)
-        self._undo.callback(failover.stop)
-        self._undo.callback(scrub.stop)
-        cluster.add_commit_listener(self._committed)
-        self._follow_leadership()
+        self._cleanup.callback(admin.stop)
+        self._cleanup.callback(known.file.stop)
+        self._cleanup.callback(self._supervisor.stop)
+        self._cleanup.callback(self._transfer_leadership)
+        self._cleanup.callback(retention.stop)
+        self._cleanup.callback(self._ingest.stop, _INGEST_STOP_TIMEOUT)
+        self._cleanup.callback(failover.stop)
+        self._cleanup.callback(scrub.stop)
+        cluster.add_commit_listener(self._on_commit)
+        self._start_kube_services()
         known.file.start()
-        self._serve()
+        self._start_serving()
         self._metrics.attach(self.backend)
         admin.start()
         self._lease.start()
-        self._leader.start()
-        cluster.add_term_listener(self._leader.set_leader_term)
+        self._ingest.start()
+        cluster.add_term_listener(self._ingest.set_leader_term)
         failover.start()
         cluster.add_term_listener(failover.set_leader_term)
         retention.start()
@@ -298,7 +298,7 @@ class Node:
     def _init_warnings(self) -> Sequence[str]:
         return self._existing.warnings() if self._existing is not None and self._cluster.is_new else ()
 
-    def _join(self) -> Cluster:
+    def _start_raft(self) -> Cluster:
         config = self._config
         admin = admin_status.admin_url(config, config.admin.listen)
         options = ClusterOptions.of(
@@ -319,28 +319,28 @@ class Node:
         except PeerTlsError as error:
             raise FatalError(f"raft.tls: {error}") from error
 
-    def _hand_over(self) -> None:
+    def _transfer_leadership(self) -> None:
         """Transfer leadership before the replicas are disconnected, which is faster than waiting for an election."""
         cluster = self._cluster
         if cluster.failure is not None or len([member for member in cluster.members() if member.role != "learner"]) < 2:
             return
         if cluster.is_leader:
             try:
-                name = cluster.transfer(None, time.monotonic() + _HAND_OVER_SECONDS)
+                name = cluster.transfer(None, time.monotonic() + _TRANSFER_TIMEOUT)
                 logger.info("transferred leadership to %s", name)
             except ConsensusError as error:
                 logger.warning("cannot transfer leadership: %s", error)
         cluster.suspend("the node is being stopped")
 
-    def _follow_leadership(self) -> None:
+    def _start_kube_services(self) -> None:
         """Point the leader Service at this pod, and the source Service at the source, while leading in Kubernetes."""
         service = LeaderService.in_pod()
         if service is not None:
-            self._undo.callback(service.close)
+            self._cleanup.callback(service.close)
             self._cluster.add_term_listener(service.set_leader_term)
         source = SourceService.in_pod(self._primary)
         if source is not None:
-            self._undo.callback(source.close)
+            self._cleanup.callback(source.close)
             self._cluster.add_term_listener(source.set_leader_term)
 
     def _primary(self) -> Address | None:
@@ -354,7 +354,7 @@ class Node:
             raise UnavailableError(reason)
         return current_route(self._config, self._log.state.metadata, writable=self._primary() is not None)
 
-    def _serve(self) -> None:
+    def _start_serving(self) -> None:
         listen = self._config.serve.listen
         try:
             self._supervisor.start()
@@ -365,9 +365,9 @@ class Node:
         except OSError as error:
             raise FatalError(f"serve.listen {listen}: {error}") from error
 
-    def _committed(self, index: int) -> None:
+    def _on_commit(self, index: int) -> None:
         """Wake the waiters for a commit, the semi-sync acknowledgement first. Runs in the Raft thread."""
-        self._leader.committed(index)
+        self._ingest.committed(index)
         self._supervisor.wake()
 
     def _serve_options(self) -> ServeOptions:
@@ -396,7 +396,7 @@ class Node:
         )
 
     @staticmethod
-    def _archive_of(config: Config) -> ArchiveClient | None:
+    def _create_archive(config: Config) -> ArchiveClient | None:
         if config.archive.url is None:
             return None
         from kingbus_node.archive.client import ArchiveClient
@@ -404,7 +404,7 @@ class Node:
         log, min_free = config.node.data_dir / "log", config.storage.min_free_bytes
         return ArchiveClient(log, config.archive, min_free, config.log.level, config.log.format)
 
-    def _archived(self) -> int | None:
+    def _archived_index(self) -> int | None:
         """Return how far the log is archived. If archive.url may be missing by mistake, return 0: retention waits."""
         if self._archive is not None:
             return self._archive.state.stored
@@ -419,13 +419,13 @@ class Node:
 
     def wait(self, stop_signal: Ending, crashes: Sequence[str] = ()) -> None:
         """Wait for a stop signal. Raises ``FatalError`` if the node cannot continue or a thread has crashed."""
-        while not stop_signal.wait(_WATCH_SECONDS):
+        while not stop_signal.wait(_POLL_INTERVAL):
             self._clear_old_log()
             if crashes:
                 raise FatalError(f"the thread {crashes[0]} crashed with an internal error; see the traceback above")
             failure = self._cluster.failure
             if isinstance(failure, RestoredError):
-                raise ForgottenError(f"{failure}. This node restarts with an empty log and copies the leader's")
+                raise StaleDataError(f"{failure}. This node restarts with an empty log and copies the leader's")
             if failure is not None:
                 raise FatalError(f"cannot write to the log: {failure}")
 
@@ -445,21 +445,21 @@ class Node:
 
     def stop(self) -> None:
         self._stopping = True
-        self._undo.close()
+        self._cleanup.close()
 
 
 @contextlib.contextmanager
-def _crashes() -> Iterator[Sequence[str]]:
+def _collect_crashes() -> Iterator[Sequence[str]]:
     """Log uncaught exceptions in threads, and yield a list that collects the names of those threads."""
     names: list[str] = []
 
-    def crashed(what: threading.ExceptHookArgs) -> None:
-        name = what.thread.name if what.thread is not None else "?"
-        error = what.exc_value or what.exc_type()
-        logger.critical("the thread %s crashed", name, exc_info=(what.exc_type, error, what.exc_traceback))
+    def on_crash(args: threading.ExceptHookArgs) -> None:
+        name = args.thread.name if args.thread is not None else "?"
+        error = args.exc_value or args.exc_type()
+        logger.critical("the thread %s crashed", name, exc_info=(args.exc_type, error, args.exc_traceback))
         names.append(name)
 
-    before, threading.excepthook = threading.excepthook, crashed
+    before, threading.excepthook = threading.excepthook, on_crash
     try:
         yield names
     finally:
