@@ -41,7 +41,7 @@ from kingbus_node.ingest.switch import SourceSwitcher
 from kingbus_node.kube.leader_service import LeaderService
 from kingbus_node.kube.own_cluster import expected_cluster
 from kingbus_node.kube.source_service import SourceService
-from kingbus_node.raft.errors import ConsensusError, RestoredError
+from kingbus_node.raft.errors import ConsensusError, OutdatedLogError
 from kingbus_node.retention.connected_replicas import RequiredIndexes
 from kingbus_node.retention.controller import NO_ARCHIVE, RetentionController, policy_of
 from kingbus_node.retention.disk_budget import ClusterCapacity
@@ -424,7 +424,7 @@ class Node:
             if crashes:
                 raise FatalError(f"the thread {crashes[0]} crashed with an internal error; see the traceback above")
             failure = self._cluster.failure
-            if isinstance(failure, RestoredError):
+            if isinstance(failure, OutdatedLogError):
                 raise StaleDataError(f"{failure}. This node restarts with an empty log and copies the leader's")
             if failure is not None:
                 raise FatalError(f"cannot write to the log: {failure}")

@@ -16,7 +16,7 @@ from support.clusters.lab import Lab, Node, note, notes, soon, until
 from support.paths import TESTS
 
 from kingbus_node.raft.configuration import Configuration
-from kingbus_node.raft.errors import ChangeRefusedError, RaftError, RestoredError
+from kingbus_node.raft.errors import ChangeRefusedError, OutdatedLogError, RaftError
 from kingbus_node.store.entry import Kind
 
 OLD_DATA = TESTS / "support" / "clusters" / "data" / "release-0.1.0.tar.xz"
@@ -133,7 +133,7 @@ def test_the_work_begins_when_the_awaited_voters_are_there(lab: Lab) -> None:
     first.stop()
     first.start()
     lab.leader()
-    assert first.cluster._raft.configuration.awaited == 0
+    assert first.cluster._raft.configuration.expected_voters == 0
 
 
 def restore(node: Node, copy: Path) -> None:
@@ -144,7 +144,7 @@ def restore(node: Node, copy: Path) -> None:
 
 def begin_anew(node: Node) -> None:
     """What a node's process does when it hears that its disk has forgotten something."""
-    until(lambda: isinstance(node.cluster.failure, RestoredError), "it hears that it was further")
+    until(lambda: isinstance(node.cluster.failure, OutdatedLogError), "it hears that it was further")
     node.stop()
     node.lose_disk()
     node.start()

@@ -19,7 +19,7 @@ from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.forwarding import LeaderForwarder, LeaderlessError
 from kingbus_node.cluster.transport import transport
 from kingbus_node.cluster.transport.hello import Hello
-from kingbus_node.raft.errors import NotLeaderError, UndecidedError
+from kingbus_node.raft.errors import NotLeaderError, OutcomeUnknownError
 from kingbus_node.store.entry import Entry, Kind, Meta
 from kingbus_node.util.errors import CommandRejected
 
@@ -96,7 +96,7 @@ def test_nobody_is_told_to_do_it_again_when_it_may_have_been_done(kitchens: list
         with pytest.raises(LeaderlessError) as leaderless:
             kitchen.order(kitchen.bake, ["bread"])
         assert leaderless.value.later
-        leader.refusal = UndecidedError(None)
+        leader.refusal = OutcomeUnknownError(None)
         with pytest.raises(CommandRejected, match="may have taken effect") as declined:
             kitchen.order(kitchen.bake, ["bread"])
         assert not isinstance(declined.value, LeaderlessError)
@@ -109,11 +109,11 @@ def test_what_was_proposed_and_then_lost_with_the_leadership_is_undecided(lab: L
     leader_term = leader.cluster.leader_term()
     lab.network.part([leader.address], [other.address for other in others])
     index = leader_term.propose([Entry(Kind.STATE, meta=Meta(json={"note": "alone"}))])
-    with pytest.raises(UndecidedError):
+    with pytest.raises(OutcomeUnknownError):
         leader_term.wait_committed(index, soon())
     with pytest.raises(NotLeaderError) as lost:
         leader_term.barrier(soon())
-    assert not isinstance(lost.value, UndecidedError)
+    assert not isinstance(lost.value, OutcomeUnknownError)
     until(lambda: any(other.cluster.is_leader for other in others), "another leader")
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from support.clusters.lab import Lab, Node, note, notes, soon, until
 
-from kingbus_node.raft.errors import RestoredError
+from kingbus_node.raft.errors import OutdatedLogError
 
 
 @pytest.fixture
@@ -50,7 +50,7 @@ def restore(node: Node, copy: Path) -> None:
 def go_on(node: Node) -> None:
     """As `kingbus_node.node` does: with an empty disk, if this one is of no use any more."""
     failure = node.cluster.failure
-    assert failure is None or isinstance(failure, RestoredError), failure
+    assert failure is None or isinstance(failure, OutdatedLogError), failure
     if failure is not None:
         node.stop()
         node.lose_disk()
@@ -59,7 +59,7 @@ def go_on(node: Node) -> None:
 
 def remembers(node: Node, peer: Node, index: int) -> bool:
     """Whether a node knows that the disk of another one was that far."""
-    known = node.cluster._raft._standings.get(peer.address, {})
+    known = node.cluster._raft._peer_progress.get(peer.address, {})
     return any(standing.committed >= index for standing in known.values())
 
 
@@ -109,7 +109,7 @@ def test_a_restored_node_that_reaches_nobody_is_told_all_the_same(lab: Lab, tmp_
         restored.start()
         until(lambda: not restored.cluster.is_voter, "it is told")
         told = time.monotonic()
-        until(lambda: third.cluster._raft.stood_at > told + 2, "the third one stands for election")
+        until(lambda: third.cluster._raft.campaign_start > told + 2, "the third one stands for election")
         assert not third.cluster.is_leader
         lab.network.heal()
         lab.network.behind(leader.address, "127.0.0.1", leader.cluster.listens_at.port)

@@ -142,14 +142,14 @@ def test_three_are_wanted_and_one_has_room(namespace: Namespace) -> None:
         async with scene(namespace) as it:
             it.nodes.capacity = 1
             await it.settle()
-            assert it.nodes.raft.awaited == 3, "nothing is read that would be on one disk only"
+            assert it.nodes.raft.expected_voters == 3, "nothing is read that would be on one disk only"
             assert (await it.condition("Progressing"))[
                 "message"
             ] == "waiting for pod orders-1: it cannot be scheduled: no room"
             await scale(it, 1)
             await it.settle()
             await check_whole(it, 1)
-            assert it.nodes.raft.awaited == 0
+            assert it.nodes.raft.expected_voters == 0
 
     asyncio.run(story())
 

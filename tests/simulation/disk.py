@@ -68,7 +68,7 @@ class Image:
         for _, entry in reversed(self.entries):
             if entry.kind is Kind.CONFIGURATION:
                 return Configuration.decode(bytes_of(entry))
-        return self.base.configuration or self.identity.founders
+        return self.base.configuration or self.identity.initial_members
 
 
 class Disk:
@@ -83,7 +83,7 @@ class Disk:
         """Whether this disk holds a diverged history, because its node cannot reach the real cluster for now."""
         self._lost: dict[tuple[int, int], Entry] = {}
         self._watcher = watcher
-        self._dice = rng
+        self._rng = rng
         self._format()
 
     def _format(self) -> None:
@@ -93,7 +93,7 @@ class Disk:
         self._base = Snapshot(0, 0, None, b"0")
         self._durable_writes = 0
         self._hard_state = HardState()
-        self._identity = Identity(self._dice.getrandbits(63) | 1)
+        self._identity = Identity(self._rng.getrandbits(63) | 1)
         self._recorded_commit = 0
         self._commit_floor = 0
 
@@ -103,10 +103,10 @@ class Disk:
         """Simulate a process crash. With `power`, also lose the unsynced entries from a random point on."""
         if power:
             durable = sum(number <= self._durable_writes for number, _ in self._entries)
-            torn_at = durable if self.unlucky else self._dice.randint(durable, len(self._entries))
+            torn_at = durable if self.unlucky else self._rng.randint(durable, len(self._entries))
             self._cut(torn_at)
         self._durable_writes = self._writes  # opening the log syncs it
-        self._commit_floor = min(self._dice.choice([0, self._recorded_commit, self._recorded_commit]), self.last_index)
+        self._commit_floor = min(self._rng.choice([0, self._recorded_commit, self._recorded_commit]), self.last_index)
         self._commit_floor = max(self._commit_floor, self._base.index)
 
     def _cut(self, at: int) -> None:

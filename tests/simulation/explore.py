@@ -22,8 +22,8 @@ from typing import Any, NamedTuple, TypeAlias, TypeVar, cast
 
 from kingbus_node.raft.configuration import Configuration, Member, MemberRole
 from kingbus_node.raft.core import Raft
-from kingbus_node.raft.errors import ConsensusError, DivergedError, ProtocolError, RestoredError
-from kingbus_node.raft.incarnation import NOTHING_REMEMBERED, DataDirectory, Greeting
+from kingbus_node.raft.errors import ConsensusError, DivergedError, OutdatedLogError, ProtocolError
+from kingbus_node.raft.incarnation import EMPTY_HISTORY, DataDirectory, Greeting
 from kingbus_node.raft.leadership import Leadership
 from kingbus_node.raft.messages import AppendReply, Entry, Kind, Message, VoteReply
 from kingbus_node.raft.progress import Progress
@@ -249,7 +249,7 @@ class Scenario:
     _useless: dict[tuple[int, int], bool] = field(init=False, default_factory=dict)
 
     def __post_init__(self) -> None:
-        at_once = {"_before_election": lambda raft: raft._stand(transferred=False)}
+        at_once = {"_before_election": lambda raft: raft._become_candidate(transferred=False)}
         self.raft_class = type(self.raft_class.__name__, (self.raft_class,), at_once)
 
     # Nodes
@@ -259,7 +259,7 @@ class Scenario:
 
     def _boot(self, node: int, disk: Memory) -> Raft:
         raft = self.raft_class(self._name(node), disk, _SETTINGS, _Dice(disk), NOW)
-        raft._listens_until = NOW  # the startup delay may end at any time
+        raft._startup_delay_end = NOW  # the startup delay may end at any time
         return raft
 
     def _number(self, raft: Raft) -> int:
@@ -297,7 +297,7 @@ class Scenario:
         label = raft.data_dir.label
         try:
             raft = self._act(at, raft, event, argument)
-        except RestoredError:  # the node continues with an empty disk
+        except OutdatedLogError:  # the node continues with an empty disk
             raft = self._boot(at, Memory(100 + raft.data_dir.identity.incarnation))
         except (ConsensusError, ProtocolError) as error:
             if isinstance(error, DivergedError):
@@ -328,14 +328,14 @@ class Scenario:
                     raft.disconnected(self._name(peer), NOW)
                 raft.connected(self._name(peer), NOW, greeting)
                 if self._name(peer) in raft.peers:  # the peer history has been checked, and would only multiply states
-                    raft._greetings[self._name(peer)] = replace(greeting, history=NOTHING_REMEMBERED)
+                    raft._greetings[self._name(peer)] = replace(greeting, history=EMPTY_HISTORY)
             case "stands":
                 raft.tick(NOW)
             case "tends":
                 assert raft.leadership is not None
-                raft.leadership._tend_members()
+                raft.leadership._reconcile_members()
             case "takes in":
-                raft.change(raft.configuration.with_member(Member(argument[0], MemberRole.JOINING)), NOW)
+                raft.propose_configuration(raft.configuration.with_member(Member(argument[0], MemberRole.JOINING)), NOW)
             case "proposes":
                 raft.propose([Text(b"")], NOW)
             case "is founded":
@@ -384,7 +384,7 @@ class Scenario:
                     yield from self._next(state, node, "takes in", (outside,), left=left._replace(joins=left.joins - 1))
                 if left.proposals:
                     yield from self._next(state, node, "proposes", left=left._replace(proposals=left.proposals - 1))
-            elif left.elections and raft._may_stand():
+            elif left.elections and raft._may_campaign():
                 yield from self._next(state, node, "stands", left=left._replace(elections=left.elections - 1))
             if node == self.slow and raft.unsynced:
                 yield from self._next(state, node, "syncs")
@@ -541,7 +541,7 @@ class Scenario:
                 identities = {
                     voter: rafts[voter].data_dir.identity for voter in wanted.voters if voter != self._name(lost)
                 }
-                whole = [v for v, i in identities.items() if i.admitted and wanted.names(v, i.incarnation)]
+                whole = [v for v, i in identities.items() if i.admitted and wanted.has_incarnation(v, i.incarnation)]
                 if wanted.voters and len(whole) < wanted.quorum:
                     return False
         return True
@@ -551,7 +551,7 @@ class Scenario:
         old = self._nodes[state.snapshot[1]]
         remembered = [self._greeting(number, node).history for other, number in enumerate(state.nodes) if other != node]
         return self._is_bearable(state, node) and all(
-            DataDirectory.is_behind(old.data_dir, known, old.term) for known in remembered
+            DataDirectory.is_rolled_back(old.data_dir, known, old.term) for known in remembered
         )
 
     # The search

@@ -60,8 +60,8 @@ class Losses:
         return (self._removed.get(image.identity.incarnation) if in_use is None else in_use.image()) != image
 
     def _user_of(self, image: Image) -> Disk | None:
-        number = image.identity.incarnation
-        return next((disk for disk in self._world.disks.values() if disk.identity().incarnation == number), None)
+        incarnation = image.identity.incarnation
+        return next((disk for disk in self._world.disks.values() if disk.identity().incarnation == incarnation), None)
 
     def are_bearable(self, *lost: str) -> bool:
         """Return whether the cluster stays available and loses nothing if these nodes lose their disks now."""
@@ -74,7 +74,7 @@ class Losses:
 
     def _is_whole(self, address: str, configuration: Configuration) -> bool:
         identity = self._world.disks[address].identity()
-        known = identity.admitted and configuration.names(address, identity.incarnation)
+        known = identity.admitted and configuration.has_incarnation(address, identity.incarnation)
         return known and address not in self._went_back
 
     def _in_effect(self) -> list[Configuration]:
@@ -117,10 +117,10 @@ class Losses:
             and all(node is not None and node.raft.commit_index >= node.raft.configuration_index > 0 for node in others)
         )
 
-    def _who_names(self, address: str, number: int) -> set[str]:
+    def _who_names(self, address: str, incarnation: int) -> set[str]:
         """Return the other nodes whose configuration has this incarnation at `address`."""
         last = {other: disk.configuration.get(address) for other, disk in self._world.disks.items() if other != address}
-        return {other for other, member in last.items() if member is not None and member.incarnation == number}
+        return {other for other, member in last.items() if member is not None and member.incarnation == incarnation}
 
     def refresh(self, address: str) -> None:
         """Check after a step whether a rollback has become harmless: the disk has a new incarnation, no configuration
@@ -128,11 +128,11 @@ class Losses:
         """
         if address in self._went_back:
             image, committed = self._went_back[address]
-            number = image.identity.incarnation
+            incarnation = image.identity.incarnation
             node, beside = self._world.nodes.get(address), self._world.disks[address].beside
             if (
-                self._world.disks[address].identity().incarnation != number
-                or (not beside and not self._who_names(address, number))
+                self._world.disks[address].identity().incarnation != incarnation
+                or (not beside and not self._who_names(address, incarnation))
                 or (
                     not beside
                     and node is not None

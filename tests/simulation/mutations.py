@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from kingbus_node.cluster.leader_term import LeaderTerm, LeaderTermTracker
 from kingbus_node.raft.configuration import Configuration
 from kingbus_node.raft.core import Raft
-from kingbus_node.raft.incarnation import DataDirectory, Greeting, Remembered
+from kingbus_node.raft.incarnation import DataDirectory, Greeting, PeerHistory
 from kingbus_node.raft.leadership import Leadership
 from kingbus_node.raft.messages import Append, AppendReply, Entry, Kind, Message
 from kingbus_node.raft.progress import Mode, Progress
@@ -95,7 +95,7 @@ class VoteForAnyLog(Raft):
 class CommitOlderTerms(Leadership):
     """Commits entries of earlier terms by counting (3.6.2)."""
 
-    def _of_this_term(self, index: int) -> bool:
+    def _is_of_this_term(self, index: int) -> bool:
         return True
 
 
@@ -109,8 +109,8 @@ class CountOldResponses(Raft):
 class StandAtOnce(Raft):
     """Correction 6: campaigns without a pre-vote."""
 
-    def _before_election(self) -> None:
-        self._stand(transferred=False)
+    def _start_pre_vote(self) -> None:
+        self._become_candidate(transferred=False)
 
 
 class HelpAnybody(Raft):
@@ -130,7 +130,7 @@ class LeadAlone(Leadership):
 class SpareTheFull(Leadership):
     """Sends nothing to followers that are low on space, even if the quorum needs them."""
 
-    def crowded(self) -> bool:
+    def quorum_lacks_space(self) -> bool:
         return False
 
 
@@ -162,7 +162,7 @@ class KeepWhatWasReceived(Progress):
 class TrustLostDisk(Progress):
     """Assumes that a replacement disk has what the lost disk acknowledged."""
 
-    def replaced(self, incarnation: int) -> None:
+    def reset(self, incarnation: int) -> None:
         self.incarnation = incarnation
 
 
@@ -193,7 +193,7 @@ class NoWindow(Leadership):
 class LeaveLostDisks(Leadership):
     """Does not demote voters that lost their disk to learners."""
 
-    def _tend_members(self) -> None:
+    def _reconcile_members(self) -> None:
         return
 
 
@@ -215,14 +215,14 @@ class ChangeBeforeCommit(Leadership):
 class ConfigureWhenCommitted(Raft):
     """A configuration counts only once it is committed."""
 
-    def _configured(self, entries: Sequence[Entry]) -> None:
+    def _apply_configurations(self, entries: Sequence[Entry]) -> None:
         self._pending = [*getattr(self, "_pending", []), *(e for e in entries if e.kind is Kind.CONFIGURATION)]
 
     def commit_to(self, index: int) -> None:
         super().commit_to(index)
         pending: list[Entry] = getattr(self, "_pending", [])
         self._pending = [e for e in pending if e.index > self.commit_index]
-        super()._configured([e for e in pending if e.index <= self.commit_index])
+        super()._apply_configurations([e for e in pending if e.index <= self.commit_index])
 
 
 class KeepTruncatedConfiguration(Raft):
@@ -246,27 +246,27 @@ class SyncCoversReplaced(Raft):
 class NobodyForgets(DataDirectory):
     """A node that lost its disk continues under the old incarnation."""
 
-    def configured(self, configuration: Configuration) -> None:
+    def update_admission(self, configuration: Configuration) -> None:
         member = configuration.get(self._address)
         if member is not None and member.incarnation:
             self._save(replace(self.identity, incarnation=member.incarnation))
-        super().configured(configuration)
+        super().update_admission(configuration)
 
-    def is_behind(self, history: Remembered, term: int) -> bool:
+    def is_rolled_back(self, history: PeerHistory, term: int) -> bool:
         return False
 
 
 class TakeAnyDisk(Raft):
     """Counts the vote of a peer with an unexpected incarnation."""
 
-    def _is_known(self, peer: str) -> bool:
+    def _has_right_incarnation(self, peer: str) -> bool:
         return True
 
 
 class IgnoreRollback(DataDirectory):
     """A node ignores that its disk was rolled back."""
 
-    def is_behind(self, history: Remembered, term: int) -> bool:
+    def is_rolled_back(self, history: PeerHistory, term: int) -> bool:
         return False
 
 
@@ -275,21 +275,21 @@ class VoteAtOnce(Raft):
 
     def __init__(self, address: str, storage: Storage, settings: Settings, rng: random.Random, now: float) -> None:
         super().__init__(address, storage, settings, rng, now)
-        self._listens_until = now
+        self._startup_delay_end = now
 
 
 class IgnoreSuccessors(DataDirectory):
     """A node keeps using a disk that another incarnation has replaced."""
 
-    def is_retired(self, history: Remembered) -> bool:
+    def is_retired(self, history: PeerHistory) -> bool:
         return False
 
 
 class BelieveInLength(Raft):
     """A sole voter detects divergence by comparing configuration indexes, not by whether it knows the peer."""
 
-    def _is_beside(self, peer: str, greeting: Greeting) -> bool:
-        return self._is_alone and self.configuration_index < greeting.history.both_vote_by
+    def _has_diverged(self, peer: str, greeting: Greeting) -> bool:
+        return self._is_sole_voter and self.configuration_index < greeting.history.both_voters_index
 
 
 class Everybody(tuple[int, ...]):
@@ -305,7 +305,7 @@ class BelieveAnyLog(Raft):
     """Reports a non-member as removed, even if the local log never had it as a member."""
 
     def greeting(self, peer: str) -> Greeting:
-        greeting, (index, members) = super().greeting(peer), self._settled
+        greeting, (index, members) = super().greeting(peer), self._stable_configuration
         if not index or members.get(peer) is not None:
             return greeting
         return replace(greeting, history=replace(greeting.history, retired=Everybody()))
@@ -322,12 +322,12 @@ class ReportLastDiskOnly(Raft):
 class CountWhoeverLeft(Raft):
     """Counts the vote of an unexpected incarnation once that peer has disconnected."""
 
-    def _on_any_vote(self, peer: str, granted: bool) -> None:
+    def _record_vote(self, peer: str, granted: bool) -> None:
         self._votes[peer] = granted
         self._count_votes()
 
     def _count_votes(self) -> None:
-        if all(self._is_known(peer) for peer in self._votes.keys() & self._greetings.keys()):
+        if all(self._has_right_incarnation(peer) for peer in self._votes.keys() & self._greetings.keys()):
             super()._count_votes()
 
 
@@ -342,10 +342,10 @@ class GreetOnce(DataDirectory):
 class AutoBootstrap(Raft):
     """Release 0.1.0, simplified: a node with an empty disk bootstraps a cluster if no peer has one."""
 
-    def _lost_leader(self) -> None:
+    def _on_election_timeout(self) -> None:
         if self.data_dir.is_new and not any(greeting.cluster for greeting in self._greetings.values()):
             self.bootstrap(f"founded by {self.address}", self.address, 1, self.now)
-        super()._lost_leader()
+        super()._on_election_timeout()
 
 
 class BootstrapWhenClaimed(Raft):
@@ -358,9 +358,9 @@ class BootstrapWhenClaimed(Raft):
 class KeepTheOldId(DataDirectory):
     """A forced new cluster keeps the id of the old one."""
 
-    def enter(self, cluster: str) -> None:
+    def set_cluster_id(self, cluster: str) -> None:
         if not self.identity.cluster:
-            super().enter(cluster)
+            super().set_cluster_id(cluster)
 
 
 class LeadAtOnce(Raft):
@@ -369,14 +369,14 @@ class LeadAtOnce(Raft):
     def __init__(self, address: str, storage: Storage, settings: Settings, rng: random.Random, now: float) -> None:
         super().__init__(address, storage, settings, rng, now)
         if self.configuration.voters == (address,):
-            self.hurry()
+            self.skip_election_delay()
 
 
 class SendUnsyncedPromotion(Raft):
     """The sole voter sends the promotion of two others before it has synced that entry."""
 
     @property
-    def leaps(self) -> bool:
+    def has_unsynced_growth(self) -> bool:
         return False
 
 
@@ -416,14 +416,14 @@ class TransferPreVote(Raft):
     """The target of a leadership transfer starts with a pre-vote, which fails while the leader is alive."""
 
     def _on_timeout_now(self, peer: str) -> None:
-        self._before_election()
+        self._start_pre_vote()
 
 
 class SitOutWhenRemoved(Raft):
     """A node that its latest configuration omits does not campaign, even if that is uncommitted (4.2.2)."""
 
-    def _may_stand(self) -> bool:
-        return super()._may_stand() and self.configuration.is_voter(self.address)
+    def _may_campaign(self) -> bool:
+        return super()._may_campaign() and self.configuration.is_voter(self.address)
 
 
 class ServeWhenInTouch(ReadLease):
@@ -456,7 +456,7 @@ class AloneInThePast(Raft):
     """A node that is copying the log from a time when it was the sole voter considers itself a majority."""
 
     @property
-    def _is_alone(self) -> bool:
+    def _is_sole_voter(self) -> bool:
         return self.configuration.voters == (self.address,)
 
 

@@ -34,7 +34,7 @@ class Stage(World):
         )
         self.patient = False
         for node in self.nodes.values():
-            node.raft._listens_until = float("-inf")
+            node.raft._startup_delay_end = float("-inf")
         self.run(1.0)
         if empty:
             return
@@ -94,7 +94,7 @@ class Stage(World):
             if address not in self.nodes:
                 self.start(address)
         for node in self.nodes.values():
-            node.raft._election_deadline = min(node.raft._election_deadline, node.raft._draw_deadline())
+            node.raft._election_deadline = min(node.raft._election_deadline, node.raft._random_deadline())
             self._arm(node)
         self.settle()
 
@@ -201,7 +201,7 @@ def changes_at_once(rules: Rules) -> None:
 
 
 def _take_in(stage: Stage, leader: Node, member: Member) -> int:
-    return leader.raft.change(leader.raft.configuration.with_member(member), stage.clock(leader))
+    return leader.raft.propose_configuration(leader.raft.configuration.with_member(member), stage.clock(leader))
 
 
 def forgotten_memory(rules: Rules) -> None:

@@ -108,10 +108,10 @@ class Story:
     def _bootstrap(self) -> None:
         """Bootstrap a cluster on one machine, and start adding the others."""
         first = self.rng.choice(sorted(self.world.disks))
-        awaited = self.rng.choice([1, self._machines])
+        expected_voters = self.rng.choice([1, self._machines])
         self.world.run(self.rng.choice([0, 0.1, 3]))
-        self.world.log(f"a cluster is bootstrapped on {first}, expecting {awaited} voters")
-        self.world.bootstrap(first, awaited)
+        self.world.log(f"a cluster is bootstrapped on {first}, expecting {expected_voters} voters")
+        self.world.bootstrap(first, expected_voters)
         self._first = first, self.world.disks[first].image()
         self._grow()
 
@@ -414,7 +414,7 @@ class Story:
             members = node.raft.configuration
             if self.rng.random() < 0.3 and (own := members.get(address)) is not None:
                 wanted = members.with_member(replace(own, priority=self.rng.randint(0, 9)))
-                self.world.act(node, lambda: node.raft.change(wanted, self.world.clock(node)))
+                self.world.act(node, lambda: node.raft.propose_configuration(wanted, self.world.clock(node)))
             elif self.rng.random() < 0.1:
                 self.world.join(node, "guest:1")
         self.world.after(self.rng.choice([0.02, 0.2]), lambda: self._write_beside(address))

@@ -15,8 +15,8 @@ from dataclasses import dataclass, field
 from kingbus_node.cluster.leader_term import LeaderTerm, LeaderTermTracker
 from kingbus_node.raft.configuration import Configuration, Member, MemberRole
 from kingbus_node.raft.core import Raft
-from kingbus_node.raft.errors import ConsensusError, NotLeaderError, ProtocolError, RestoredError
-from kingbus_node.raft.incarnation import Standing
+from kingbus_node.raft.errors import ConsensusError, NotLeaderError, OutdatedLogError, ProtocolError
+from kingbus_node.raft.incarnation import DurableProgress
 from kingbus_node.raft.leadership import Leadership
 from kingbus_node.raft.messages import Append, Message
 from kingbus_node.raft.settings import Settings
@@ -76,7 +76,7 @@ class Node:
     armed: float = float("inf")
     peers: set[str] = field(default_factory=set)
     greeted_as: tuple[int, str] = (0, "")
-    peer_progress: dict[tuple[str, int], Standing] = field(default_factory=dict)
+    peer_progress: dict[tuple[str, int], DurableProgress] = field(default_factory=dict)
     """The durable progress that peers have reported since this node started, by address and incarnation."""
     work: LeaderTerm | None = None
     """The leader term that is ready for leader work."""
@@ -104,7 +104,7 @@ class Node:
 
     @property
     def contact(self) -> float:
-        return self.raft.contact
+        return self.raft.quorum_contact
 
     @property
     def commit_index(self) -> int:
@@ -245,7 +245,7 @@ class World:
         ahead = rng.uniform(0, 1000)
         raft = self.rules.raft_class(address, disk, self.settings, rng, self.now + ahead)
         if not self.patient:
-            raft._listens_until = float("-inf")
+            raft._startup_delay_end = float("-inf")
         node = Node(
             address, disk, raft, rng, ahead, checked_commit=disk.first_index - 1, greeted_as=raft.data_dir.label
         )
@@ -285,13 +285,13 @@ class World:
             # The kernel resets the connections of a dead process. A dead machine sends nothing.
             self._notice_later(peer, address, self.rng.uniform(1, 4) if power else self.rng.uniform(0, 0.01))
 
-    def bootstrap(self, address: str, awaited: int = 1) -> bool:
+    def bootstrap(self, address: str, expected_voters: int = 1) -> bool:
         """Bootstrap a cluster on a machine. Return False if the node refuses."""
         node = self.nodes[address]
         cluster = f"born on {address}"
 
         def command() -> int:
-            node.raft.bootstrap(cluster, address, awaited, self.clock(node))
+            node.raft.bootstrap(cluster, address, expected_voters, self.clock(node))
             if not self.ledger.cluster:
                 self.ledger.bootstrapped(cluster, node.raft.configuration)
             return 1
@@ -318,9 +318,9 @@ class World:
             same = self.network.epoch(peer, node.address) == self.network.epoch(node.address, peer)
             awake = other is not None and max(other.paused_until, node.paused_until) <= self.now
             if other is not None and awake and same and not self.network.is_held(node.address, peer):
-                progress = node.raft.standing()
+                progress = node.raft.durable_progress()
                 disk = node.address, progress.incarnation
-                other.peer_progress[disk] = other.peer_progress.get(disk, progress).later(progress)
+                other.peer_progress[disk] = other.peer_progress.get(disk, progress).merge(progress)
                 other.raft.record_progress(node.address, progress)
         self.after(REPORT_SECONDS, lambda: self._report_progress(node))
 
@@ -404,12 +404,12 @@ class World:
     def _step(self, node: Node, act: Callable[[], object]) -> None:
         try:
             act()
-        except RestoredError as error:
+        except OutdatedLogError as error:
             self._restart_empty(node, error)
         else:
             self._after_step(node)
 
-    def _restart_empty(self, node: Node, error: RestoredError) -> None:
+    def _restart_empty(self, node: Node, error: OutdatedLogError) -> None:
         """Treat a rolled-back disk as lost and restart with an empty one, as the real node does."""
         if not node.raft.data_dir.identity.outdated:  # otherwise this was checked when the node detected it
             self._check_forgotten(node.address, error)
@@ -424,7 +424,7 @@ class World:
 
     def _reconnect_if_changed(self, node: Node) -> None:
         """As `loop` does, reconnect to removed peers, and to all if the local incarnation or cluster changed."""
-        for peer in node.raft.dismiss():
+        for peer in node.raft.take_retired_peers():
             if peer in node.peers:
                 self._break(node, peer)
         (before, _), node.greeted_as = node.greeted_as, node.raft.data_dir.label
@@ -601,13 +601,14 @@ class World:
         """Ask a leader to add a member."""
         raft = node.raft
         return self.act(
-            node, lambda: raft.change(raft.configuration.with_member(Member(address, role)), self.clock(node))
+            node,
+            lambda: raft.propose_configuration(raft.configuration.with_member(Member(address, role)), self.clock(node)),
         )
 
     def remove(self, node: Node, address: str) -> int | None:
         """Ask a leader to remove a member."""
         raft = node.raft
-        return self.act(node, lambda: raft.change(raft.configuration.without(address), self.clock(node)))
+        return self.act(node, lambda: raft.propose_configuration(raft.configuration.without(address), self.clock(node)))
 
     # Recovery
 

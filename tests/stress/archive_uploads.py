@@ -44,7 +44,7 @@ class _Trap:
 
     def __init__(self, gate: Gate, rng: random.Random) -> None:
         self.dealt: Counter[str] = Counter()
-        self._dice = rng
+        self._rng = rng
         self._step = ""
         self._holds, self._goes_on = threading.Event(), threading.Event()
         gate.fate = self._fate
@@ -61,7 +61,7 @@ class _Trap:
     def _fate(self, method: str) -> Fate:
         if method == "PUT" and self._come_to(_STEPS[0]):
             return Fate.PASSES
-        fate = self._dice.choice(_BAD) if self._dice.random() < 0.25 else Fate.PASSES
+        fate = self._rng.choice(_BAD) if self._rng.random() < 0.25 else Fate.PASSES
         self.dealt[fate] += 1
         return fate
 

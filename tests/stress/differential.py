@@ -169,15 +169,15 @@ class Story:
 
     def __init__(self, pool: Pool, flavor: Flavor, seed: int, log: Report) -> None:
         self._pool = pool
-        self._dice = Random(seed)
+        self._rng = Random(seed)
         self._log = log
         source = pool.server(SOURCE[flavor])
         workload = Workload(source).create()
         self._spare = pool.server(SOURCE[flavor])
         replicate(self._spare, Upstream(source.port))
         self._chain = Chain(pool, workload, pool.node(source, {"serve": {"server_id": source.server_id}}))
-        self._purges = self._dice.random() < 0.5
-        self._orderly = self._mysql or self._dice.random() < 0.5
+        self._purges = self._rng.random() < 0.5
+        self._orderly = self._mysql or self._rng.random() < 0.5
         self.request_count = 0
         self.differences: list[str] = []
 
@@ -209,7 +209,7 @@ class Story:
     # Changes at the source
 
     def _write(self) -> None:
-        rng, workload = self._dice, self._chain.workload
+        rng, workload = self._rng, self._chain.workload
         kinds: list[Callable[[], None]] = [
             lambda: workload.small(rng.randint(1, 9)),
             lambda: workload.random_transactions(rng.randrange(1 << 30), 3),
@@ -236,13 +236,13 @@ class Story:
         servers: it would receive everything after a lower number again. So such a history has no switch.
         """
         for _ in range(5):
-            domain, server, number = self._dice.randint(0, 2), self._dice.randint(11, 13), self._dice.randint(1, 500)
+            domain, server, number = self._rng.randint(0, 2), self._rng.randint(11, 13), self._rng.randint(1, 500)
             self._chain.workload.numbered(domain, server, number)
 
     def _purge(self) -> None:
         """Purge the same files at the source and the node."""
         self._chain.wait_node()
-        self._source.sql(f"PURGE BINARY LOGS TO '{self._dice.choice(self._source.binary_logs())}'")
+        self._source.sql(f"PURGE BINARY LOGS TO '{self._rng.choice(self._source.binary_logs())}'")
         oldest = self._source.binary_logs()[0]
         self._log(f"purged to {oldest}")
         self._chain.node.command("POST", "/v1/binlogs/purge", {"to": oldest})
@@ -321,16 +321,16 @@ class Story:
     def _any(self, binlog: Binlog) -> Iterator[Request]:
         by_gtid, by_position = self._by_gtid(binlog), mysql_by_position if self._mysql else mariadb_by_position
         while True:
-            yield next(by_gtid) if self._dice.random() < 0.7 else by_position(self._dice, binlog.positions)
+            yield next(by_gtid) if self._rng.random() < 0.7 else by_position(self._rng, binlog.positions)
 
     def _by_gtid(self, binlog: Binlog) -> Iterator[Request]:
         if not self._mysql:
             while True:
-                yield mariadb_by_gtid(self._dice, binlog.gtids)
+                yield mariadb_by_gtid(self._rng, binlog.gtids)
         everything = GtidSet.parse(executed(self._source))
         purged = GtidSet.parse(text(self._source.value("SELECT @@gtid_purged")))
         while True:
-            yield mysql_by_gtid(self._dice, everything, purged, {"": [4]})
+            yield mysql_by_gtid(self._rng, everything, purged, {"": [4]})
 
     def _compare_new_files(self, requests: int) -> None:
         """Compare the last two files, which the new source began after the switch."""
@@ -338,12 +338,12 @@ class Story:
         files = list(zip(list(theirs)[-2:], list(ours)[-2:], strict=True))
         make = mysql_by_position if self._mysql else mariadb_by_position
         for _ in range(requests):
-            name, served = self._dice.choice(files)
+            name, served = self._rng.choice(files)
             behind_rotate = theirs[name][-1:] if len(theirs[name]) > len(ours[served]) else []
             if theirs[name] != ours[served] + behind_rotate:
                 self.differences.append(f"events of {name} are at {theirs[name]}, and in {served} at {ours[served]}")
                 return
-            request = make(self._dice, {name: ours[served]})
+            request = make(self._rng, {name: ours[served]})
             renamed = Request(request.command.replace(name.encode(), served.encode()), request.variables)
             self._compare_request(request, renamed, but_names)
 

@@ -71,7 +71,7 @@ class Restores:
 
     def __init__(self, pool: Pool, store: ObjectStore, flavor: Flavor, seed: int) -> None:
         self._pool = pool
-        self._dice = random.Random(seed)
+        self._rng = random.Random(seed)
         self._settings = {"archive": store.settings(url=f"s3://binlogs/restores-{flavor}"), "storage": LITTLE}
         self._commits = [threading.Lock() for _ in range(CLIENTS)]
         self._done = threading.Event()
@@ -86,7 +86,7 @@ class Restores:
     def run(self, rounds: int, report: Callable[[str], object]) -> None:
         """Run `rounds` restores. Raise AssertionError or Timeout at the first wrong one."""
         with ThreadPoolExecutor(CLIENTS) as threads:
-            clients = [threads.submit(self._write, lock, random.Random(self._dice.random())) for lock in self._commits]
+            clients = [threads.submit(self._write, lock, random.Random(self._rng.random())) for lock in self._commits]
             try:
                 snapshots = [self._snapshot(number, None) for number in range(rounds // 3)]
                 node = self._pool.node(self._source, self._settings)
@@ -124,12 +124,12 @@ class Restores:
     def _go_on(self) -> None:
         """Wait for a few more commits."""
         sold = "(SELECT SUM(n) FROM shop.stock)"
-        enough = f"SELECT {sold} > {self._source.value(sold)!s} + {self._dice.randrange(40)}"
+        enough = f"SELECT {sold} > {self._source.value(sold)!s} + {self._rng.randrange(40)}"
         wait_until(lambda: self._source.value(enough), 90, "clients to commit")
 
     def _snapshot(self, number: int, node: NodeProcess | None) -> Snapshot:
         source = self._source
-        if self._dice.random() < 0.2:
+        if self._rng.random() < 0.2:
             source.sql("FLUSH BINARY LOGS")
         self._go_on()
         with ExitStack() as held:

@@ -32,7 +32,7 @@ class Switches:
     """A cluster, three servers of which one is its source, and a replica."""
 
     def __init__(self, pool: Pool, flavor: Flavor, seed: int, log: Callable[[str], object]) -> None:
-        self._dice = random.Random(seed)
+        self._rng = random.Random(seed)
         self._log = log
         self.ensemble = Ensemble.start(pool, flavor)
         self._servers = [self.ensemble.source]
@@ -46,15 +46,15 @@ class Switches:
         """Run `rounds` switches. Raise AssertionError or Timeout if the replica is affected."""
         for number in range(1, rounds + 1):
             old = self.ensemble.source
-            new = self._dice.choice([server for server in self._servers if server is not old])
-            kills = self._dice.random() < 0.5
+            new = self._rng.choice([server for server in self._servers if server is not old])
+            kills = self._rng.random() < 0.5
             self._log(f"{number}: from {old.port} to {new.port}{', and the leader is killed' if kills else ''}")
             with self._load():
-                self.ensemble.workload.random_transactions(seed=self._dice.randrange(1 << 30), count=20)
+                self.ensemble.workload.random_transactions(seed=self._rng.randrange(1 << 30), count=20)
             self._promote(old, new)
             with self._load():
                 self._switch(new, kills=kills)
-                self.ensemble.workload.random_transactions(seed=self._dice.randrange(1 << 30), count=20)
+                self.ensemble.workload.random_transactions(seed=self._rng.randrange(1 << 30), count=20)
             self.ensemble.converge(self.replica)
             now = status(self.replica)
             assert now is not None
@@ -79,8 +79,8 @@ class Switches:
 
     def _switch(self, new: Server, *, kills: bool) -> None:
         leader = self.ensemble.leader
-        follower = self._dice.choice(self.ensemble.cluster.followers(leader))
-        killer = threading.Timer(self._dice.uniform(0.3, 1.5), leader.kill)
+        follower = self._rng.choice(self.ensemble.cluster.followers(leader))
+        killer = threading.Timer(self._rng.uniform(0.3, 1.5), leader.kill)
         if kills:
             killer.start()
         command = [sys.executable, "-m", "kingbus_node.cli", "source", "switch", f"127.0.0.1:{new.port}"]

@@ -16,7 +16,7 @@ from kingbus_node.cluster.transport.handshake import CONNECT_SECONDS
 from kingbus_node.raft.core import Raft
 from kingbus_node.raft.errors import ChangeRefusedError, DeadlineError, RaftError
 from kingbus_node.raft.expected_cluster import check_bootstrap, cluster_mismatch, is_copy
-from kingbus_node.raft.incarnation import successor
+from kingbus_node.raft.incarnation import successor_id
 from kingbus_node.store.log import Log
 from kingbus_node.store.state import KEY_CLUSTER_UUID
 from kingbus_node.store.transfer import Staged
@@ -66,7 +66,7 @@ class Bootstrapper:
         :param incarnation: the expected incarnation; the command is refused if the node has another
         :param voters: the number of voters to wait for before reading from the source
         """
-        identity, expected = self._raft.data_dir.identity, self._raft.configuration.awaited
+        identity, expected = self._raft.data_dir.identity, self._raft.configuration.expected_voters
         self._check_incarnation(incarnation)
         if identity.admitted and (cluster_id == identity.cluster or (cluster_id is None and expected > voters)):
             self._membership.lower_expected_voters(voters, deadline)
@@ -116,7 +116,7 @@ class Bootstrapper:
             if self._own_cluster is not None and is_copy(raft.address, members):
                 for peer in sorted(raft.peers):  # the loop closes these links, because the cluster id changes
                     raft.disconnected(peer, now)
-            raft.force_new_cluster(successor(raft.data_dir.identity.cluster), self._name, now)
+            raft.force_new_cluster(successor_id(raft.data_dir.identity.cluster), self._name, now)
         return self._await_leadership(deadline)
 
     def _await_leadership(self, deadline: float) -> BootstrapResult:
@@ -144,14 +144,14 @@ def update_sole_address(journal: Journal, address: str, name: str, *, listens: b
     would be a second leader, so it is left as a non-member that waits for a command.
     """
     identity = journal.identity()
-    initial = identity.founders
+    initial = identity.initial_members
     if len(initial.members) != 1 or initial.members[0].address == address:
         return
     (first,) = initial.members
     if listens and first.address != str(STANDALONE) and first.name not in ("", name):
         return
     moved = replace(initial, members=(replace(first, address=address, name=name),))
-    journal.save_identity(replace(identity, founders=moved))
+    journal.save_identity(replace(identity, initial_members=moved))
 
 
 def run_standalone(raft: Raft, name: str) -> None:
@@ -168,4 +168,4 @@ def run_standalone(raft: Raft, name: str) -> None:
             f"this data directory belongs to a networked cluster ({addresses}): set raft.listen, and set "
             "raft.advertise to its previous value"
         )
-    raft.hurry()
+    raft.skip_election_delay()

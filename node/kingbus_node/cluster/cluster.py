@@ -158,7 +158,7 @@ class Cluster:
     @property
     def expected_voters(self) -> int:
         """The number of voters to wait for before reading from the source; 0 once it was reached."""
-        return self._raft.configuration.awaited
+        return self._raft.configuration.expected_voters
 
     @property
     def is_changing_members(self) -> bool:
@@ -281,7 +281,7 @@ class Cluster:
 
     @property
     def contact(self) -> float:
-        """A lower bound on the `time.monotonic` of the last quorum contact: see ``Raft.contact``. For listeners too."""
+        """A lower bound on the `time.monotonic` of the last quorum contact: see ``Raft.quorum_contact``. For listeners too."""
         return self._contact
 
     @property
@@ -378,7 +378,7 @@ class Cluster:
     # The methods of `loop.Observer`
 
     def changed(self, raft: Raft) -> None:
-        self._contact = raft.contact
+        self._contact = raft.quorum_contact
         self._terms.refresh()
 
     def committed(self, index: int) -> None:

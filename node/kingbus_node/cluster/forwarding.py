@@ -21,7 +21,7 @@ from typing import Final, ParamSpec, TypeVar, get_type_hints
 
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
-from kingbus_node.raft.errors import NotLeaderError, UndecidedError
+from kingbus_node.raft.errors import NotLeaderError, OutcomeUnknownError
 from kingbus_node.util.adapters import adapter
 from kingbus_node.util.errors import CommandRejected
 
@@ -47,7 +47,7 @@ class LeaderForwarder:
     """A thread-safe callable that runs a command on the leader, from any node.
 
     A command is a method with JSON arguments and an annotated return type. It raises NotLeaderError on a follower,
-    UndecidedError if leadership is lost while it runs, and CommandRejected to reject the request.
+    OutcomeUnknownError if leadership is lost while it runs, and CommandRejected to reject the request.
     """
 
     def __init__(
@@ -131,7 +131,7 @@ class LeaderForwarder:
             self._check_proof(proof)
             result = self._commands[name](*arguments, **options)
         except NotLeaderError as error:
-            return {"leads": False, "begun": isinstance(error, UndecidedError)}
+            return {"leads": False, "begun": isinstance(error, OutcomeUnknownError)}
         except CommandRejected as rejection:
             return {"declined": [rejection.status, str(rejection), rejection.extra]}
         except Exception:  # an RPC boundary: log the error here, and still respond
@@ -171,7 +171,7 @@ def leadership_errors() -> Iterator[None]:
     """Translate the loss of leadership into LeaderlessError, or into Declined if the outcome is unknown."""
     try:
         yield
-    except UndecidedError as error:
+    except OutcomeUnknownError as error:
         raise _leader_lost(str(error)) from error
     except NotLeaderError as error:
         raise LeaderlessError(str(error), error.leader) from error

@@ -68,7 +68,7 @@ def save_identity(directory: Path, identity: Identity) -> None:
     cluster = identity.cluster.encode()
     state = _OUTDATED if identity.outdated else identity.admitted
     rest = struct.pack("<QB", identity.incarnation, state) + _LENGTH.pack(len(cluster)) + cluster
-    rest += identity.founders.encode()
+    rest += identity.initial_members.encode()
     head = struct.pack("<8sII", _MAGIC, _VERSION, crc32(rest))
     write_file(directory / IDENTITY_NAME, head + rest)
 

@@ -288,7 +288,7 @@ class Journal:
         self._find_last_term()
 
     def install(self, staged: Staged) -> tuple[int, Configuration | None]:
-        """Durably replace the log with a staged copy, and return the arguments for ``Raft.adopted``.
+        """Durably replace the log with a staged copy, and return the arguments for ``Raft.log_installed``.
 
         Raises StoreError, and changes nothing, unless the copy is longer. After LogFailedError the node must stop.
         """

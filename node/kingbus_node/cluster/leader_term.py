@@ -26,10 +26,10 @@ from kingbus_node.raft.errors import (
     ConsensusClosedError,
     ConsensusFailedError,
     DeadlineError,
-    MajorityError,
     NoSpaceError,
     NotLeaderError,
-    UndecidedError,
+    OutcomeUnknownError,
+    QuorumLossError,
 )
 from kingbus_node.raft.leadership import Leadership
 from kingbus_node.raft.storage import Proposal
@@ -175,7 +175,7 @@ class LeaderTerm:
         """The caller holds the core's lock."""
         if self._driver.raft.storage.low_on_space:
             raise NoSpaceError(f"{NO_SPACE}: this node's disk is full")
-        if self._leadership.crowded():
+        if self._leadership.quorum_lacks_space():
             raise NoSpaceError(f"{NO_SPACE}: the disks of too many other nodes are full")
 
     def _failed(self, error: StoreError) -> ConsensusFailedError:
@@ -210,7 +210,7 @@ class LeaderTerm:
         return index if raft.leadership is self._leadership and not self.ended else None
 
     def is_committed(self, index: int) -> bool:
-        """Return whether this term's entry `index` is committed and readable. Raises UndecidedError if it may be lost.
+        """Return whether this term's entry `index` is committed and readable. Raises OutcomeUnknownError if it may be lost.
 
         After the term has ended, the core's commit index proves nothing: the next leader may have committed a different
         entry at that index. Simulation: ``believe-the-index``, seed 7.
@@ -220,7 +220,7 @@ class LeaderTerm:
             return True
         self._terms.check()
         if not is_certain:
-            raise UndecidedError(self._terms.not_leader_error().leader)
+            raise OutcomeUnknownError(self._terms.not_leader_error().leader)
         return False
 
     def wait_committed(self, index: int, deadline: float) -> bool:
@@ -237,7 +237,7 @@ class LeaderTerm:
             last = self.last_index
         try:
             is_committed = self.wait_committed(last, deadline)
-        except UndecidedError as error:  # the caller has proposed nothing yet, so nothing is undecided
+        except OutcomeUnknownError as error:  # the caller has proposed nothing yet, so nothing is undecided
             raise self._terms.not_leader_error() from error
         if not is_committed:
             raise DeadlineError("the leader's log was not committed in time: check that the cluster has a quorum")
@@ -268,13 +268,13 @@ class LeaderTerm:
                 raft = self._driver.raft
                 wanted = make(raft.configuration)
                 try:
-                    index = raft.change(wanted, self._driver.now())
+                    index = raft.propose_configuration(wanted, self._driver.now())
                 except ChangeRefusedError as error:
                     refusal = error
                 except StoreError as error:
                     raise self._failed(error) from error
             if refusal is not None:
-                self._await_change(version, retry_until if isinstance(refusal, MajorityError) else deadline, refusal)
+                self._await_change(version, retry_until if isinstance(refusal, QuorumLossError) else deadline, refusal)
         self._driver.wake()
         if not self.wait_committed(index, deadline):
             raise DeadlineError("the membership change was not committed in time; it may still take effect")
@@ -284,7 +284,7 @@ class LeaderTerm:
         left = deadline - time.monotonic()
         if left > 0 and (self._terms.wait_for_change(version, min(left, _RETRY_SECONDS)) or left > _RETRY_SECONDS):
             return
-        if isinstance(refusal, MajorityError):
+        if isinstance(refusal, QuorumLossError):
             raise refusal
         raise DeadlineError(f"the membership could not be changed in time: {refusal}") from refusal
 
@@ -357,7 +357,7 @@ class LeaderTermTracker:
                 self._end()
             if leadership is not None and self.current is None:
                 self.current = self.leader_term_class(self, leadership, raft.term)
-            if is_ready and not raft.configuration.awaited:
+            if is_ready and not raft.configuration.expected_voters:
                 self._queue_notification(self.current)
             self.changed.notify_all()
 

@@ -468,7 +468,7 @@ class Loop:
                 except StoreError as error:
                     logger.warning("cannot install the copied log: %s", error)
                 else:
-                    self.raft.adopted(*members, time.monotonic())
+                    self.raft.log_installed(*members, time.monotonic())
                     return
         if held is not None and (link := self.links.get(held[0])) is not None:
             try:
@@ -640,7 +640,7 @@ class Loop:
         self._next_ping = now + self._ping_interval
         timeout = max(_PEER_TIMEOUT, 3 * self.raft.settings.election_timeout)
         with self.lock:
-            progress = self.raft.standing()
+            progress = self.raft.durable_progress()
         for link in list(self.links.values()):
             if now - link.last_received > timeout:
                 self._drop(link, LinkError(f"the peer has not responded for {now - link.last_received:.1f} s"))
@@ -652,7 +652,7 @@ class Loop:
             self._next_check = now + _CHECK_SECONDS
             self._transport.maintain()
             with self.lock:
-                retired = self.raft.dismiss()
+                retired = self.raft.take_retired_peers()
             for address in retired:
                 self._drop(self.links[address], LinkError("the peer is no longer a voter; reconnecting to notify it"))
         with self.lock:
@@ -717,7 +717,7 @@ class Loop:
             wanted = wanted.with_member(replace(member, name=name, priority=priority))
         if wanted != raft.configuration:
             try:
-                raft.change(wanted, now)
+                raft.propose_configuration(wanted, now)
             except ChangeRefusedError as error:
                 logger.debug("cannot record member names and priorities yet: %s", error)
 

@@ -11,7 +11,7 @@ from kingbus_node.cluster.leader_term import LeaderTermTracker
 from kingbus_node.cluster.loop import Loop
 from kingbus_node.raft.configuration import Member, MemberRole
 from kingbus_node.raft.errors import ChangeRefusedError
-from kingbus_node.raft.expected_cluster import waits
+from kingbus_node.raft.expected_cluster import waiting_message
 
 MemberKind = Literal["voter", "learner", "witness"]
 
@@ -86,7 +86,7 @@ class MemberTable:
             greetings = dict(self._loop.greetings)
         member, assigned = configuration.get(raft.address), self._loop.options.own_cluster
         if data_dir.is_new and assigned is not None:
-            return waits(assigned)
+            return waiting_message(assigned)
         claimed = next((greeting.name for greeting in greetings.values() if greeting.cluster), None)
         if data_dir.is_new and claimed is not None:
             return f"this data directory is new: waiting for its cluster's leader; run `kingbus status` on {claimed}"

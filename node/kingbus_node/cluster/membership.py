@@ -109,11 +109,13 @@ class Membership:
 
     def lower_expected_voters(self, voters: int, deadline: float) -> None:
         """Lower the number of voters that the cluster waits for, if it is above `voters`."""
-        if self._raft.configuration.awaited > voters:
+        if self._raft.configuration.expected_voters > voters:
             if self._terms.current is None:
                 leader = self._table.leader or "unknown"
                 raise ChangeRefusedError(f"only the leader can lower the number of voters to {voters}: it is {leader}")
-            self._terms.fresh_leader_term().change_members(lambda members: replace(members, awaited=voters), deadline)
+            self._terms.fresh_leader_term().change_members(
+                lambda members: replace(members, expected_voters=voters), deadline
+            )
 
     def _require(self, name: str) -> str:
         """Return the address of the member with this name or address. The caller holds the loop's lock."""

@@ -173,7 +173,7 @@ class Repairer:
         """
         with self._loop.lock:
             self._journal.clear_read_cache()
-            discarded = index is None or self._loop.raft.give_up(index, time.monotonic())
+            discarded = index is None or self._loop.raft.discard_from(index, time.monotonic())
             self._journal.corrupt_tail = 0 if discarded or index is None else index
             self._terms.refresh()
         self._loop.wake()

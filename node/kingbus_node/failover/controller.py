@@ -56,7 +56,7 @@ from kingbus_node.failover.state import (
 from kingbus_node.failover.topology import METADATA_TIMEOUT, Topology
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.switch import SourceSwitcher, as_rejection
-from kingbus_node.raft.errors import ConsensusError, DeadlineError, NotLeaderError, UndecidedError
+from kingbus_node.raft.errors import ConsensusError, DeadlineError, NotLeaderError, OutcomeUnknownError
 from kingbus_node.source.commit_monitor import STALLED
 from kingbus_node.source.errors import LateError, SourceError
 from kingbus_node.source.settings import is_stopped
@@ -184,7 +184,7 @@ class FailoverController:
             try:
                 leader_term.check()
             except NotLeaderError as error:  # the request is committed, so the next leader resumes it
-                raise UndecidedError(error.leader) from error
+                raise OutcomeUnknownError(error.leader) from error
             raise CommandRejected(
                 HTTPStatus.GATEWAY_TIMEOUT,
                 f"the promotion is still running (current step: {progress.current_step}): see `kingbus source primary`",

@@ -36,8 +36,14 @@ from kingbus_node.config.loader import ConfigError
 from kingbus_node.config.schema import Config, SourceSettings
 from kingbus_node.ingest.source_probe import SourceProbe
 from kingbus_node.ingest.variable_refresh import VariableRefresher
-from kingbus_node.raft.errors import ConsensusClosedError, ConsensusError, DeadlineError, NotLeaderError, UndecidedError
-from kingbus_node.raft.expected_cluster import went_on
+from kingbus_node.raft.errors import (
+    ConsensusClosedError,
+    ConsensusError,
+    DeadlineError,
+    NotLeaderError,
+    OutcomeUnknownError,
+)
+from kingbus_node.raft.expected_cluster import is_successor
 from kingbus_node.source.checks import Replica
 from kingbus_node.source.commit_monitor import CommitMonitor
 from kingbus_node.source.metadata import KEY_SEMI_SYNC, known_identity
@@ -173,7 +179,7 @@ class IngestManager:
         try:
             if is_idle and leader_term.wait_committed(leader_term.last_index, deadline):
                 return True
-        except UndecidedError as error:  # it concerns received events; the command has changed nothing yet
+        except OutcomeUnknownError as error:  # it concerns received events; the command has changed nothing yet
             raise NotLeaderError(error.leader) from error
         self.resume()
         return False
@@ -206,7 +212,7 @@ class IngestManager:
 
         Otherwise return the reason; nothing has changed and replication is still paused. Raises `DeadlineError` if
         nothing commits for `timeout` seconds, so that the outcome is unknown; `NotLeaderError` if nothing was started;
-        and `UndecidedError` if only the next leader knows the outcome.
+        and `OutcomeUnknownError` if only the next leader knows the outcome.
         """
         leader_term.check()
         with self._changed:
@@ -217,7 +223,7 @@ class IngestManager:
             reason = self._await_switch(switch, leader_term)
             is_paused = reason is not None and self.pause(leader_term, timeout)
         except NotLeaderError as error:  # the switch may still be committed
-            raise UndecidedError(error.leader) from error
+            raise OutcomeUnknownError(error.leader) from error
         if reason is None:
             with self._changed:
                 self._attempt = None  # the next reader uses the settings in the log
@@ -459,7 +465,7 @@ class IngestManager:
         """
         missing: dict[str, Json] = {}
         known, cluster = metadata.get(KEY_CLUSTER_UUID), self._cluster_id()
-        derived = str(uuid.uuid5(uuid.NAMESPACE_OID, cluster)) if went_on(cluster) else None
+        derived = str(uuid.uuid5(uuid.NAMESPACE_OID, cluster)) if is_successor(cluster) else None
         if not isinstance(known, str) or known != (derived or known):
             missing[KEY_CLUSTER_UUID] = derived or str(uuid.uuid4())
             missing |= {key: None for key in (KEY_PROTECTED, KEY_PROMOTION) if key in metadata}

@@ -20,7 +20,7 @@ from kingbus_node.raft.errors import ChangeRefusedError, ProtocolError
 
 _VERSION = 3
 _HEAD = struct.Struct("<BH")
-_AWAITED = struct.Struct("<H")  # since version 2
+_EXPECTED_VOTERS = struct.Struct("<H")  # since version 2
 _RETIRED = struct.Struct("<H")  # since version 3
 _NOT_RECORDED = (0,)  # release 0.1.0 did not record retired incarnations; it reads only version 1
 _MEMBER = struct.Struct("<BhQHH")
@@ -59,12 +59,12 @@ class Member:
 class Configuration:
     """The members, sorted by address.
 
-    :param awaited: the number of voters to wait for before reading from the source; 0 once it was reached
+    :param expected_voters: the number of voters to wait for before reading from the source; 0 once it was reached
     :param retired: the incarnations of former voters, newest last. A 0 means that the list is incomplete
     """
 
     members: tuple[Member, ...] = ()
-    awaited: int = 0
+    expected_voters: int = 0
     retired: tuple[int, ...] = ()
     voters: tuple[str, ...] = field(init=False, repr=False, compare=False)
     """Addresses of the members that vote."""
@@ -72,8 +72,8 @@ class Configuration:
     def __post_init__(self) -> None:
         voters = tuple(m.address for m in self.members if m.role is MemberRole.VOTER)
         object.__setattr__(self, "voters", voters)  # cached, because every message needs it
-        if len(voters) >= self.awaited:
-            object.__setattr__(self, "awaited", 0)  # permanently, so that the cluster may shrink later
+        if len(voters) >= self.expected_voters:
+            object.__setattr__(self, "expected_voters", 0)  # permanently, so that the cluster may shrink later
 
     @staticmethod
     def of(addresses: Iterable[str]) -> Configuration:
@@ -91,14 +91,14 @@ class Configuration:
         member = self.get(address)
         return member is not None and member.role is MemberRole.VOTER
 
-    def names(self, address: str, incarnation: int) -> bool:
+    def has_incarnation(self, address: str, incarnation: int) -> bool:
         """Return whether the member at `address` has this incarnation. An unknown incarnation (0) matches any."""
         member = self.get(address)
         return member is not None and (not incarnation or member.incarnation in (0, incarnation))
 
     def is_or_was_voter(self, address: str, incarnation: int) -> bool:
         """Return whether this incarnation is the voter at `address`, or is retired."""
-        return incarnation in self.retired or (self.is_voter(address) and self.names(address, incarnation))
+        return incarnation in self.retired or (self.is_voter(address) and self.has_incarnation(address, incarnation))
 
     def majority(self, values: Sequence[float]) -> float:
         """Return the greatest value that a majority has reached, given one value per voter."""
@@ -124,7 +124,7 @@ class Configuration:
             raise ChangeRefusedError(f"cannot remove {address}: it is the last voter of the cluster")
         return rest
 
-    def following(self, before: Configuration) -> Configuration:
+    def retiring_from(self, before: Configuration) -> Configuration:
         """Return this configuration as the successor of `before`, retiring the incarnations that lose their vote."""
         voting = {m.incarnation for m in self.members if m.role is MemberRole.VOTER}
         removed = [m.incarnation for m in before.members if m.role is MemberRole.VOTER and m.incarnation not in voting]
@@ -140,10 +140,14 @@ class Configuration:
         version 3). Each member: role u8, priority i16, incarnation u64, two lengths u16, address, name.
         """
         if self.retired == _NOT_RECORDED:
-            out = [_HEAD.pack(2 if self.awaited else 1, len(self.members))]
-            out += [_AWAITED.pack(self.awaited)] if self.awaited else []
+            out = [_HEAD.pack(2 if self.expected_voters else 1, len(self.members))]
+            out += [_EXPECTED_VOTERS.pack(self.expected_voters)] if self.expected_voters else []
         else:
-            out = [_HEAD.pack(3, len(self.members)), _AWAITED.pack(self.awaited), _RETIRED.pack(len(self.retired))]
+            out = [
+                _HEAD.pack(3, len(self.members)),
+                _EXPECTED_VOTERS.pack(self.expected_voters),
+                _RETIRED.pack(len(self.retired)),
+            ]
             out.append(struct.pack(f"<{len(self.retired)}Q", *self.retired))
         for m in self.members:
             address, name = m.address.encode(), m.name.encode()
@@ -162,12 +166,12 @@ class Configuration:
                 )
             at, expected, retired, members = _HEAD.size, 0, _NOT_RECORDED, []
             if version > 1:
-                (expected,) = _AWAITED.unpack_from(data, at)
-                at += _AWAITED.size
+                (expected,) = _EXPECTED_VOTERS.unpack_from(data, at)
+                at += _EXPECTED_VOTERS.size
             if version > 2:
-                (number,) = _RETIRED.unpack_from(data, at)
-                retired = struct.unpack_from(f"<{number}Q", data, at + _RETIRED.size)
-                at += _RETIRED.size + 8 * number
+                (retired_count,) = _RETIRED.unpack_from(data, at)
+                retired = struct.unpack_from(f"<{retired_count}Q", data, at + _RETIRED.size)
+                at += _RETIRED.size + 8 * retired_count
             for _ in range(count):
                 role, priority, incarnation, first, second = _MEMBER.unpack_from(data, at)
                 at += _MEMBER.size
@@ -183,5 +187,5 @@ class Configuration:
         return Configuration(tuple(members), expected, retired)
 
 
-NOBODY = Configuration()
+EMPTY_CONFIGURATION = Configuration()
 """The configuration of a node that knows no cluster."""

@@ -6,20 +6,20 @@ The rules, with their sections in Ongaro's dissertation and the code that enforc
    ``_up_to_date``.
 2. The term and vote are persisted before any message reveals them (3.8): ``_enter_term``.
 3. A follower deletes only entries that conflict with the leader's, and never committed ones (3.5): ``_accept``,
-   ``_unknown``.
+   ``_from_first_conflict``.
 4. A follower acknowledges only entries that match the leader's log *and* are durable (3.8, 10.2.1): ``_acknowledged``.
 5. A leader commits only entries of its own term by counting replicas, and counts itself only once its own copy is
    durable (3.6.2): ``Leadership``.
 6. A node runs a Pre-Vote before it increments its term (9.6), and ignores vote requests while it hears from a leader
-   (4.2.3): ``_before_election``, ``_has_leader``.
+   (4.2.3): ``_start_pre_vote``, ``_has_leader``.
 7. A leader without quorum contact steps down (6.2; CheckQuorum in etcd): ``Leadership.tick``.
-8. A configuration takes effect as soon as it is in the log (4.1): ``_configured``.
+8. A configuration takes effect as soon as it is in the log (4.1): ``_apply_configurations``.
 9. A response counts only in the term in which it was sent (3.3): ``step``.
 10. A node takes part only if its persistent state is intact, and only with the incarnation that the configuration
-    records for it (3.8): ``incarnation``, ``_is_known``.
+    records for it (3.8): ``incarnation``, ``_has_right_incarnation``.
 
 The driver (``cluster.loop`` or the simulator) supplies every input: ``step`` for a message, ``tick`` at ``deadline``,
-``connected`` and ``disconnected``, ``propose``, ``change``, and ``sync_started`` and ``sync_finished`` around a sync.
+``connected`` and ``disconnected``, ``propose``, ``propose_configuration``, and ``sync_started`` and ``sync_finished`` around a sync.
 After each input it sends what ``messages`` returns and reads ``commit_index``. Times are monotonic seconds.
 
 The driver must guarantee that:
@@ -48,16 +48,16 @@ from kingbus_node.raft.errors import (
     ConsensusError,
     DivergedError,
     NotLeaderError,
+    OutdatedLogError,
     ProtocolError,
-    RestoredError,
 )
 from kingbus_node.raft.incarnation import (
     EMPTY_GREETING,
     MAX_INCARNATIONS,
     DataDirectory,
+    DurableProgress,
     Greeting,
-    Remembered,
-    Standing,
+    PeerHistory,
 )
 from kingbus_node.raft.leadership import Leadership
 from kingbus_node.raft.messages import (
@@ -82,7 +82,7 @@ from kingbus_node.util.standalone import node_label
 logger = logging.getLogger(__name__)
 
 
-ALONE_SECONDS = 4.0
+STARTUP_DELAY = 4.0
 """Seconds that a starting node waits for the other voters before it votes, and that a sole voter waits before it
 campaigns. A peer that knows this data directory to be an old copy connects within that time.
 """
@@ -120,29 +120,32 @@ class Raft:
         self.peers: set[str] = set()
         self.data_dir = self.data_dir_class(address, storage)
         self.suspended: str | None = None
-        self._dice = rng
+        self._rng = rng
         self._syncing: int | None = None
-        self._configurations: list[tuple[int, Configuration]] = [(0, self.data_dir.founders), *storage.configurations()]
+        self._configurations: list[tuple[int, Configuration]] = [
+            (0, self.data_dir.initial_members),
+            *storage.configurations(),
+        ]
         self._votes: dict[str, bool] = {}
         self._greetings: dict[str, Greeting] = {}
-        self._standings: dict[str, dict[int, Standing]] = {}  # by peer and incarnation, most recent last
+        self._peer_progress: dict[str, dict[int, DurableProgress]] = {}  # by peer and incarnation, most recent last
         self._transferred = False
         self._received = self.commit_index
         self._reported = 0
         self._leader_clock = 0
         self._leader_commit = 0
         self._leader_contact = float("-inf")
-        self._majority_contact = float("-inf")
-        self._listens_until = now + ALONE_SECONDS
-        self._met: set[str] = set()  # peers that have connected since this node started
-        self._dismissed: set[int] = set()  # retired incarnations that `dismiss` has already returned
-        self.stood_at = now
+        self._quorum_contact = float("-inf")
+        self._startup_delay_end = now + STARTUP_DELAY
+        self._seen_peers: set[str] = set()  # peers that have connected since this node started
+        self._notified_retired: set[int] = set()  # retired incarnations that `take_retired_peers` has already returned
+        self.campaign_start = now
         self._outbox: list[tuple[str, Message]] = []
-        self._forget_old_configurations()
-        self.data_dir.configured(self.configuration)
-        self._election_deadline = self._draw_deadline()
+        self._prune_configurations()
+        self.data_dir.update_admission(self.configuration)
+        self._election_deadline = self._random_deadline()
         if self.configuration.voters == (address,):
-            self._election_deadline += ALONE_SECONDS
+            self._election_deadline += STARTUP_DELAY
 
     # State that the driver reads
 
@@ -157,7 +160,7 @@ class Raft:
         return self._configurations[-1][0]
 
     @property
-    def leaps(self) -> bool:
+    def has_unsynced_growth(self) -> bool:
         """Whether an unsynced configuration adds several voters, and so must not be sent: see ``_check_change``."""
         if self.configuration_index <= self.durable_index or len(self._configurations) < 2:
             return False
@@ -183,7 +186,7 @@ class Raft:
         """
         if self.leadership is not None:
             return max(self.commit_index, self.leadership.noop_index)
-        if self._is_alone:
+        if self._is_sole_voter:
             return max(self.commit_index, self._last_index_at_start)
         return max(self.commit_index, self._leader_commit)
 
@@ -194,43 +197,43 @@ class Raft:
         return self._election_deadline if leadership is None else leadership.deadline
 
     @property
-    def contact(self) -> float:
+    def quorum_contact(self) -> float:
         """A lower bound on the last time that this node had quorum contact, despite any message delay or pause.
 
         A leader derives it from responses, and a follower from heartbeats (``_record_quorum_contact``). It is minus infinity
         while there is no leader. A sole voter is its own quorum, even while it may not lead.
         """
-        if self._is_alone:
+        if self._is_sole_voter:
             return self.now
         if self.leadership is not None:
-            return self.leadership.contact()
-        return min(self._leader_contact, self._majority_contact) if self.leader is not None else float("-inf")
+            return self.leadership.quorum_contact()
+        return min(self._leader_contact, self._quorum_contact) if self.leader is not None else float("-inf")
 
     @property
-    def _is_alone(self) -> bool:
+    def _is_sole_voter(self) -> bool:
         """Whether this node is the sole voter, and not a follower that passes an old configuration in which it was.
 
         Simulation: ``alone-in-the-past``, plot copied-past.
         """
-        alone = self.data_dir.admitted and self.configuration.voters == (self.address,)
-        return alone and self.leader in (None, self.address)
+        is_sole = self.data_dir.admitted and self.configuration.voters == (self.address,)
+        return is_sole and self.leader in (None, self.address)
 
     # Incarnations: see ``incarnation``
 
-    def standing(self) -> Standing:
+    def durable_progress(self) -> DurableProgress:
         """Return this node's durable progress. The driver sends it periodically to all peers, which remember it."""
-        return Standing(self.data_dir.identity.incarnation, self.term, self.readable_index)
+        return DurableProgress(self.data_dir.identity.incarnation, self.term, self.readable_index)
 
-    def is_behind(self, peer: str, greeting: Greeting) -> bool:
+    def is_outdated(self, peer: str, greeting: Greeting) -> bool:
         """Return whether the peer's greeting shows that this node's state is rolled back, retired or diverged."""
         history = greeting.history
         return (
-            self.data_dir.is_behind(history, self.term)
+            self.data_dir.is_rolled_back(history, self.term)
             or self.data_dir.is_retired(history)
-            or self._is_beside(peer, greeting)
+            or self._has_diverged(peer, greeting)
         )
 
-    def _is_beside(self, peer: str, greeting: Greeting) -> bool:
+    def _has_diverged(self, peer: str, greeting: Greeting) -> bool:
         """Return whether this log has diverged from the log in which `peer` and this node are both voters.
 
         A data directory restored from the time when its node was the sole voter can lead alone, and may write a second
@@ -239,18 +242,18 @@ class Raft:
         commits without limit, so its log is tested whatever its length.
         Simulation: ``believe-in-length``, plot second-history.
         """
-        index, known = greeting.history.both_vote_by, self.configuration
-        if not index or self.data_dir.identity.outdated or known.is_or_was_voter(peer, greeting.incarnation):
+        index, members = greeting.history.both_voters_index, self.configuration
+        if not index or self.data_dir.identity.outdated or members.is_or_was_voter(peer, greeting.incarnation):
             return False
-        if 0 in known.retired:  # the list is incomplete, so the peer may have been a voter
-            return self._is_alone and self.configuration_index < index
-        return self._is_alone or self.commit_index >= index
+        if 0 in members.retired:  # the list is incomplete, so the peer may have been a voter
+            return self._is_sole_voter and self.configuration_index < index
+        return self._is_sole_voter or self.commit_index >= index
 
-    def record_progress(self, peer: str, progress: Standing) -> None:
+    def record_progress(self, peer: str, progress: DurableProgress) -> None:
         """Record the durable progress of one of a peer's incarnations."""
-        known = self._standings.setdefault(peer, {})
+        known = self._peer_progress.setdefault(peer, {})
         before = known.pop(progress.incarnation, progress)
-        known[progress.incarnation] = before.later(progress)
+        known[progress.incarnation] = before.merge(progress)
         if len(known) > MAX_INCARNATIONS:
             del known[next(iter(known))]
 
@@ -260,43 +263,43 @@ class Raft:
         It covers all remembered incarnations of the peer, which may have been restored from a backup of an earlier one.
         Simulation: ``tell-of-the-last-disk``, plot backup-of-the-disk-before.
         """
-        if self.leadership is not None and (progress := self.leadership.standing(peer)) is not None:
+        if self.leadership is not None and (progress := self.leadership.durable_progress(peer)) is not None:
             self.record_progress(peer, progress)
         # Clamp to what is possible, so that inflated progress reported in the peer's name cannot cost it its vote.
         incarnations = tuple(
             replace(known, term=min(known.term, self.term), committed=min(known.committed, self.known_commit_index))
-            for known in self._standings.get(peer, {}).values()
+            for known in self._peer_progress.get(peer, {}).values()
         )
-        index, members = self._settled
+        index, members = self._stable_configuration
         identity = self.data_dir.identity
         both = identity.admitted and members.is_voter(peer) and members.is_voter(self.address)
-        both = both and members.names(self.address, identity.incarnation)
+        both = both and members.has_incarnation(self.address, identity.incarnation)
         return Greeting(
-            identity.incarnation, identity.cluster, Remembered(incarnations, members.retired, index if both else 0)
+            identity.incarnation, identity.cluster, PeerHistory(incarnations, members.retired, index if both else 0)
         )
 
     @property
-    def _settled(self) -> tuple[int, Configuration]:
+    def _stable_configuration(self) -> tuple[int, Configuration]:
         """The last configuration that is certain to stay in the log, with its index.
 
         Peers may be told only of this one. Otherwise the leader of two voters could remove the other, announce that,
         and then lose the unsynced entry in a power failure.
         """
-        certain = max(self.commit_index, self.durable_index if self._is_alone else 0)
+        certain = max(self.commit_index, self.durable_index if self._is_sole_voter else 0)
         return next((known for known in reversed(self._configurations) if known[0] <= certain), self._configurations[0])
 
-    def dismiss(self) -> list[str]:
+    def take_retired_peers(self) -> list[str]:
         """Return the connected peers whose incarnation is retired, once each. The driver must reconnect them.
 
         The new greeting tells them so. Otherwise removed nodes could return with their old data directories, and form a
         majority of the configuration stored there.
         """
-        retired = set(self._settled[1].retired) - self._dismissed - {0}
-        gone = sorted(peer for peer, greeting in self._greetings.items() if greeting.incarnation in retired)
-        self._dismissed |= {self._greetings[peer].incarnation for peer in gone}
-        return gone
+        retired = set(self._stable_configuration[1].retired) - self._notified_retired - {0}
+        peers = sorted(peer for peer, greeting in self._greetings.items() if greeting.incarnation in retired)
+        self._notified_retired |= {self._greetings[peer].incarnation for peer in peers}
+        return peers
 
-    def _is_known(self, peer: str) -> bool:
+    def _has_right_incarnation(self, peer: str) -> bool:
         """Return whether the connected peer has the incarnation that the configuration records for its address.
 
         A replaced data directory may come back, or two may be swapped, and one does not remember the other's votes and
@@ -306,21 +309,21 @@ class Raft:
         Simulation: ``take-any-disk``, plot exchanged-disk.
         """
         greeting = self._greetings.get(peer)
-        return greeting is not None and self.configuration.names(peer, greeting.incarnation)
+        return greeting is not None and self.configuration.has_incarnation(peer, greeting.incarnation)
 
-    def _is_there(self, voter: str) -> bool:
+    def _is_connected(self, voter: str) -> bool:
         """Return whether a voter is connected, with the incarnation that the configuration records."""
         if voter == self.address:
             return self.data_dir.admitted
         greeting = self._greetings.get(voter)
-        return greeting is not None and bool(greeting.cluster) and self._is_known(voter)
+        return greeting is not None and bool(greeting.cluster) and self._has_right_incarnation(voter)
 
-    def _enters(self, peer: str) -> bool:
+    def _adopt_cluster_id(self, peer: str) -> bool:
         """Persist the leader's cluster id if this node has none, before any other state. Return whether it did."""
         greeting = self._greetings.get(peer)
         if self.data_dir.identity.cluster or greeting is None or not greeting.cluster:
             return False
-        self.data_dir.enter(greeting.cluster)
+        self.data_dir.set_cluster_id(greeting.cluster)
         return True
 
     # Inputs
@@ -331,7 +334,7 @@ class Raft:
         if self.leadership is not None:
             self.leadership.tick()
         elif self.now >= self._election_deadline:
-            self._lost_leader()
+            self._on_election_timeout()
 
     def step(self, peer: str, message: Message, now: float) -> None:
         """Process a message from `peer`.
@@ -343,13 +346,13 @@ class Raft:
 
         :raises ProtocolError: the peer violated the protocol
         :raises DivergedError: the logs conflict at or below the commit index
-        :raises RestoredError: the peer is a leader, and this node must discard its outdated log
+        :raises OutdatedLogError: the peer is a leader, and this node must discard its outdated log
         """
         self._advance(now)
         from_leader = isinstance(message, _FROM_LEADER)
         if from_leader and self.data_dir.identity.outdated:
-            raise RestoredError(f"this data directory is an old copy, and leader {peer} has the current log")
-        if from_leader and not self.data_dir.identity.cluster and self._enters(peer):
+            raise OutdatedLogError(f"this data directory is an old copy, and leader {peer} has the current log")
+        if from_leader and not self.data_dir.identity.cluster and self._adopt_cluster_id(peer):
             logger.debug("%s joined the cluster of %s, and drops its message until they reconnect", self.address, peer)
         elif isinstance(message, PreVote):
             self._on_pre_vote(peer, message)
@@ -358,7 +361,7 @@ class Raft:
         else:
             granted = isinstance(message, PreVoteReply) and message.granted
             if message.term > self.term and not granted:
-                self._follow(message.term, None)
+                self._become_follower(message.term, None)
             if self._is_current(message):
                 self._dispatch(peer, message)
             elif from_leader:
@@ -374,12 +377,12 @@ class Raft:
         has, or make its leader probe forever for an entry that it once acknowledged.
         """
         self._advance(now)
-        if self.is_behind(peer, greeting):
+        if self.is_outdated(peer, greeting):
             logger.warning("peer %s reports that this data directory is an old copy or is no longer a voter", peer)
-            self.data_dir.forget(self._dice.getrandbits(63) | 1)
-            self._follow(self.term, None)
+            self.data_dir.reincarnate(self._rng.getrandbits(63) | 1)
+            self._become_follower(self.term, None)
         self.peers.add(peer)
-        self._met.add(peer)
+        self._seen_peers.add(peer)
         self._greetings[peer] = greeting
         if self.leadership is not None:
             self.leadership.connected(peer, greeting.incarnation)
@@ -397,8 +400,8 @@ class Raft:
             # A crashed process closes its connections at once, so campaign early. If only this connection broke, the
             # nodes that still hear the leader reject the Pre-Vote, and the leader is not disrupted.
             self._leader_contact = float("-inf")
-            hurry = now + self.settings.election_timeout * self._dice.uniform(0.05, 0.35)
-            self._election_deadline = min(self._election_deadline, hurry)
+            early = now + self.settings.election_timeout * self._rng.uniform(0.05, 0.35)
+            self._election_deadline = min(self._election_deadline, early)
 
     def sync_started(self) -> int:
         """Record that the driver is starting to sync the log. Return the last index that the sync covers."""
@@ -413,7 +416,7 @@ class Raft:
             return
         self.durable_index = reached
         if self.leadership is not None:
-            self.leadership.count()
+            self.leadership.maybe_commit()
         elif self.leader is not None and self._acknowledged() > self._reported:
             self._reply(self.leader)
 
@@ -426,22 +429,22 @@ class Raft:
         """Append `proposals`, and return the index of the last. Raises NotLeaderError or ChangeRefusedError."""
         self._advance(now)
         try:
-            return self._leading().propose(proposals)
+            return self._require_leadership().propose(proposals)
         except LogFullError as error:
             raise ChangeRefusedError(f"the leader cannot write: {error}") from error
 
-    def change(self, wanted: Configuration, now: float) -> int:
-        """Append a new configuration and return its index. See ``Leadership.change``."""
+    def propose_configuration(self, wanted: Configuration, now: float) -> int:
+        """Append a new configuration and return its index. See ``Leadership.propose_configuration``."""
         self._advance(now)
         try:
-            return self._leading().change(wanted)
+            return self._require_leadership().propose_configuration(wanted)
         except LogFullError as error:
             raise ChangeRefusedError(f"the leader cannot write: {error}") from error
 
     def transfer(self, target: str | None, now: float) -> str:
         """Start a leadership transfer to `target`, or to the best voter, and return the target's address."""
         self._advance(now)
-        return self._leading().transfer(target)
+        return self._require_leadership().transfer(target)
 
     def suspend(self, reason: str | None, now: float) -> None:
         """Give up the leadership and stop campaigning for `reason`, such as a full disk. None lifts the suspension."""
@@ -458,32 +461,32 @@ class Raft:
 
     # Bootstrap
 
-    def bootstrap(self, cluster: str, name: str, awaited: int, now: float) -> None:
+    def bootstrap(self, cluster: str, name: str, expected_voters: int, now: float) -> None:
         """Bootstrap `cluster` with this node as its sole voter. Durable on return; the node campaigns at once.
 
-        `awaited`: see `Configuration`. Raises the errors of `check_new`. An empty log never triggers this; only a
+        `expected_voters`: see `Configuration`. Raises the errors of `check_new`. An empty log never triggers this; only a
         command does. Simulation: ``found-when-empty``, seed 3.
         """
         self._advance(now)
         self.check_new()
-        self.data_dir.bootstrap(cluster, name, awaited)
-        self._configurations = [(0, self.data_dir.founders)]
-        self.hurry()
+        self.data_dir.bootstrap(cluster, name, expected_voters)
+        self._configurations = [(0, self.data_dir.initial_members)]
+        self.skip_election_delay()
 
     def bootstrap_staged(
         self, cluster: str, term: int, install: Callable[[Identity], tuple[int, Configuration | None]], now: float
     ) -> None:
         """Bootstrap from a prepared log whose last entry, of `term`, makes this incarnation the sole voter.
 
-        `install` atomically installs that log and the given identity, and returns the arguments for `adopted`.
+        `install` atomically installs that log and the given identity, and returns the arguments for `log_installed`.
         """
         self._advance(now)
         self.check_new()
-        self._follow(term, None)
+        self._become_follower(term, None)
         members = install(replace(self.data_dir.identity, admitted=True, cluster=cluster))
         self.data_dir.identity = self.storage.identity()
-        self.adopted(*members, now)
-        self.hurry()
+        self.log_installed(*members, now)
+        self.skip_election_delay()
 
     def check_new(self) -> None:
         """Raise ChangeRefusedError unless a cluster may be bootstrapped on this data directory."""
@@ -520,30 +523,30 @@ class Raft:
             raise ChangeRefusedError(f"no new cluster is needed: {self.leader or 'another node'} is the leader")
         if not self.storage.last_index:
             raise ChangeRefusedError("this node has no log: run the command on a node that has one")
-        there = [voter for voter in self.configuration.voters if self._is_there(voter)]
-        if self.configuration.voters and len(there) >= self.configuration.quorum:
+        connected = [voter for voter in self.configuration.voters if self._is_connected(voter)]
+        if self.configuration.voters and len(connected) >= self.configuration.quorum:
             raise ChangeRefusedError(
-                f"no new cluster is needed: a majority of the voters is connected ({', '.join(there)}), and will "
+                f"no new cluster is needed: a majority of the voters is connected ({', '.join(connected)}), and will "
                 "elect a leader soon"
             )
         if not self.storage.writable:
             raise ChangeRefusedError("this node cannot write: its disk is full, or it is copying another node's log")
-        self.data_dir.enter(cluster)
+        self.data_dir.set_cluster_id(cluster)
         self._leader_commit = 0
-        self._follow(self.term + 1, None)
-        only = Member(self.address, incarnation=self.data_dir.identity.incarnation, name=name)
+        self._become_follower(self.term + 1, None)
+        member = Member(self.address, incarnation=self.data_dir.identity.incarnation, name=name)
         index = self.storage.last_index + 1
-        body = Configuration((only,)).encode()
+        body = Configuration((member,)).encode()
         self.append_own([self.storage.control_entry(Kind.CONFIGURATION, body, index, self.term)])
-        self.hurry()
+        self.skip_election_delay()
 
-    def hurry(self) -> None:
-        """Skip `ALONE_SECONDS`, and campaign at the next tick. Simulation: ``lead-at-once``, plot first-days.
+    def skip_election_delay(self) -> None:
+        """Skip `STARTUP_DELAY`, and campaign at the next tick. Simulation: ``lead-at-once``, plot first-days.
 
         An ordinary start must wait, and a sole voter waits longest. Its data directory may be a backup from before the
         cluster grew: needing no other vote, it would start a second history before any peer could object.
         """
-        self._election_deadline = self._listens_until = self.now
+        self._election_deadline = self._startup_delay_end = self.now
 
     # Terms and elections
 
@@ -557,17 +560,17 @@ class Raft:
             self._received, self._reported, self._leader_clock = self.commit_index, 0, 0
         self.term, self.vote = term, vote
 
-    def _follow(self, term: int, leader: str | None) -> None:
+    def _become_follower(self, term: int, leader: str | None) -> None:
         if term > self.term:
             self._enter_term(term, None)
         if self.role is not Role.FOLLOWER:
             logger.info("%s in term %d: %s -> follower", node_label(self.address), self.term, self.role.value)
-            self._election_deadline = self._draw_deadline()
+            self._election_deadline = self._random_deadline()
         self.role = Role.FOLLOWER
         self.leadership = None
         self.leader = leader
 
-    def give_up(self, index: int, now: float) -> bool:
+    def discard_from(self, index: int, now: float) -> bool:
         """Step down, and durably remove the unreadable entries from `index` on. Return False if that is unsafe.
 
         It is safe only for uncommitted entries of this leader's own term. While it leads, no other node can commit
@@ -582,29 +585,29 @@ class Raft:
         return True
 
     def step_down(self) -> None:
-        self._follow(self.term, None)
+        self._become_follower(self.term, None)
 
-    def _lost_leader(self) -> None:
-        self._election_deadline = self._draw_deadline()
+    def _on_election_timeout(self) -> None:
+        self._election_deadline = self._random_deadline()
         if self.leader is not None:
             logger.info("%s lost contact with leader %s: election timeout", node_label(self.address), self.leader)
         self.leader = None
-        if self._may_stand():
-            self._before_election()
+        if self._may_campaign():
+            self._start_pre_vote()
 
     @property
     def _may_vote(self) -> bool:
         """Whether this node may vote. Simulation: ``vote-at-once``, plot told-too-late.
 
-        After a start it waits up to `ALONE_SECONDS` for the other voters, who may know this directory to be an old
+        After a start it waits up to `STARTUP_DELAY` for the other voters, who may know this directory to be an old
         copy.
         """
         others = (voter for voter in self.configuration.voters if voter != self.address)
         return self.data_dir.admitted and (
-            self.now >= self._listens_until or all(voter in self._met for voter in others)
+            self.now >= self._startup_delay_end or all(voter in self._seen_peers for voter in others)
         )
 
-    def _may_stand(self) -> bool:
+    def _may_campaign(self) -> bool:
         """Return whether this node may campaign: it is a voter, or its removal may be uncommitted.
 
         A server that is not in its latest configuration still starts elections until that is committed, without
@@ -620,14 +623,14 @@ class Raft:
             index > self.commit_index and any(known.is_voter(self.address) for _, known in earlier)
         )
 
-    def _before_election(self) -> None:
+    def _start_pre_vote(self) -> None:
         """Start a Pre-Vote (9.6): ask whether this node could win, without incrementing its term.
 
         Otherwise a node back from a partition would depose a healthy leader. Simulation: ``stand-at-once``, seed 2.
         """
         self._campaign(Role.PRE_CANDIDATE)
 
-    def _stand(self, transferred: bool) -> None:
+    def _become_candidate(self, transferred: bool) -> None:
         self._transferred = transferred
         self._enter_term(self.term + 1, self.address)
         self._campaign(Role.CANDIDATE)
@@ -635,7 +638,7 @@ class Raft:
     def _campaign(self, role: Role) -> None:
         self.role = role
         self.leader = None
-        self.stood_at = self.now
+        self.campaign_start = self.now
         self._votes = {self.address: True}
         for peer in self.configuration.voters:
             if peer != self.address and peer in self.peers:
@@ -656,13 +659,13 @@ class Raft:
         refused = sum(not self._votes.get(v, True) for v in voters)
         if granted >= self.configuration.quorum:
             if self.role is Role.PRE_CANDIDATE:
-                self._stand(transferred=False)
+                self._become_candidate(transferred=False)
             else:
-                self._lead()
+                self._become_leader()
         elif refused >= self.configuration.quorum:
-            self._follow(self.term, None)
+            self._become_follower(self.term, None)
 
-    def _lead(self) -> None:
+    def _become_leader(self) -> None:
         self.role = Role.LEADER
         self.leader = self.address
         logger.info("%s became leader in term %d", node_label(self.address), self.term)
@@ -681,8 +684,8 @@ class Raft:
 
     def _up_to_date(self, last_index: int, last_term: int) -> bool:
         """Compare a candidate's last entry with this node's (3.6.1). Simulation: ``vote-for-any-log``, seed 1."""
-        mine = self.storage.last_index
-        return (last_term, last_index) >= (self._term_at(mine), mine)
+        own = self.storage.last_index
+        return (last_term, last_index) >= (self._term_at(own), own)
 
     def _on_pre_vote(self, peer: str, message: PreVote) -> None:
         granted = (
@@ -703,31 +706,31 @@ class Raft:
         )
         if granted:
             self._enter_term(self.term, peer)
-            self._follow(self.term, None)
-            self._election_deadline = self._draw_deadline()
+            self._become_follower(self.term, None)
+            self._election_deadline = self._random_deadline()
         self.send(peer, VoteReply(self.term, granted))
 
     def _on_pre_vote_reply(self, peer: str, message: PreVoteReply) -> None:
         if self.role is Role.PRE_CANDIDATE and (message.term == self.term + 1 or not message.granted):
-            self._on_any_vote(peer, message.granted)
+            self._record_vote(peer, message.granted)
 
     def _on_vote_reply(self, peer: str, message: VoteReply) -> None:
         if self.role is Role.CANDIDATE:
-            self._on_any_vote(peer, message.granted)
+            self._record_vote(peer, message.granted)
 
-    def _on_any_vote(self, peer: str, granted: bool) -> None:
+    def _record_vote(self, peer: str, granted: bool) -> None:
         """Record a vote. The voter's incarnation is checked on arrival: later it may be disconnected or replaced.
 
         Simulation: ``count-whoever-left``, plot vote-of-a-stranger.
         """
-        if self._is_known(peer):
+        if self._has_right_incarnation(peer):
             self._votes[peer] = granted
             self._count_votes()
 
     def _on_timeout_now(self, peer: str) -> None:
         """Campaign without a Pre-Vote, at the leader's request (3.10). Simulation: ``ask-to-take-over``, seed 0."""
-        if peer == self.leader and self._may_stand():
-            self._stand(transferred=True)
+        if peer == self.leader and self._may_campaign():
+            self._become_candidate(transferred=True)
 
     # Follower
 
@@ -740,7 +743,7 @@ class Raft:
         if not self._holds(message.prev_index, message.prev_term):
             self._reply(peer, rejected=message.prev_index, rejected_term=message.prev_term)
             return
-        new = self._unknown(message.entries)
+        new = self._from_first_conflict(message.entries)
         if new and not self.storage.writable:
             self._reply(peer)
             return
@@ -751,8 +754,8 @@ class Raft:
             return
         self._received = max(self._received, message.prev_index + len(message.entries))
         self.commit_to(min(self._leader_commit, self._received))
-        is_news = not message.clock and not message.prev_index and not message.entries
-        if not is_news and (not new or self.durable_index >= self._received):
+        is_commit_notice = not message.clock and not message.prev_index and not message.entries
+        if not is_commit_notice and (not new or self.durable_index >= self._received):
             self._reply(peer)
 
     def _on_install(self, peer: str, message: Install) -> None:
@@ -760,19 +763,19 @@ class Raft:
         if message.index > self.commit_index and self.storage.term_at(message.index) != message.entry_term:
             configuration = Configuration.decode(message.configuration)
             self.storage.reset(Snapshot(message.index, message.entry_term, configuration, message.state))
-            self._replaced(message.index, message.index, configuration)
+            self._on_log_replaced(message.index, message.index, configuration)
         self._received = max(self._received, message.index)
         self.commit_to(message.index)
         self._reply(peer)
 
-    def _replaced(self, last_index: int, configured_at: int, configuration: Configuration) -> None:
+    def _on_log_replaced(self, last_index: int, configured_at: int, configuration: Configuration) -> None:
         """Reset the in-memory state after the log in storage was durably replaced."""
         self._syncing = None if self._syncing is None else last_index
         self.durable_index = last_index
         self._configurations = [(configured_at, configuration)]
-        self.data_dir.configured(configuration)
+        self.data_dir.update_admission(configuration)
 
-    def adopted(self, configured_at: int, configuration: Configuration | None, now: float) -> None:
+    def log_installed(self, configured_at: int, configuration: Configuration | None, now: float) -> None:
         """Continue from a log that the driver has copied from a member, outside Raft, and durably installed.
 
         That log must hold only committed entries, and be no shorter than the old one. This node must not be the leader.
@@ -780,7 +783,7 @@ class Raft:
         """
         self._advance(now)
         last = self.storage.last_index
-        self._replaced(last, configured_at, configuration or self.data_dir.founders)
+        self._on_log_replaced(last, configured_at, configuration or self.data_dir.initial_members)
         self._received = max(self._received, last)
         self.commit_to(last)
         if self.leader is not None:
@@ -790,12 +793,12 @@ class Raft:
         if self.leadership is not None:
             raise ProtocolError(f"{leader} and this node are both leader in term {self.term}")
         if self.leader != leader:
-            self._follow(self.term, leader)
+            self._become_follower(self.term, leader)
             logger.info("%s follows leader %s in term %d", node_label(self.address), leader, self.term)
         self.role = Role.FOLLOWER
         self._leader_clock = max(self._leader_clock, clock)
         self._leader_contact = self.now
-        self._election_deadline = self._draw_deadline()
+        self._election_deadline = self._random_deadline()
 
     def _record_quorum_contact(self, contact: int) -> None:
         """Record the leader's last quorum contact, which a heartbeat gives in this node's clock: see
@@ -805,32 +808,32 @@ class Raft:
         it steps down. Nor does its arrival time: it may have been delayed, or queued while this process was paused.
         """
         seconds = contact / 1e6 if contact else self.now  # release 0.1.0 sends 0
-        self._majority_contact = max(self._majority_contact, seconds)
+        self._quorum_contact = max(self._quorum_contact, seconds)
 
     def _holds(self, index: int, term: int) -> bool:
         """Return whether this log matches the leader's at `index`. Committed entries always must (3.6.3)."""
         if not index:
             return True  # no consistency check: a heartbeat, or the start of the log
-        mine = self.storage.term_at(index)
-        if index <= self.commit_index and mine is not None and mine != term:
-            raise self._contradiction(
-                f"leader {self.leader} has entry {index} with term {term}, but this node committed it with term {mine}"
+        own = self.storage.term_at(index)
+        if index <= self.commit_index and own is not None and own != term:
+            raise self._conflict_error(
+                f"leader {self.leader} has entry {index} with term {term}, but this node committed it with term {own}"
             )
-        return index <= self.commit_index or mine == term
+        return index <= self.commit_index or own == term
 
-    def _contradiction(self, text: str) -> ConsensusError:
+    def _conflict_error(self, text: str) -> ConsensusError:
         """Return the error for a leader's entry that conflicts with a committed one.
 
         Either side may be stale: this data directory, or a leader that does not know of its own removal.
         """
         if not self.data_dir.admitted:
-            return RestoredError(text)
-        knows_members = self._settled[0] == self.configuration_index
+            return OutdatedLogError(text)
+        knows_members = self._stable_configuration[0] == self.configuration_index
         if knows_members and self.leader is not None and self.configuration.get(self.leader) is None:
             return ProtocolError(f"{text}; that leader is no longer a member")
         return DivergedError(text)
 
-    def _unknown(self, entries: Sequence[Entry]) -> Sequence[Entry]:
+    def _from_first_conflict(self, entries: Sequence[Entry]) -> Sequence[Entry]:
         """Return `entries` from the first one that is missing here or conflicts (3.5).
 
         Deleting everything after `prev_index` would let a heartbeat or a late duplicate remove acknowledged entries.
@@ -848,7 +851,7 @@ class Raft:
         if first <= self.storage.last_index:
             self._truncate_from(first)
         self.storage.append(new)
-        self._configured(new)
+        self._apply_configurations(new)
 
     def _truncate_from(self, index: int) -> None:
         """Remove the entries from `index` on, and the state that depends on them (3.5, 4.1).
@@ -859,16 +862,16 @@ class Raft:
         Simulation: ``sync-covers-replaced``, seed 133; ``keep-truncated-configuration``, seed 30.
         """
         if index <= self.commit_index:
-            raise self._contradiction(f"entry {index} of leader {self.leader} conflicts with the one committed here")
+            raise self._conflict_error(f"entry {index} of leader {self.leader} conflicts with the one committed here")
         self.storage.truncate_from(index)
         self.durable_index = min(self.durable_index, index - 1)
         if self._syncing is not None:
             self._syncing = min(self._syncing, index - 1)
         while self.configuration_index >= index:
             self._configurations.pop()
-        self.data_dir.configured(self.configuration)
+        self.data_dir.update_admission(self.configuration)
 
-    def _configured(self, entries: Sequence[Entry]) -> None:
+    def _apply_configurations(self, entries: Sequence[Entry]) -> None:
         """Put the configurations among `entries` into effect, committed or not (4.1).
 
         A server that waited for the commit could decide by an older one, for example after a restart, and majorities
@@ -878,12 +881,12 @@ class Raft:
             if entry.kind is Kind.CONFIGURATION:
                 configuration = Configuration.decode(self.storage.control_body(entry))
                 self._configurations.append((entry.index, configuration))
-                self.data_dir.configured(configuration)
+                self.data_dir.update_admission(configuration)
 
     def append_own(self, entries: Sequence[Entry]) -> None:
         """Append entries created on this node, and put their configurations into effect as a follower would."""
         self.storage.append(entries)
-        self._configured(entries)
+        self._apply_configurations(entries)
 
     def _acknowledged(self) -> int:
         """Return the index to acknowledge: the last entry that matches the leader's log and is durable (3.8).
@@ -914,9 +917,9 @@ class Raft:
         """Advance the commit index to `index`, which the leader has found to be durable on a majority."""
         if index > self.commit_index:
             self.commit_index = index
-            self._forget_old_configurations()
+            self._prune_configurations()
 
-    def _forget_old_configurations(self) -> None:
+    def _prune_configurations(self) -> None:
         """Keep only the last committed configuration, which a truncation may restore, and the later ones."""
         while len(self._configurations) > 1 and self._configurations[1][0] <= self.commit_index:
             self._configurations.pop(0)
@@ -951,7 +954,7 @@ class Raft:
         if peer in self.peers:
             self._outbox.append((peer, message))
 
-    def _leading(self) -> Leadership:
+    def _require_leadership(self) -> Leadership:
         if self.leadership is None:
             raise NotLeaderError(self.leader)
         return self.leadership
@@ -963,5 +966,5 @@ class Raft:
         if now > self.now:
             self.now = now
 
-    def _draw_deadline(self) -> float:
-        return self.now + self.settings.election_timeout * (1 + self._dice.random())
+    def _random_deadline(self) -> float:
+        return self.now + self.settings.election_timeout * (1 + self._rng.random())

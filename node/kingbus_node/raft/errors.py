@@ -17,7 +17,7 @@ class NotLeaderError(ConsensusError):
         super().__init__("this node is not the leader; " + ("there is none now" if leader is None else f"{leader} is"))
 
 
-class UndecidedError(NotLeaderError):
+class OutcomeUnknownError(NotLeaderError):
     """This node lost the leadership with a proposal outstanding. The next leader may commit or discard it."""
 
 
@@ -61,11 +61,11 @@ class ChangeRefusedError(RaftError):
     """A membership or leadership change is not possible now. The message gives the reason."""
 
 
-class MajorityError(ChangeRefusedError):
+class QuorumLossError(ChangeRefusedError):
     """A membership change would leave too few reachable voters for a quorum."""
 
 
-class RestoredError(RaftError):
+class OutdatedLogError(RaftError):
     """This data directory is an old copy, and a leader is available. The node discards its log, which may conflict."""
 
 

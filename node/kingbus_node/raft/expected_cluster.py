@@ -13,14 +13,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from kingbus_node.raft.errors import ChangeRefusedError
-from kingbus_node.raft.incarnation import continues
+from kingbus_node.raft.incarnation import descends_from
 
 _SEE = "see the Degraded condition of its BinlogCluster for what to do"
 
 
 def cluster_mismatch(cluster: str, assigned: str | None) -> str | None:
     """Return why a node with the data of `cluster` may neither lead nor serve, or None if it may."""
-    if not assigned or not cluster or continues(cluster, assigned):
+    if not assigned or not cluster or descends_from(cluster, assigned):
         return None
     return f"this data directory belongs to cluster {cluster}, but this node is assigned to cluster {assigned}"
 
@@ -29,12 +29,12 @@ def check_bootstrap(cluster: str | None, assigned: str | None) -> None:
     """Raise ChangeRefusedError if the operator does not let this node bootstrap `cluster`; None stands for any id."""
     if assigned is None or (cluster is not None and cluster_mismatch(cluster, assigned) is None):
         return
-    awaited = (
+    reason = (
         f"is assigned to cluster {assigned}, and waits for its log"
         if assigned
         else "gets its cluster from the operator"
     )
-    raise ChangeRefusedError(f"cannot bootstrap: this node {awaited}; {_SEE}")
+    raise ChangeRefusedError(f"cannot bootstrap: this node {reason}; {_SEE}")
 
 
 def is_copy(address: str, members: Iterable[str]) -> bool:
@@ -46,8 +46,8 @@ def is_copy(address: str, members: Iterable[str]) -> bool:
     return bool(services) and _service(address) not in services
 
 
-def went_on(cluster: str) -> bool:
-    """Return whether `cluster` was bootstrapped from another cluster's log: see ``incarnation.successor``."""
+def is_successor(cluster: str) -> bool:
+    """Return whether `cluster` was bootstrapped from another cluster's log: see ``incarnation.successor_id``."""
     return "." in cluster
 
 
@@ -56,6 +56,6 @@ def _service(address: str) -> str:
     return address.rpartition(":")[0].partition(".")[2]
 
 
-def waits(assigned: str) -> str:
+def waiting_message(assigned: str) -> str:
     """Return the status message of an operator-managed node with a new data directory."""
     return f"this data directory is new: waiting for {f'cluster {assigned}' if assigned else 'the operator'} to add this node"

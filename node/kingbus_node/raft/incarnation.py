@@ -10,13 +10,13 @@ by:
   as the sole voter. Bootstrap is never inferred from peers that seem empty: that observation may be stale, and two
   histories would result.
 - **Joining.** A configuration entry records the incarnation. All other nodes are admitted this way, including
-  replacements for a lost disk: see ``Leadership._tend_members``.
+  replacements for a lost disk: see ``Leadership._reconcile_members``.
 
 A data directory *restored from a backup* keeps its incarnation but has forgotten its later promises, and its own files
 cannot show that. So peers remember each incarnation's durable progress, and send it first on every connection
 (``Greeting``). A node that finds itself behind that progress persists a new incarnation, which is not admitted. Its log
 may conflict with the cluster's, so nothing is appended to it. But it may be the best copy left, so it is discarded only
-when a leader can replace it (`RestoredError`). Peers keep the progress in memory only: `docs/operations.md` describes
+when a leader can replace it (`OutdatedLogError`). Peers keep the progress in memory only: `docs/operations.md` describes
 the risk if they have all restarted.
 
 A node that was *removed or replaced* learns that from the greeting too, which lists the retired incarnations
@@ -45,7 +45,7 @@ MAX_INCARNATIONS = 64
 
 
 @dataclass(frozen=True, slots=True)
-class Standing:
+class DurableProgress:
     """The durable progress of one incarnation. It never decreases unless state was lost.
 
     :param term: the latest term that the incarnation has seen
@@ -58,7 +58,7 @@ class Standing:
     committed: int
     acknowledged: int = 0
 
-    def later(self, other: Standing) -> Standing:
+    def merge(self, other: DurableProgress) -> DurableProgress:
         """Merge two reports about the same incarnation."""
         acknowledged = max((report.term, report.acknowledged) for report in (self, other))[1]
         term, committed = max(self.term, other.term), max(self.committed, other.committed)
@@ -66,20 +66,20 @@ class Standing:
 
 
 @dataclass(frozen=True, slots=True)
-class Remembered:
+class PeerHistory:
     """One node's knowledge of a peer's incarnations.
 
     :param incarnations: the durable progress of each incarnation of the peer that the node has seen
     :param retired: the retired incarnations of all members; a 0 has no meaning here
-    :param both_vote_by: the index of a committed configuration in which both nodes are voters; 0 if they are not
+    :param both_voters_index: the index of a committed configuration in which both nodes are voters; 0 if they are not
     """
 
-    incarnations: tuple[Standing, ...] = ()
+    incarnations: tuple[DurableProgress, ...] = ()
     retired: tuple[int, ...] = ()
-    both_vote_by: int = 0
+    both_voters_index: int = 0
 
 
-NOTHING_REMEMBERED = Remembered()
+EMPTY_HISTORY = PeerHistory()
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,20 +93,20 @@ class Greeting:
 
     incarnation: int = 0
     cluster: str = ""
-    history: Remembered = NOTHING_REMEMBERED
+    history: PeerHistory = EMPTY_HISTORY
 
 
 EMPTY_GREETING = Greeting()
 
 
-def successor(cluster: str) -> str:
+def successor_id(cluster: str) -> str:
     """Return an id for a cluster bootstrapped from the log of `cluster`. An id given in a command has no dot."""
     return f"{cluster}.{secrets.token_hex(4)}" if cluster else str(uuid.uuid4())
 
 
-def continues(cluster: str, former: str) -> bool:
-    """Return whether `cluster` is `former`, or was bootstrapped from its log."""
-    return cluster == former or cluster.startswith(f"{former}.")
+def descends_from(cluster: str, ancestor: str) -> bool:
+    """Return whether `cluster` is `ancestor`, or was bootstrapped from its log."""
+    return cluster == ancestor or cluster.startswith(f"{ancestor}.")
 
 
 class DataDirectory:
@@ -136,21 +136,25 @@ class DataDirectory:
         return self.identity.admitted
 
     @property
-    def founders(self) -> Configuration:
+    def initial_members(self) -> Configuration:
         """The bootstrap configuration, if this node took part in it. It applies until the log holds another."""
-        return self.identity.founders
+        return self.identity.initial_members
 
-    def bootstrap(self, cluster: str, name: str, awaited: int) -> None:
+    def bootstrap(self, cluster: str, name: str, expected_voters: int) -> None:
         """Bootstrap a cluster on this data directory, which must be new. Durable on return."""
-        only = Member(self._address, incarnation=self.identity.incarnation, name=name)
-        self._save(replace(self.identity, admitted=True, founders=Configuration((only,), awaited), cluster=cluster))
+        member = Member(self._address, incarnation=self.identity.incarnation, name=name)
+        self._save(
+            replace(
+                self.identity, admitted=True, initial_members=Configuration((member,), expected_voters), cluster=cluster
+            )
+        )
 
-    def enter(self, cluster: str) -> None:
+    def set_cluster_id(self, cluster: str) -> None:
         """Persist the id of a joined or forced cluster. Simulation: ``keep-the-old-id``, plot majority-lost."""
         self._save(replace(self.identity, cluster=cluster))
         logger.info("%s: this data directory now has cluster id %s", node_label(self._address), cluster)
 
-    def configured(self, configuration: Configuration) -> None:
+    def update_admission(self, configuration: Configuration) -> None:
         """Update `admitted` for a new configuration, which may record this incarnation or another at this address."""
         member = configuration.get(self._address)
         if member is None or not member.incarnation:
@@ -161,31 +165,31 @@ class DataDirectory:
             change = "was admitted to its cluster" if admitted else "is not the one that the cluster expects here"
             logger.info("%s: this data directory %s", node_label(self._address), change)
 
-    def is_behind(self, history: Remembered, term: int) -> bool:
+    def is_rolled_back(self, history: PeerHistory, term: int) -> bool:
         """Return whether this incarnation once had more progress than it has now. `term` is its current term.
 
         Simulation: ``believe-restored-disks``, plot restored-disk.
         """
-        last, number = self._storage.last_index, self.identity.incarnation
+        last, incarnation = self._storage.last_index, self.identity.incarnation
         return any(
             last < seen.committed or (term, last) < (seen.term, seen.acknowledged)
             for seen in history.incarnations
-            if seen.incarnation == number
+            if seen.incarnation == incarnation
         )
 
-    def is_retired(self, history: Remembered) -> bool:
+    def is_retired(self, history: PeerHistory) -> bool:
         """Return whether this incarnation has lost its vote, because it was removed or replaced.
 
         Simulation: ``ignore-successors``, plot removed-majority; ``believe-any-log``, plot second-history.
         """
         return self.identity.incarnation in history.retired
 
-    def forget(self, number: int) -> None:
-        """Continue as the new incarnation `number`, which is not admitted, and mark the log as outdated.
+    def reincarnate(self, incarnation: int) -> None:
+        """Continue as the new incarnation `incarnation`, which is not admitted, and mark the log as outdated.
 
         The log may be a prefix of the cluster's, or an indistinguishable second history with the same terms.
         """
-        self._save(replace(self.identity, incarnation=number, admitted=False, outdated=True))
+        self._save(replace(self.identity, incarnation=incarnation, admitted=False, outdated=True))
 
     def _save(self, identity: Identity) -> None:
         self._storage.save_identity(identity)

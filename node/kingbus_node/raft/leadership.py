@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from kingbus_node.raft.configuration import Configuration, MemberRole
-from kingbus_node.raft.errors import ChangeRefusedError, MajorityError, ProtocolError
-from kingbus_node.raft.incarnation import DataDirectory, Standing
+from kingbus_node.raft.errors import ChangeRefusedError, ProtocolError, QuorumLossError
+from kingbus_node.raft.incarnation import DataDirectory, DurableProgress
 from kingbus_node.raft.messages import Append, AppendReply, Entry, Install, Kind, Message, TimeoutNow
 from kingbus_node.raft.progress import Mode, Progress
 from kingbus_node.raft.settings import Settings
@@ -35,7 +35,7 @@ class Core(Protocol):
     settings: Settings
     data_dir: DataDirectory
     now: float
-    stood_at: float
+    campaign_start: float
     term: int
     commit_index: int
     durable_index: int
@@ -47,7 +47,7 @@ class Core(Protocol):
     @property
     def configuration_index(self) -> int: ...
     @property
-    def leaps(self) -> bool: ...
+    def has_unsynced_growth(self) -> bool: ...
     @property
     def is_leader(self) -> bool: ...
     def append_own(self, entries: Sequence[Entry]) -> None: ...
@@ -69,9 +69,9 @@ class Leadership:
         self.committed = raft.commit_index
         """The commit index as of this leadership. Unlike `Raft.commit_index`, it stays fixed after a step-down."""
         self.transfer_target: str | None = None
-        self._handover_deadline = 0.0
-        self._handover_sent = False
-        self._must_go = False
+        self._transfer_deadline = 0.0
+        self._timeout_now_sent = False
+        self._must_step_down = False
         self._elected_at = raft.now
         self._next_heartbeat = raft.now + raft.settings.heartbeat_interval
         self._preferred: tuple[str, float] | None = None
@@ -88,11 +88,11 @@ class Leadership:
 
     def start(self) -> None:
         """Append the no-op entry of this term. Committing it also commits the entries of earlier terms (6.4)."""
-        self._follow_configuration()
+        self._sync_progress()
         index = self._storage.last_index + 1
         self.noop_index = index
         self._append_control(Kind.NOOP, b"")
-        self.count()
+        self.maybe_commit()
 
     # Contact with followers
 
@@ -100,7 +100,7 @@ class Leadership:
         """Register a new connection to a member. `incarnation` is 0 if the member sent none."""
         if progress := self.progress.get(peer):
             if incarnation and progress.incarnation not in (0, incarnation):
-                progress.replaced(incarnation)
+                progress.reset(incarnation)
             progress.connect(self._storage.last_index)
 
     def disconnected(self, peer: str) -> None:
@@ -117,7 +117,7 @@ class Leadership:
                 f"{peer} acknowledged entry {reply.received}, but the leader's log ends at {self._storage.last_index}"
             )
         if progress.incarnation not in (0, reply.incarnation):
-            progress.replaced(reply.incarnation)
+            progress.reset(reply.incarnation)
         progress.incarnation = reply.incarnation
         progress.admitted = reply.admitted
         sent = reply.clock / 1e6
@@ -130,15 +130,15 @@ class Leadership:
             progress.connect(self._storage.last_index)
         progress.full = reply.full
         if 0 < reply.rejected <= progress.match:
-            # Force a reconnect. The new greeting tells the follower that it has lost state: see ``standing``.
+            # Force a reconnect. The new greeting tells the follower that it has lost state: see ``durable_progress``.
             raise ProtocolError(f"{peer} has lost entry {reply.rejected}, which it had acknowledged")
         if reply.rejected:
             progress.reject(reply.rejected, self._storage.last_at_most(reply.hint_index, reply.hint_term) + 1)
         progress.acknowledge(reply.match, reply.received)
         if progress.match > self._raft.commit_index:
-            self.count()
+            self.maybe_commit()
 
-    def standing(self, peer: str) -> Standing | None:
+    def durable_progress(self, peer: str) -> DurableProgress | None:
         """Return a member's durable progress, or None if it has acknowledged nothing in this term.
 
         An empty node may not have stored this term yet, and would be mistaken for one restored from a backup.
@@ -147,7 +147,7 @@ class Leadership:
         if progress is None or not progress.match:
             return None
         committed = min(progress.match, self._raft.commit_index)
-        return Standing(progress.incarnation, self._raft.term, committed, progress.match)
+        return DurableProgress(progress.incarnation, self._raft.term, committed, progress.match)
 
     def counts(self, voter: str) -> bool:
         """Return whether the acknowledgements of `voter` count toward a quorum. See ``Progress.counts``."""
@@ -156,7 +156,7 @@ class Leadership:
         progress = self.progress.get(voter)
         return progress is not None and progress.counts
 
-    def crowded(self) -> bool:
+    def quorum_lacks_space(self) -> bool:
         """Return whether too few reachable voters have free space to commit new entries from the source.
 
         Disks of equal size fill up together, and a leader must still serve replicas and commit a purge. So full
@@ -165,9 +165,13 @@ class Leadership:
         raft = self._raft
         if not self._storage.low_on_space and not any(progress.full for progress in self.progress.values()):
             return False
-        there = [voter for voter in raft.configuration.voters if self.counts(voter) and not self._is_unreachable(voter)]
-        roomy = [v for v in there if not (self._storage.low_on_space if v == raft.address else self.progress[v].full)]
-        return len(roomy) < min(len(there), raft.configuration.quorum)
+        reachable = [
+            voter for voter in raft.configuration.voters if self.counts(voter) and not self._is_unreachable(voter)
+        ]
+        with_space = [
+            v for v in reachable if not (self._storage.low_on_space if v == raft.address else self.progress[v].full)
+        ]
+        return len(with_space) < min(len(reachable), raft.configuration.quorum)
 
     def quorum_lost(self) -> bool:
         """Return whether an election timeout has passed without quorum contact. The leader must then step down (6.2).
@@ -176,16 +180,16 @@ class Leadership:
         """
         return self._raft.now - self._majority_contact() > self._raft.settings.election_timeout
 
-    def contact(self) -> float:
+    def quorum_contact(self) -> float:
         """Return the time of the last quorum contact: when this leader sent what a majority has responded to.
 
         At first that is its vote request, because the votes may have been queued while this process was paused.
         """
         contact = self._majority_contact()
-        return contact if contact > self._elected_at else self._raft.stood_at
+        return contact if contact > self._elected_at else self._raft.campaign_start
 
     def _majority_contact(self) -> float:
-        """Like `contact`, but no earlier than the election, so that a new leader gets a full election timeout."""
+        """Like `quorum_contact`, but no earlier than the election, so that a new leader gets a full election timeout."""
         configuration = self._raft.configuration
         return configuration.majority([self._contact(v) for v in configuration.voters])
 
@@ -212,9 +216,9 @@ class Leadership:
             if progress.connected:
                 progress.probe_sent = False
                 self._heartbeat(progress)
-        self._hand_over()
+        self._tick_transfer()
         if raft.is_leader:
-            self._tend_members()
+            self._reconcile_members()
 
     # Replication
 
@@ -224,18 +228,18 @@ class Leadership:
         self._raft.append_own([p.to_entry(index, term) for index, p in enumerate(proposals, first)])
         return self._storage.last_index
 
-    def count(self) -> None:
+    def maybe_commit(self) -> None:
         """Commit the last entry that is durable on a majority, if it is of this term (3.6.2, figure 3.7)."""
         raft = self._raft
         configuration = raft.configuration
         index = int(configuration.majority([self._match(v) for v in configuration.voters]))
-        if index > raft.commit_index and self._of_this_term(index):
+        if index > raft.commit_index and self._is_of_this_term(index):
             raft.commit_to(index)
             self.committed = index
             if raft.address not in configuration.voters and raft.commit_index >= raft.configuration_index:
-                self._leave()
+                self._step_down_removed()
 
-    def _of_this_term(self, index: int) -> bool:
+    def _is_of_this_term(self, index: int) -> bool:
         """Return whether counting replicas may commit `index`. Simulation: ``commit-older-terms``, plot older-term."""
         return self._storage.term_at(index) == self._raft.term
 
@@ -267,7 +271,7 @@ class Leadership:
     def _send_entries(self, progress: Progress) -> None:
         """Pipeline entries up to the window, which bounds memory (10.2.2). Simulation: ``no-window``, seed 7."""
         raft, storage = self._raft, self._storage
-        if progress.full and self._spares(progress):
+        if progress.full and self._withholds_entries(progress):
             return
         if progress.mode is Mode.PROBE and not progress.probe_sent:
             prev_term = storage.term_at(progress.next - 1)
@@ -279,7 +283,7 @@ class Leadership:
                 progress.address, Append(raft.term, self._clock(), progress.next - 1, prev_term, raft.commit_index)
             )
             progress.commit_sent = raft.commit_index
-        last = storage.last_index if not raft.leaps else raft.configuration_index - 1
+        last = storage.last_index if not raft.has_unsynced_growth else raft.configuration_index - 1
         while (
             progress.mode is Mode.REPLICATE
             and progress.next <= last
@@ -290,8 +294,8 @@ class Leadership:
                 self._send_snapshot(progress)
                 return
             try:
-                most = 1 if progress.full else raft.settings.append_bytes
-                entries = tuple(storage.read(progress.next, most))[: last - progress.next + 1]
+                max_bytes = 1 if progress.full else raft.settings.append_bytes
+                entries = tuple(storage.read(progress.next, max_bytes))[: last - progress.next + 1]
             except PurgedError:
                 self._send_snapshot(progress)
                 return
@@ -307,23 +311,23 @@ class Leadership:
                 progress.commit_sent = raft.commit_index
             progress.sent(entries[-1].index, size)
             if progress.full:
-                progress.tried = raft.now
+                progress.last_attempt = raft.now
                 return
 
-    def _spares(self, progress: Progress) -> bool:
+    def _withholds_entries(self, progress: Progress) -> bool:
         """Return whether to withhold entries from a follower that is low on space.
 
         Its remaining space is reserved for entries that cannot commit without it. So it gets entries, one at a time,
         only if it is as far along as the majority. An entry that it refused is retried after an election timeout.
         """
         raft = self._raft
-        held = raft.configuration.majority([self._match(voter) for voter in raft.configuration.voters])
-        if progress.match < held or not self.crowded():
+        majority = raft.configuration.majority([self._match(voter) for voter in raft.configuration.voters])
+        if progress.match < majority or not self.quorum_lacks_space():
             return True
         if progress.mode is Mode.REPLICATE and progress.received < progress.next - 1:
-            if raft.now - progress.tried < raft.settings.election_timeout:
+            if raft.now - progress.last_attempt < raft.settings.election_timeout:
                 return True
-            progress.tried = raft.now
+            progress.last_attempt = raft.now
             progress.retry_refused()
         return False
 
@@ -338,7 +342,7 @@ class Leadership:
         except PurgedError as error:
             logger.debug("cannot send a snapshot to %s yet: %s", progress.address, error)
             return
-        configuration = snapshot.configuration or raft.data_dir.founders
+        configuration = snapshot.configuration or raft.data_dir.initial_members
         progress.next = snapshot.index + 1
         progress.sent_snapshot()
         raft.send(
@@ -359,15 +363,15 @@ class Leadership:
         """Send a heartbeat. It has no consistency check, so it may overtake entries in flight.
 
         It carries the last quorum contact, converted to the follower's clock. The follower's last response left at
-        `there` on its clock and arrived at `here` on ours, so the result can only be too early. A new leader reports no
+        `sent` on its clock and arrived at `arrived` on ours, so the result can only be too early. A new leader reports no
         contact until it knows the commit index, or a follower could wrongly consider itself caught up.
 
         Simulation: ``believe-new-leaders``, seed 47.
         """
         contact = 0.0
         if progress.last_response is not None and self.ready:
-            here, there = progress.last_response
-            contact = there - max(0.0, here - self.contact())
+            arrived, sent = progress.last_response
+            contact = sent - max(0.0, arrived - self.quorum_contact())
         self._send_empty_append(progress, self._clock(), max(1, int(contact * 1e6)))
 
     def _send_empty_append(self, progress: Progress, clock: int, contact: int = 0) -> None:
@@ -377,14 +381,14 @@ class Leadership:
 
     # Membership (chapter 4)
 
-    def change(self, wanted: Configuration) -> int:
+    def propose_configuration(self, wanted: Configuration) -> int:
         """Append the configuration `wanted`, which takes effect at once; return its index. See ``_check_change``."""
         self._check_writable()
         self._check_change(wanted)
-        wanted = wanted.following(self._raft.configuration)
+        wanted = wanted.retiring_from(self._raft.configuration)
         self._append_control(Kind.CONFIGURATION, wanted.encode())
-        self._follow_configuration()
-        self.count()
+        self._sync_progress()
+        self.maybe_commit()
         return self._storage.last_index
 
     def _check_change(self, wanted: Configuration) -> None:
@@ -395,7 +399,7 @@ class Leadership:
 
         The exception is growing from one voter to three, because two voters tolerate no failure. The old and the new
         majority need not overlap then, so the leader replicates the entry only once it is durable locally
-        (``Raft.leaps``). Until then the new voters cannot act; from then on the leader cannot act alone.
+        (``Raft.has_unsynced_growth``). Until then the new voters cannot act; from then on the leader cannot act alone.
 
         Simulation: ``change-any-time``, plot changes-at-once; ``change-before-commit``, plot two-changes;
         ``tell-of-the-third-at-once``, plot one-to-three.
@@ -406,23 +410,23 @@ class Leadership:
         if raft.configuration_index > raft.commit_index:
             raise ChangeRefusedError(f"the membership change in entry {raft.configuration_index} is not committed yet")
         before, after = set(raft.configuration.voters), set(wanted.voters)
-        moved = before ^ after
-        if len(moved) > 1 and not (before == {raft.address} and len(after) == 3 and before < after):
-            raise ChangeRefusedError(f"only one voter can be added or removed at a time: {', '.join(sorted(moved))}")
+        changed = before ^ after
+        if len(changed) > 1 and not (before == {raft.address} and len(after) == 3 and before < after):
+            raise ChangeRefusedError(f"only one voter can be added or removed at a time: {', '.join(sorted(changed))}")
         if not wanted.voters:
             raise ChangeRefusedError("a cluster needs at least one voter")
-        there = [v for v in wanted.voters if self.counts(v) and not self._is_unreachable(v)]
-        if any(self.counts(v) for v in before - after) and len(there) < wanted.quorum:
-            raise MajorityError(
-                f"removing {', '.join(sorted(before - after))} would lose the quorum: only {len(there)} of the "
-                f"{len(wanted.voters)} remaining voters are reachable ({', '.join(there) or 'none'})"
+        reachable = [v for v in wanted.voters if self.counts(v) and not self._is_unreachable(v)]
+        if any(self.counts(v) for v in before - after) and len(reachable) < wanted.quorum:
+            raise QuorumLossError(
+                f"removing {', '.join(sorted(before - after))} would lose the quorum: only {len(reachable)} of the "
+                f"{len(wanted.voters)} remaining voters are reachable ({', '.join(reachable) or 'none'})"
             )
 
     def _append_control(self, kind: Kind, body: bytes) -> None:
         raft = self._raft
         raft.append_own([self._storage.control_entry(kind, body, self._storage.last_index + 1, raft.term)])
 
-    def _follow_configuration(self) -> None:
+    def _sync_progress(self) -> None:
         raft = self._raft
         members = {m.address for m in raft.configuration.members} - {raft.address}
         for address in sorted(self.progress.keys() - members):
@@ -435,9 +439,9 @@ class Leadership:
         self.progress = dict(sorted(self.progress.items()))  # messages go out in a reproducible order
         for member in raft.configuration.members:
             if member.address != raft.address:
-                self.progress[member.address].named = member.incarnation
+                self.progress[member.address].expected_incarnation = member.incarnation
 
-    def _tend_members(self) -> None:
+    def _reconcile_members(self) -> None:
         """Promote joining learners that have caught up, and demote voters that have lost their data.
 
         Such a voter returns in three changes, each committed before the next:
@@ -459,30 +463,30 @@ class Leadership:
             or not self._storage.writable
         ):
             return
-        fit = []
+        caught_up = []
         for member in configuration.members:
             progress = self.progress.get(member.address)
             if progress is None or not progress.incarnation or self._is_unresponsive(progress):
                 continue
             if progress.incarnation in configuration.retired and not configuration.is_voter(member.address):
-                continue  # it is about to take a new incarnation: see ``Raft.dismiss``
+                continue  # it is about to take a new incarnation: see ``Raft.take_retired_peers``
             if member.role is MemberRole.VOTER and not self.counts(member.address):
                 logger.warning("%s has lost its data: demoting it to learner until it has caught up", member.address)
-                self.change(configuration.with_role(member.address, MemberRole.JOINING, 0))
+                self.propose_configuration(configuration.with_role(member.address, MemberRole.JOINING, 0))
                 return
             if member.role is not MemberRole.LEARNER and member.incarnation != progress.incarnation:
-                self.change(configuration.with_role(member.address, member.role, progress.incarnation))
+                self.propose_configuration(configuration.with_role(member.address, member.role, progress.incarnation))
                 return
             if member.role is MemberRole.JOINING and progress.admitted:
                 progress.update_keeps_up(self._storage.last_index, raft.now, raft.settings.election_timeout)
                 if progress.keeps_up:
-                    fit.append(member)
-        together = 2 if len(configuration.voters) == 1 else 1
-        if len(fit) >= together:
-            for member in fit[:together]:
+                    caught_up.append(member)
+        needed = 2 if len(configuration.voters) == 1 else 1
+        if len(caught_up) >= needed:
+            for member in caught_up[:needed]:
                 logger.info("%s has caught up: promoting it to voter", member.address)
                 configuration = configuration.with_role(member.address, MemberRole.VOTER, member.incarnation)
-            self.change(configuration)
+            self.propose_configuration(configuration)
 
     def _is_unreachable(self, voter: str) -> bool:
         return voter != self._raft.address and self._is_unresponsive(self.progress[voter])
@@ -490,7 +494,7 @@ class Leadership:
     def _is_unresponsive(self, progress: Progress) -> bool:
         return not progress.connected or self._raft.now - progress.contact > self._raft.settings.election_timeout
 
-    def _leave(self) -> None:
+    def _step_down_removed(self) -> None:
         """Step down once this node's removal is committed (4.2.2), and have the best voter campaign at once."""
         raft = self._raft
         self.flush()
@@ -521,10 +525,10 @@ class Leadership:
         if not self.counts(chosen):
             raise ChangeRefusedError(f"{chosen} has an empty data directory: wait until it has caught up")
         self.transfer_target = chosen
-        self._handover_deadline = raft.now + raft.settings.election_timeout
+        self._transfer_deadline = raft.now + raft.settings.election_timeout
         # Decide now: after a refused write, `writable` is False only briefly, although the disk stays full.
-        self._must_go = not self._storage.writable
-        self._handover_sent = False
+        self._must_step_down = not self._storage.writable
+        self._timeout_now_sent = False
         logger.info("%s is transferring leadership to %s", node_label(raft.address), chosen)
         return chosen
 
@@ -554,16 +558,16 @@ class Leadership:
 
     def _send_timeout_now(self) -> None:
         progress = self.progress.get(self.transfer_target or "")
-        if progress is not None and not self._handover_sent and progress.match == self._storage.last_index:
-            self._handover_sent = True
+        if progress is not None and not self._timeout_now_sent and progress.match == self._storage.last_index:
+            self._timeout_now_sent = True
             self._raft.send(progress.address, TimeoutNow(self._raft.term))
 
-    def _hand_over(self) -> None:
+    def _tick_transfer(self) -> None:
         raft = self._raft
-        if self.transfer_target is not None and raft.now >= self._handover_deadline:
+        if self.transfer_target is not None and raft.now >= self._transfer_deadline:
             logger.warning("leadership transfer to %s timed out", self.transfer_target)
             self.transfer_target = None
-            if raft.suspended is not None or self._must_go:
+            if raft.suspended is not None or self._must_step_down:
                 raft.step_down()
                 return
         if self.transfer_target is None and (raft.suspended is not None or self._storage.low_on_space):
@@ -572,18 +576,18 @@ class Leadership:
             elif raft.suspended is not None:
                 raft.step_down()
         elif self.transfer_target is None and self.ready:
-            self._drift()
+            self._transfer_by_priority()
 
-    def _drift(self) -> None:
+    def _transfer_by_priority(self) -> None:
         """Transfer leadership to a voter of higher priority that has kept up for `priority_patience` timeouts."""
         raft = self._raft
-        mine = raft.configuration.get(raft.address)
+        own = raft.configuration.get(raft.address)
         better = [
             (m.priority, m.address)
             for m in raft.configuration.members
             if m.role is MemberRole.VOTER
-            and mine is not None
-            and m.priority > mine.priority
+            and own is not None
+            and m.priority > own.priority
             and self.counts(m.address)
             and not (p := self.progress[m.address]).full
             and not self._is_unresponsive(p)

@@ -261,28 +261,28 @@ def _decode(view: memoryview) -> Message:
 def _decode_rare(view: memoryview) -> Message:
     match _Type(view[0]):
         case _Type.PRE_VOTE:
-            return PreVote(*_exactly(_PRE_VOTE, view))
+            return PreVote(*_unpack(_PRE_VOTE, view))
         case _Type.PRE_VOTE_REPLY:
-            return PreVoteReply(*_exactly(_REPLY, view))
+            return PreVoteReply(*_unpack(_REPLY, view))
         case _Type.VOTE:
-            return Vote(*_exactly(_VOTE, view))
+            return Vote(*_unpack(_VOTE, view))
         case _Type.VOTE_REPLY:
-            return VoteReply(*_exactly(_REPLY, view))
+            return VoteReply(*_unpack(_REPLY, view))
         case _Type.INSTALL:
             _, term, clock, index, entry_term, first, second = _INSTALL.unpack_from(view)
-            configuration, state = _tail(view, _INSTALL.size, first, second)
+            configuration, state = _split_tail(view, _INSTALL.size, first, second)
             return Install(term, clock, index, entry_term, configuration, state)
         case _Type.TIMEOUT_NOW:
-            return TimeoutNow(*_exactly(_TERM, view))
+            return TimeoutNow(*_unpack(_TERM, view))
         case _:  # FORM and FORM_REPLY, by which empty nodes of release 0.1.0 ask whether their peers are empty too
             return VoteReply(0, False)  # term 0 is stale, so this has no effect
 
 
-def _exactly(layout: struct.Struct, view: memoryview) -> tuple[Any, ...]:
+def _unpack(layout: struct.Struct, view: memoryview) -> tuple[Any, ...]:
     return layout.unpack(view)[1:]
 
 
-def _tail(view: memoryview, at: int, *lengths: int) -> list[bytes]:
+def _split_tail(view: memoryview, at: int, *lengths: int) -> list[bytes]:
     if at + sum(lengths) != len(view):
         raise ProtocolError(f"Raft message has {len(view)} bytes, expected {at + sum(lengths)}")
     parts = []
@@ -298,18 +298,18 @@ def _decode_append(view: memoryview) -> Append:
         raise ProtocolError(f"Append message has {count} entries, expected at most {MAX_ENTRIES}")
     at = _APPEND.size + count * _ENTRY.size
     entries: list[Entry] = []
-    before = prev_term
-    for number in range(count):
-        entry_term, size, kind = _ENTRY.unpack_from(view, _APPEND.size + number * _ENTRY.size)
+    last_term = prev_term
+    for i in range(count):
+        entry_term, size, kind = _ENTRY.unpack_from(view, _APPEND.size + i * _ENTRY.size)
         if at + size > len(view):
-            raise ProtocolError(f"Append message is truncated in entry {prev_index + 1 + number}")
-        if not before <= entry_term <= term:
+            raise ProtocolError(f"Append message is truncated in entry {prev_index + 1 + i}")
+        if not last_term <= entry_term <= term:
             raise ProtocolError(
-                f"Append message of term {term} has an entry of term {entry_term} after one of term {before}"
+                f"Append message of term {term} has an entry of term {entry_term} after one of term {last_term}"
             )
-        before = entry_term
+        last_term = entry_term
         entries.append(
-            Entry(prev_index + 1 + number, entry_term, _KINDS.get(kind) or Kind(kind), (view[at : at + size],), size)
+            Entry(prev_index + 1 + i, entry_term, _KINDS.get(kind) or Kind(kind), (view[at : at + size],), size)
         )
         at += size
     if at != len(view):

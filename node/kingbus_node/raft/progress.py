@@ -31,9 +31,9 @@ class Progress:
     :param commit_sent: the last commit index sent to the follower
     :param incarnation: the incarnation that the follower reports; 0 before its first response
     :param admitted: the follower reports that this incarnation is admitted
-    :param named: the incarnation that the configuration records; 0 if none
+    :param expected_incarnation: the incarnation that the configuration records; 0 if none
     :param full: the follower reports that it is low on space, or cannot write
-    :param tried: when the follower was last sent an entry although it was full
+    :param last_attempt: when the follower was last sent an entry although it was full
     :param keeps_up: the follower could be promoted to voter without delaying commits: see ``update_keeps_up``
     """
 
@@ -48,9 +48,9 @@ class Progress:
     commit_sent: int = 0
     incarnation: int = 0
     admitted: bool = False
-    named: int = 0
+    expected_incarnation: int = 0
     full: bool = False
-    tried: float = float("-inf")
+    last_attempt: float = float("-inf")
     round_trip: float | None = None
     last_response: tuple[float, float] | None = None
     in_flight_bytes: int = 0
@@ -62,7 +62,7 @@ class Progress:
     @property
     def counts(self) -> bool:
         """Whether the follower's acknowledgements count: its incarnation is admitted, and is the recorded one."""
-        return self.admitted and self.named in (0, self.incarnation)
+        return self.admitted and self.expected_incarnation in (0, self.incarnation)
 
     def connect(self, last_index: int) -> None:
         """Start probing on a new connection. The follower may have lost the entries that it had not synced.
@@ -88,7 +88,7 @@ class Progress:
     def sent_snapshot(self) -> None:
         """Record that a snapshot is in flight. No entries are sent until it is acknowledged."""
         self.mode = Mode.INSTALL
-        self._forget_in_flight()
+        self._clear_in_flight()
 
     def acknowledge(self, match: int, received: int) -> None:
         """Record an acknowledgement. It never lowers nextIndex. Simulation: ``next-goes-back``, seed 0.
@@ -120,7 +120,7 @@ class Progress:
         """Resume after the last received entry, because the follower had no space for the later ones."""
         self._probe(self.received + 1)
 
-    def replaced(self, incarnation: int) -> None:
+    def reset(self, incarnation: int) -> None:
         """Forget what the previous incarnation acknowledged. Simulation: ``trust-lost-disk``, seed 9."""
         self.incarnation = incarnation
         self.admitted = False
@@ -137,19 +137,19 @@ class Progress:
         """
         if not self._round_end:
             self._round_end, self._round_start = max(last_index, 1), now
-        quick = now - self._round_start <= timeout
+        in_time = now - self._round_start <= timeout
         if self.match >= self._round_end:
-            self.keeps_up = quick
+            self.keeps_up = in_time
             self._round_end, self._round_start = last_index, now
-        elif not quick:
+        elif not in_time:
             self.keeps_up = False
 
     def _probe(self, next_index: int) -> None:
         self.mode = Mode.PROBE
         self.probe_sent = False
         self.next = next_index
-        self._forget_in_flight()
+        self._clear_in_flight()
 
-    def _forget_in_flight(self) -> None:
+    def _clear_in_flight(self) -> None:
         self._in_flight.clear()
         self.in_flight_bytes = 0

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from kingbus_node.raft.configuration import NOBODY, Configuration
+from kingbus_node.raft.configuration import EMPTY_CONFIGURATION, Configuration
 from kingbus_node.raft.messages import Entry, Kind
 from kingbus_node.store.durable import HardState
 
@@ -25,7 +25,7 @@ class Identity:
 
     :param incarnation: a random number, chosen when the data directory is created
     :param admitted: the incarnation is admitted: it may vote, and its acknowledgements count
-    :param founders: the bootstrap configuration, if this node took part in it. It has only this node, except in
+    :param initial_members: the bootstrap configuration, if this node took part in it. It has only this node, except in
         clusters from release 0.1.0, which bootstrapped several members together
     :param cluster: the cluster id; empty for a new data directory
     :param outdated: the directory is an old copy, and its log may conflict with the cluster's
@@ -33,7 +33,7 @@ class Identity:
 
     incarnation: int
     admitted: bool = False
-    founders: Configuration = NOBODY
+    initial_members: Configuration = EMPTY_CONFIGURATION
     cluster: str = ""
     outdated: bool = False
 

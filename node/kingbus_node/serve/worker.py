@@ -253,7 +253,7 @@ class Worker:
         """Return the seconds left on the read lease; negative once it has expired."""
         if self._isolation is None:
             return math.inf
-        contact = self._reader.contact
+        contact = self._reader.quorum_contact
         return contact / 1e9 + self._isolation - time.monotonic() if contact else -math.inf
 
     def _poll_timeout(self) -> int:

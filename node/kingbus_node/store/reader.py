@@ -93,9 +93,9 @@ class LogReader:
         return self.state().first_index < self.first_here
 
     @property
-    def contact(self) -> int:
+    def quorum_contact(self) -> int:
         """When this node was last caught up with a quorum (`time.monotonic_ns`); 0 if never."""
-        return self._watermark.contact
+        return self._watermark.quorum_contact
 
     @retry_after_repair
     def state(self) -> LogState:

@@ -73,7 +73,7 @@ class Watermark:
         return self._words[_WORD_COMMIT]
 
     @property
-    def contact(self) -> int:
+    def quorum_contact(self) -> int:
         """When the node was last caught up with a quorum (`time.monotonic_ns`, common to all processes), or 0."""
         return self._words[_WORD_CONTACT]
 
@@ -107,7 +107,7 @@ class Watermark:
         self._words[_WORD_CHANGES] += 1
 
     def publish_contact(self, nanoseconds: int) -> None:
-        """Renew the serve processes' read lease; see `contact`."""
+        """Renew the serve processes' read lease; see `quorum_contact`."""
         self._words[_WORD_CONTACT] = nanoseconds
 
     def close(self) -> None:

@@ -214,13 +214,13 @@ def _place(manifest: Json, subresource: str | None = None) -> str:
     return path(str(manifest["kind"]), namespace, name, subresource)
 
 
-async def read(response: aiohttp.ClientResponse, most: int) -> str:
-    """Read the whole response. Raises ValueError if it exceeds `most` bytes."""
+async def read(response: aiohttp.ClientResponse, max_bytes: int) -> str:
+    """Read the whole response. Raises ValueError if it exceeds `max_bytes` bytes."""
     data = bytearray()
     async for chunk in response.content.iter_any():
         data += chunk
-        if len(data) > most:
-            raise ValueError(f"the response has more than {most >> 20} MiB")
+        if len(data) > max_bytes:
+            raise ValueError(f"the response has more than {max_bytes >> 20} MiB")
     return data.decode()
 
 

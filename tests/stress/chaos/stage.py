@@ -83,7 +83,7 @@ class Stage:
         }
         cluster = pool.cluster(_Front(self.proxy.port, source.public_key), size, settings, places)
         self.ensemble = Ensemble(pool, workload, cluster)
-        self._dice = random.Random(seed)
+        self._rng = random.Random(seed)
         self.service = Forwarder(self._pick_ready_node)
         word = "replica" if flavor is Flavor.MYSQL else "slave"
         self.replica = pool.server(SOURCE[flavor], {f"{word}-net-timeout": _NET_TIMEOUT})
@@ -131,7 +131,7 @@ class Stage:
 
     def _pick_ready_node(self) -> tuple[str, int] | None:
         nodes = self.ensemble.cluster.running
-        self._dice.shuffle(nodes)
+        self._rng.shuffle(nodes)
         return next(((node.place.host, node.port) for node in nodes if _is_ready(node)), None)
 
 

@@ -102,7 +102,7 @@ class Node:
         """Start an election without waiting for the timeout."""
         loop = self.cluster._loop
         with loop.lock:
-            loop.raft.hurry()
+            loop.raft.skip_election_delay()
         loop.wake()
 
     def lose_disk(self) -> None:

@@ -68,7 +68,9 @@ class Scene:
     async def _state(self):
         """Return a value that changes with every write to the API server, command to a node, or membership change."""
         listed = await self.admin._call("GET", f"/api/v1/namespaces/{self.namespace.name}/configmaps", {"limit": "1"})
-        rafts = [(raft.leader, raft.term, raft.awaited, repr(raft.members)) for raft in self.nodes.rafts.clusters]
+        rafts = [
+            (raft.leader, raft.term, raft.expected_voters, repr(raft.members)) for raft in self.nodes.rafts.clusters
+        ]
         return listed["metadata"]["resourceVersion"], len(self.nodes.commands), rafts
 
     async def get(self, kind: str, name: str) -> Json:

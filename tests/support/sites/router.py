@@ -66,7 +66,7 @@ class Router:
 
     def __init__(self, sites: dict[str, tuple[str, str]]) -> None:
         """`sites`: namespace and address by name."""
-        self._dice = random.Random(0)
+        self._rng = random.Random(0)
         self._devices = {name: _device(namespace) for name, (namespace, _) in sites.items()}
         names = {bytes(map(int, address.split("."))): name for name, (_, address) in sites.items()}
         self._ways = {
@@ -115,7 +115,7 @@ class Router:
             if way is None:
                 continue  # not IPv4, or not for a site
             line, now = way.line, time.monotonic()
-            if line.cut or (line.loss and self._dice.random() < line.loss):
+            if line.cut or (line.loss and self._rng.random() < line.loss):
                 continue
             begin = now
             if line.rate:
@@ -123,7 +123,7 @@ class Router:
                 if begin - now > line.queue:
                     continue
                 way.free = begin = begin + len(packet) / line.rate
-            due = begin + line.delay + (self._dice.uniform(0, line.jitter) if line.jitter else 0.0)
+            due = begin + line.delay + (self._rng.uniform(0, line.jitter) if line.jitter else 0.0)
             way.last = due = max(due, way.last)
             self._number += 1
             heapq.heappush(self._flying, (due, self._number, way, packet))

@@ -55,7 +55,7 @@ class Others:
 
     def __init__(self) -> None:
         self._spared = threading.main_thread().ident if runs_tests() else None
-        self._dice = random.Random()
+        self._rng = random.Random()
         self._thread = threading.local()
         os.register_at_fork(after_in_child=self._forked)
 
@@ -66,15 +66,15 @@ class Others:
         run = threading.Thread.run
 
         def late(thread: threading.Thread) -> None:
-            if self._dice.random() < 0.5:
-                time.sleep(self._dice.uniform(0, 0.25))
+            if self._rng.random() < 0.5:
+                time.sleep(self._rng.uniform(0, 0.25))
             run(thread)
 
         setattr(threading.Thread, "run", late)  # noqa: B010 - mypy takes it for a method of this class
 
     def _forked(self) -> None:
         self._spared = None
-        self._dice.seed()
+        self._rng.seed()
 
     def _stumbling(self, call: Callable[..., object]) -> Callable[..., object]:
         def called(*args: object, **named: object) -> object:
@@ -92,8 +92,8 @@ class Others:
         if due is not None and now < due:
             return
         if due is not None:
-            time.sleep(self._dice.uniform(0, 2.0 if self._dice.random() < 0.04 else 0.15))
-        self._thread.due = time.monotonic() + self._dice.uniform(0.05, 0.6)
+            time.sleep(self._rng.uniform(0, 2.0 if self._rng.random() < 0.04 else 0.15))
+        self._thread.due = time.monotonic() + self._rng.uniform(0.05, 0.6)
 
 
 class Tests:
@@ -103,7 +103,7 @@ class Tests:
     """
 
     def __init__(self) -> None:
-        self._dice = random.Random()
+        self._rng = random.Random()
         self._started = time.monotonic()
         self._stood = 0.0
 
@@ -115,11 +115,11 @@ class Tests:
         code = frame.f_code
         if not code.co_filename.startswith(TESTS) or code.co_name.startswith("<"):
             return None
-        return self._line if code.co_name.startswith("test_") or self._dice.random() < 0.1 else None
+        return self._line if code.co_name.startswith("test_") or self._rng.random() < 0.1 else None
 
     def _line(self, _frame: FrameType, event: str, _argument: object) -> TraceFunction:
-        if event == "line" and self._dice.random() < 0.08 and self._stood < (time.monotonic() - self._started) / 2:
-            pause = self._dice.uniform(0, 0.3)
+        if event == "line" and self._rng.random() < 0.08 and self._stood < (time.monotonic() - self._started) / 2:
+            pause = self._rng.uniform(0, 0.3)
             time.sleep(pause)
             self._stood += pause
         return self._line

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from kingbus_node.cluster.transport import hello
 from kingbus_node.cluster.transport.hello import PREAMBLE_SIZE, Hello, Purpose, Refusal, negotiate_version
 from kingbus_node.raft.errors import ProtocolError
-from kingbus_node.raft.incarnation import Remembered, Standing
+from kingbus_node.raft.incarnation import DurableProgress, PeerHistory
 
 NUMBER = st.integers(0, 2**64 - 1)
 TEXT = st.text(st.characters(codec="utf-8"), max_size=50)
@@ -33,8 +33,8 @@ HELLOS = st.builds(
     st.integers(0, 2**16 - 1),
     st.integers(0, 2**16 - 1),
     st.builds(
-        Remembered,
-        st.lists(st.builds(Standing, NUMBER, NUMBER, NUMBER, NUMBER), max_size=3).map(tuple),
+        PeerHistory,
+        st.lists(st.builds(DurableProgress, NUMBER, NUMBER, NUMBER, NUMBER), max_size=3).map(tuple),
         st.lists(NUMBER, max_size=3).map(tuple),
         NUMBER,
     ),

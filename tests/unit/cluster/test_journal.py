@@ -263,13 +263,13 @@ def test_configurations_survive_restarts_purges_and_truncations(disk: Disk) -> N
 def test_term_vote_and_identity_are_durable_when_saved(tmp_path: Path) -> None:
     disk = Disk(tmp_path / "one")
     identity = disk.journal.identity()
-    assert (identity.admitted, identity.founders, identity.cluster) == (False, Configuration(), "")
+    assert (identity.admitted, identity.initial_members, identity.cluster) == (False, Configuration(), "")
     assert identity.incarnation != Disk(tmp_path / "two").journal.identity().incarnation
     disk.journal.save_hard_state(HardState(7, "b:1"))
     disk.restart(kill=True)
     assert (disk.journal.hard_state(), disk.journal.identity()) == (HardState(7, "b:1"), identity)
     disk.journal.save_hard_state(HardState(8, None))
-    founders = Configuration((Membership("a:1", incarnation=identity.incarnation),), awaited=3)
+    founders = Configuration((Membership("a:1", incarnation=identity.incarnation),), expected_voters=3)
     belonging = Identity(identity.incarnation, True, founders, "the first cluster")
     disk.journal.save_identity(belonging)
     disk.restart(kill=True)
@@ -797,7 +797,7 @@ def prioritized(cluster: Cluster, priorities: Mapping[str, int]) -> Member:
     wanted = leader.raft.configuration
     for address, priority in priorities.items():
         wanted = wanted.with_member(Membership(address, priority=priority))
-    leader.raft.change(wanted, cluster.now)
+    leader.raft.propose_configuration(wanted, cluster.now)
     cluster.run(cluster.settled)
     return leader
 

@@ -16,7 +16,7 @@ from kingbus_operator.planning.observed import MemberView, NodeView, SourceView
 class Disk:
     """The Raft state on a volume."""
 
-    number: int
+    incarnation: int
     cluster: str = ""
     index: int = 0
     """The last entry that it holds."""
@@ -38,7 +38,7 @@ class Raft:
 
     id: str
     members: dict[str, Member]
-    awaited: int
+    expected_voters: int
     leader: str | None = None
     term: int = 0
     index: int = 0
@@ -75,7 +75,7 @@ class Rafts:
 
     def counting(self, raft: Raft) -> set[str]:
         """Return the reachable members whose incarnation the cluster knows."""
-        there = {own: disk.number for own, disk in self.reached().items()}
+        there = {own: disk.incarnation for own, disk in self.reached().items()}
         return {own for own, member in raft.members.items() if own in there and member.incarnation == there[own]}
 
     def has_quorum(self, raft: Raft) -> bool:
@@ -85,7 +85,7 @@ class Rafts:
         """Return a node's status."""
         raft = self.of(disk)
         if raft is None:
-            return NodeView("learner", 0, None, quorum=False, incarnation=str(disk.number), empty=True)
+            return NodeView("learner", 0, None, quorum=False, incarnation=str(disk.incarnation), empty=True)
         there, member = self.counting(raft), raft.members.get(own)
         roles = {name: "follower" if found.is_voter else "learner" for name, found in raft.members.items()}
         roles |= {raft.leader: "leader"} if raft.leader is not None else {}
@@ -94,7 +94,7 @@ class Rafts:
             for name, found in sorted(raft.members.items())
         ]
         return NodeView(
-            role=roles[own] if member is not None and member.incarnation == disk.number else "learner",
+            role=roles[own] if member is not None and member.incarnation == disk.incarnation else "learner",
             term=raft.term,
             leader=raft.leader,
             quorum=self.has_quorum(raft) if own == raft.leader else raft.leader is not None,
@@ -102,27 +102,27 @@ class Rafts:
             source=source if own == raft.leader else SourceView(source.endpoint, "stopped"),
             executed="3e11fa47-71ca-11e1-9e33-c80aa9429562:1" if raft.index else "",
             cluster=raft.id,
-            incarnation=str(disk.number),
+            incarnation=str(disk.incarnation),
             last_index=disk.index,
             last_term=disk.term,
-            awaited_voters=raft.awaited,
+            awaited_voters=raft.expected_voters,
         )
 
     # Commands. They raise RefusedError.
 
-    def bootstrap(self, own: str, cluster: str, number: str, voters: int) -> None:
+    def bootstrap(self, own: str, cluster: str, incarnation: str, voters: int) -> None:
         """Simulate ``POST /v1/init``."""
         disk = self.reached().get(own)
-        if disk is None or str(disk.number) != number or disk.cluster not in ("", cluster):
+        if disk is None or str(disk.incarnation) != incarnation or disk.cluster not in ("", cluster):
             raise RefusedError(f"{own} has another disk, or it is not empty")
         if not self.may_lead(own, cluster):
             raise RefusedError(f"{own} was told to belong to another cluster")
         raft = self.of(disk)
         if raft is None:
             disk.cluster = cluster
-            raft = Raft(cluster, {own: Member(is_voter=True, incarnation=disk.number)}, voters)
+            raft = Raft(cluster, {own: Member(is_voter=True, incarnation=disk.incarnation)}, voters)
             self.clusters.append(raft)
-        raft.awaited = min(raft.awaited, voters)
+        raft.expected_voters = min(raft.expected_voters, voters)
         self._check_awaited(raft)
 
     def add(self, leader: str, own: str) -> Raft:
@@ -177,12 +177,12 @@ class Rafts:
         disks = self.reached()
         for own, member in raft.members.items():
             disk = disks.get(own)
-            if disk is not None and disk.cluster in ("", raft.id) and member.incarnation != disk.number:
-                member.is_voter, member.incarnation = False, disk.number  # an unknown incarnation has no vote
+            if disk is not None and disk.cluster in ("", raft.id) and member.incarnation != disk.incarnation:
+                member.is_voter, member.incarnation = False, disk.incarnation  # an unknown incarnation has no vote
                 disk.cluster = raft.id
                 if not self.has_quorum(raft):
                     return
-        if self.receives(leader) and not raft.awaited:
+        if self.receives(leader) and not raft.expected_voters:
             raft.index += 1
         there = self.counting(raft)
         for own in there:
@@ -197,5 +197,5 @@ class Rafts:
     @staticmethod
     def _check_awaited(raft: Raft) -> None:
         """End the bootstrap permanently once the awaited number of voters is reached."""
-        if len(raft.voters) >= raft.awaited:
-            raft.awaited = 0
+        if len(raft.voters) >= raft.expected_voters:
+            raft.expected_voters = 0

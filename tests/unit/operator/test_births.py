@@ -233,7 +233,7 @@ def test_who_types_init_in_another_pod_meanwhile_does_not_get_a_second_cluster()
     world = World(desired(replicas=3), unschedulable={2})
     while not world.written:
         world.turn()
-    world.rafts.bootstrap(name(1), "typed", str(world.claims[1].incarnation.number), 1)
+    world.rafts.bootstrap(name(1), "typed", str(world.claims[1].incarnation.incarnation), 1)
     world.unschedulable.clear()
     world.settle()
     assert world.raft.id == "typed"
@@ -417,7 +417,7 @@ def test_three_were_wanted_and_there_is_room_for_fewer(room: set[int]) -> None:
     world = World(desired(replicas=3), unschedulable={0, 1, 2} - room)
     for _ in range(30):
         world.turn()
-    assert world.raft.awaited == 3
+    assert world.raft.expected_voters == 3
     assert world.raft.index == 0
     found = status(world.wanted, world.observed(), plan(world.wanted, world.observed()), {}, "2026-01-01T00:00:00Z")
     assert "replication starts once there are 3 voters" in str(found["conditions"])
@@ -662,7 +662,7 @@ def with_stranger(world: World, ordinal: int) -> None:
     other = running(1).raft
     other.id, other.term, other.members = "another", 99, {name(ordinal): other.members.pop(name(0))}
     disk = Disk(4711, "another", other.index)
-    other.members[name(ordinal)].incarnation, other.leader = disk.number, None
+    other.members[name(ordinal)].incarnation, other.leader = disk.incarnation, None
     world.stop(ordinal)
     world.claims[ordinal] = Claim("claim-of-another", "50Gi", disk, 0)
     world.rafts.clusters.append(other)

@@ -39,7 +39,7 @@ def begin_from(world: World, pod: str) -> None:
     assert old is not None, "it holds no log"
     if not world.rafts.has_quorum(old):
         disk.cluster = f"{old.id}.{len(world.rafts.clusters)}"
-        member = {pod: type(next(iter(old.members.values())))(is_voter=True, incarnation=disk.number)}
+        member = {pod: type(next(iter(old.members.values())))(is_voter=True, incarnation=disk.incarnation)}
         world.rafts.clusters.append(Raft(disk.cluster, member, 0, term=old.term + 1, index=disk.index))
 
 

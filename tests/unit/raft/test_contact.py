@@ -33,7 +33,7 @@ def believed(world: World, nodes: list[Node], seconds: float) -> list[float]:
     latest = [-math.inf] * len(nodes)
 
     def look() -> bool:
-        latest[:] = [max(known, n.raft.contact - n.clock_ahead) for known, n in zip(latest, nodes, strict=True)]
+        latest[:] = [max(known, n.raft.quorum_contact - n.clock_ahead) for known, n in zip(latest, nodes, strict=True)]
         return False
 
     world.run_until(look, seconds)
@@ -90,9 +90,9 @@ def test_a_leader_of_release_0_1_0_is_taken_at_its_word() -> None:
     """It does not say when a majority heard it; its followers have to be ready, or a rolling upgrade stops there."""
     world, leader, (follower, _) = led(0, 3)
     raft, now = follower.raft, world.clock(follower) + 0.5
-    assert raft.contact < now
+    assert raft.quorum_contact < now
     raft.step(leader.address, Append(raft.term, 10**12, 0, 0, raft.commit_index), now)
-    assert raft.contact == now
+    assert raft.quorum_contact == now
 
 
 @dataclass
@@ -116,7 +116,7 @@ class Served:
 
     @property
     def contact(self) -> float:
-        return self.node.raft.contact
+        return self.node.raft.quorum_contact
 
     @property
     def commit_index(self) -> int:

@@ -7,7 +7,7 @@ import pytest
 from kingbus_node.kube.own_cluster import expected_cluster
 from kingbus_node.raft.errors import ChangeRefusedError
 from kingbus_node.raft.expected_cluster import check_bootstrap, cluster_mismatch
-from kingbus_node.raft.incarnation import successor
+from kingbus_node.raft.incarnation import successor_id
 
 
 def test_a_disk_of_another_cluster_may_not_lead() -> None:
@@ -16,7 +16,9 @@ def test_a_disk_of_another_cluster_may_not_lead() -> None:
 
 
 @pytest.mark.parametrize(
-    "cluster", ["", "ours", successor("ours"), successor(successor("ours"))], ids=["empty", "own", "next", "one later"]
+    "cluster",
+    ["", "ours", successor_id("ours"), successor_id(successor_id("ours"))],
+    ids=["empty", "own", "next", "one later"],
 )
 def test_an_empty_disk_its_own_and_what_goes_on_from_its_own_may(cluster: str) -> None:
     assert cluster_mismatch(cluster, "ours") is None
@@ -28,7 +30,7 @@ def test_as_long_as_nobody_says_which_is_its_own_any_disk_may(own: str | None) -
 
 
 def test_a_former_cluster_may_not_lead_beside_what_went_on_from_it() -> None:
-    assert cluster_mismatch("ours", successor("ours"))
+    assert cluster_mismatch("ours", successor_id("ours"))
 
 
 @pytest.mark.parametrize(("wanted", "own"), [(None, None), ("ours", None), ("ours", ""), ("ours", "ours")])

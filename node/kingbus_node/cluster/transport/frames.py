@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from typing import Final, TypeAlias
 
 from kingbus_node.raft.errors import ProtocolError
-from kingbus_node.raft.incarnation import Standing
+from kingbus_node.raft.incarnation import DurableProgress
 from kingbus_node.raft.messages import Append, AppendReply, Message, Part, decode, encode
 from kingbus_node.store.durable import FileSlice
 from kingbus_node.util.crc import crc32
@@ -43,7 +43,7 @@ class Ping:
     """A keepalive whose `Pong` echoes `clock` (microseconds). A peer of protocol version 1 gets no `progress`."""
 
     clock: int
-    progress: Standing | None = None
+    progress: DurableProgress | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,7 +86,7 @@ def decode_frame(frame: memoryview, head_length: int) -> Framed:
         try:
             if frame[0] == _PROGRESS_PING:
                 _, clock, *progress = _PROGRESS.unpack(frame)
-                return Ping(clock, Standing(*progress))
+                return Ping(clock, DurableProgress(*progress))
             kind, clock = _KEEPALIVE.unpack(frame)
         except struct.error as error:
             raise ProtocolError(f"cannot decode a frame of {len(frame)} bytes: {error}") from error

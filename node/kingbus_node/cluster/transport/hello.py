@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from kingbus_node.raft.errors import ProtocolError
-from kingbus_node.raft.incarnation import NOTHING_REMEMBERED, Remembered, Standing
+from kingbus_node.raft.incarnation import EMPTY_HISTORY, DurableProgress, PeerHistory
 from kingbus_node.raft.messages import Buffer
 from kingbus_node.util.crc import crc32
 
@@ -83,7 +83,7 @@ class Hello:
     info: Mapping[str, str] = field(default_factory=dict)
     oldest: int = OLDEST_VERSION
     newest: int = NEWEST_VERSION
-    history: Remembered = NOTHING_REMEMBERED
+    history: PeerHistory = EMPTY_HISTORY
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,20 +106,20 @@ def encode(greeting: Hello | Refusal) -> bytes:
     return _framed(_Kind.HELLO, _HELLO.pack(*numbers) + b"".join(encoded) + _encode_history(g.history))
 
 
-def _encode_history(history: Remembered) -> bytes:
+def _encode_history(history: PeerHistory) -> bytes:
     """Encode `both_vote_by` u64, two counts u16, four u64 for each of `rows`, and a u64 for each of `retired`."""
-    head = _HISTORY.pack(history.both_vote_by, len(history.incarnations), len(history.retired))
+    head = _HISTORY.pack(history.both_voters_index, len(history.incarnations), len(history.retired))
     rows = [_PROGRESS.pack(d.incarnation, d.term, d.committed, d.acknowledged) for d in history.incarnations]
     return b"".join([head, *rows, struct.pack(f"<{len(history.retired)}Q", *history.retired)])
 
 
-def _decode_history(data: bytes) -> Remembered:
+def _decode_history(data: bytes) -> PeerHistory:
     if not data:
-        return NOTHING_REMEMBERED  # from release 0.1.0
+        return EMPTY_HISTORY  # from release 0.1.0
     index, count, retired = _HISTORY.unpack_from(data)
     at = _HISTORY.size + count * _PROGRESS.size
-    known = tuple(Standing(*numbers) for numbers in _PROGRESS.iter_unpack(data[_HISTORY.size : at]))
-    return Remembered(known, struct.unpack_from(f"<{retired}Q", data, at), index)
+    known = tuple(DurableProgress(*numbers) for numbers in _PROGRESS.iter_unpack(data[_HISTORY.size : at]))
+    return PeerHistory(known, struct.unpack_from(f"<{retired}Q", data, at), index)
 
 
 def _framed(kind: _Kind, body: bytes) -> bytes:
