@@ -242,12 +242,12 @@ class PeerTheatre:
 
     def _check(self) -> None:
         for name, node in self._nodes.items():
-            for place, text in enumerate(node.notes):
-                if place == len(self._committed):
+            for index, text in enumerate(node.notes):
+                if index == len(self._committed):
                     self._committed.append(text)
-                elif self._committed[place] != text:
+                elif self._committed[index] != text:
                     self._add_violation(
-                        f"{name} has committed {text!r} where {self._committed[place]!r} was committed before"
+                        f"{name} has committed {text!r} where {self._committed[index]!r} was committed before"
                     )
             if node._isLeader() and self._leaders.setdefault(node._getTerm(), name) != name:
                 self._add_violation(f"{self._leaders[node._getTerm()]} and {name} both lead in term {node._getTerm()}")

@@ -72,7 +72,7 @@ def restore(
         from kingbus_node.config.loader import ConfigError, load_archive_config
         from kingbus_node.restore.select_archive import open_archive
         from kingbus_node.restore.server import Restore, start_serving
-        from kingbus_node.restore.target import Until
+        from kingbus_node.restore.target import RestoreTarget
         from kingbus_node.serve.tls import TlsError
         from kingbus_node.serve.users import UsersError
         from kingbus_node.store.errors import StoreError
@@ -88,7 +88,7 @@ def restore(
         local = datetime.fromtimestamp(until_time).astimezone()
         in_utc = f" ({local.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC)" if local.utcoffset() else ""
         click.echo(f"Target time: {local.isoformat(' ')}{in_utc}", err=True)
-    target = Until(
+    target = RestoreTarget(
         timestamp=None if until_time is None else round(until_time * 1_000_000),
         gtid=until_gtid or before_gtid or "",
         before=before_gtid is not None,
@@ -108,9 +108,9 @@ def restore(
             )
             with ExitStack() as stack:
                 stack.callback(recovery.close)
-                statements = start_serving(recovery, config.serve, address, Path(temp), once=sql is not None)
+                statements = start_serving(recovery, config.serve, address, Path(temp), one_time_user=sql is not None)
                 if recovery.end is None:
-                    note = f"The archive ends at {recovery.reaches()}, and all of it is served."
+                    note = f"The archive ends at {recovery.describe_end()}, and all of it is served."
                     if until_time is not None:
                         note += " Later commits, if any, are not archived yet: see kingbus archive status."
                         statements += f"  SELECT '{note}' AS 'Note';\n"  # for a user who sees only the SQL client

@@ -56,10 +56,10 @@ logger = logging.getLogger(__name__)
 
 STAGING_DIRECTORY: Final = "from-archive"  # the staging directory for the new log, inside the log's directory
 _PROGRESS_AFTER: Final = 30.0  # seconds after which the caller gets a progress report instead of the result
-_WATCHED: Final = 120.0  # the most seconds to watch an archive for growth, however long ``archive.interval`` is
-_CLAIM: Final = 200  # the most bytes of a claim to read
-_SETTLED: Final = 3.0  # before reading a claim back: of two simultaneous uploads, some stores keep the later
-_ALONE: Final = (
+_MAX_WATCH: Final = 120.0  # the most seconds to watch an archive for growth, however long ``archive.interval`` is
+_MAX_CLAIM: Final = 200  # the most bytes of a claim to read
+_CLAIM_DELAY: Final = 3.0  # before reading a claim back: of two simultaneous uploads, some stores keep the later
+_NO_RAFT_LISTEN: Final = (
     "raft.listen is not set, so this node has already bootstrapped its own cluster: set raft.listen (127.0.0.1:7401 "
     "will do for a single node), and start it with an empty data directory"
 )
@@ -74,14 +74,14 @@ class Bootstrap:
         self._staging = log.directory / STAGING_DIRECTORY
         self._lock = threading.Lock()
         self._work: tuple[BootstrapRequest, Future[BootstrapResult]] | None = None
-        self._alive: set[str] = set()
+        self._growing: set[str] = set()
         self.progress = ""  # the current step; empty while no cluster is being started from the archive
         shutil.rmtree(self._staging, ignore_errors=True)
 
     def start(self, request: BootstrapRequest, wait: float | None = None) -> BootstrapResult:
         """Return the result, or after `wait` seconds the progress (``fetching``): then call again. Raises CommandRejected."""
         if self._config.raft.listen is None:
-            raise CommandRejected(HTTPStatus.CONFLICT, _ALONE)
+            raise CommandRejected(HTTPStatus.CONFLICT, _NO_RAFT_LISTEN)
         with self._lock:
             if self._work is None or (self._work[0] != request and self._work[1].done()):
                 self._work = request, Future()
@@ -120,10 +120,10 @@ class Bootstrap:
         cluster.check_new(request.cluster_id, None if request.disk is None else int(request.disk))
         cluster_id = request.cluster_id or str(uuid.uuid4())
         catalog = open_archive(config.archive, request.archive, latest=True)
-        newest = self._at_rest(catalog, None)
-        watched = time.monotonic() + CLAIM_SECONDS + min(config.archive.interval, _WATCHED)
+        newest = self._check_idle(catalog, None)
+        deadline = time.monotonic() + CLAIM_SECONDS + min(config.archive.interval, _MAX_WATCH)
         only = Member(cluster.address, incarnation=cluster.incarnation, name=cluster.name)
-        first, entries = _download(catalog, _start(*_download(catalog, newest.first)))
+        first, entries = _download(catalog, _file_start(*_download(catalog, newest.first)))
         logger.info("downloading entries %d to %d of archive %s", first.first, newest.last, catalog.parts[-1].name)
 
         def report(last: int) -> None:
@@ -141,9 +141,9 @@ class Bootstrap:
             log.append(prepare(entry).at(index, end.term + 1) for index, entry in enumerate(own, end.index + 1))
             staged = stage(log)
         warnings = _warnings(config, staged.state, _end_time(catalog, end))
-        self.progress = f"checking for {max(0.0, watched - time.monotonic()):.0f} s that the old cluster has stopped"
-        time.sleep(max(0.0, watched - time.monotonic()))
-        self._at_rest(catalog, newest)
+        self.progress = f"checking for {max(0.0, deadline - time.monotonic()):.0f} s that the old cluster has stopped"
+        time.sleep(max(0.0, deadline - time.monotonic()))
+        self._check_idle(catalog, newest)
         # another node may have been bootstrapped from it meanwhile
         open_archive(config.archive, catalog.parts[-1].name, latest=True)
         self.progress = "claiming the archive and starting the cluster"
@@ -153,13 +153,13 @@ class Bootstrap:
             logger.warning("%s", warning)
         return BootstrapResult(created.cluster_id, str(created.disk), warnings=warnings)
 
-    def _at_rest(self, catalog: ArchiveCatalog, before: ObjectMetadata | None) -> ObjectMetadata:
+    def _check_idle(self, catalog: ArchiveCatalog, before: ObjectMetadata | None) -> ObjectMetadata:
         """Return the newest object. Raises CommandRejected if the archive has grown since `before`, or earlier (rule 3)."""
         name, newest = catalog.parts[-1].name, catalog.newest()
         if newest is None:
             raise ObjectError(f"archive {name} is empty")
-        if name in self._alive or before not in (None, newest):
-            self._alive.add(name)
+        if name in self._growing or before not in (None, newest):
+            self._growing.add(name)
             raise CommandRejected(
                 HTTPStatus.CONFLICT,
                 f"archive {name} has grown, so its cluster is still running: refusing to bootstrap a second one. If "
@@ -173,8 +173,8 @@ class Bootstrap:
         bucket, name = catalog.bucket, f"{catalog.parts[0].name}/claim-{end.file_id}-{position}"
         owner = f"disk {self._cluster.incarnation} ".encode()
         bucket.create(name, owner + f"of {self._cluster.name}".encode())
-        time.sleep(_SETTLED)
-        if not (found := bucket.read(name, _CLAIM)).startswith(owner):
+        time.sleep(_CLAIM_DELAY)
+        if not (found := bucket.read(name, _MAX_CLAIM)).startswith(owner):
             raise CommandRejected(
                 HTTPStatus.CONFLICT,
                 f"a cluster was already bootstrapped from this archive, on {found.decode(errors='replace')!r}: add "
@@ -189,7 +189,7 @@ def _download(catalog: ArchiveCatalog, index: int) -> tuple[ObjectMetadata, byte
     return found
 
 
-def _start(newest: ObjectMetadata, entries: bytes) -> int:
+def _file_start(newest: ObjectMetadata, entries: bytes) -> int:
     """Return an entry of the object in which the last binlog file starts. Continuing a file needs all of it."""
     file = LogState.from_json(newest.snapshot).file
     begins = any(h.kind == Kind.DATA and h.flags & Flag.FILE_START for h in headers_in(entries))
@@ -243,12 +243,12 @@ def _end_time(catalog: ArchiveCatalog, end: LogState) -> float:
 
 def _warnings(config: Config, state: LogState, timestamp: float) -> list[str]:
     when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(timestamp))
-    reaches = (
+    extent = (
         f"the archive ends at {when}, {max(0.0, time.time() - timestamp):.0f} s ago. Later transactions must come "
         f"from {settings.first_endpoint(config, state.metadata)}; if that server is lost too, they may be lost even if "
         "they were acknowledged"
     )
-    warnings = [reaches]
+    warnings = [extent]
     if settings.is_stopped(state.metadata):
         warnings.append(
             f"replication is stopped. The last known source is {settings.first_endpoint(config, state.metadata)}: if it "

@@ -120,46 +120,46 @@ def statements(restore: Restore, host: str, port: int, user: str, password: str)
     state = restore.state
     end, source = state.executed, state.metadata.get(KEY_SOURCE)
     ids = {str(source.get("server_id"))} if isinstance(source, dict) else set()
-    both = {"host": host, "port": port, "user": user, "password": password, "same_id": _SAME_ID, "newer": _NEWER}
-    both |= {"events": _EVENTS, "runs_events": _RUNS_EVENTS}
+    common = {"host": host, "port": port, "user": user, "password": password, "same_id": _SAME_ID, "newer": _NEWER}
+    common |= {"events": _EVENTS, "runs_events": _RUNS_EVENTS}
     if not isinstance(end, MariadbState):
         uuids, unlogged = ",".join(sorted(writers(state))), never_logged(state)
         missing = GtidSet.parse(accepted_missing(state.metadata))  # the log has them, and the source never had
         sets = {"end": end, "untold": unlogged, "purged": state.purged or "", "given_up": missing}
-        both["too_old"] = _PURGED if restore.cold is None else _COLD.format(name=restore.cold.name.replace("'", "''"))
-        return _MYSQL.format(**both, **sets, ids=",".join(ids), uuids=uuids)
+        common["too_old"] = _PURGED if restore.cold is None else _COLD.format(name=restore.cold.name.replace("'", "''"))
+        return _MYSQL.format(**common, **sets, ids=",".join(ids), uuids=uuids)
     ids |= {str(gtid.server) for gtid in end}
     dropped = list(restore.deleted_domains())
     unnamed = {last.domain for last, _ in dropped}
     deleted = ""
     for last, before in dropped:
         named = (gtid for gtid in before.position().values() if gtid.domain not in unnamed)
-        deleted += _DELETED.format(last=last, beyond=_beyond(before), at=_at(named))
-    deleted += "".join(_UNNAMED.format(domain=domain, beyond=_beyond(then)) for domain, then in restore.domains())
-    deleted += "".join(_not_given_up(state.metadata))
-    at = _at(end.position().values())
-    return _MARIADB.format(**both, ids=",".join(sorted(ids)), beyond=_beyond(end), at=at, deleted=deleted)
+        deleted += _DELETED.format(last=last, beyond=_is_beyond(before), at=_is_at(named))
+    deleted += "".join(_UNNAMED.format(domain=domain, beyond=_is_beyond(then)) for domain, then in restore.domains())
+    deleted += "".join(_forced_switch_checks(state.metadata))
+    at = _is_at(end.position().values())
+    return _MARIADB.format(**common, ids=",".join(sorted(ids)), beyond=_is_beyond(end), at=at, deleted=deleted)
 
 
-def _at(position: Iterable[MariadbGtid]) -> str:
+def _is_at(position: Iterable[MariadbGtid]) -> str:
     return " AND ".join(f"FIND_IN_SET('{gtid}', @@gtid_slave_pos)" for gtid in position) or "TRUE"
 
 
-def _not_given_up(metadata: Mapping[str, Json]) -> Iterator[str]:
+def _forced_switch_checks(metadata: Mapping[str, Json]) -> Iterator[str]:
     for switch in given_up(metadata):
         assert isinstance(switch, list)
         missing, then = (MariadbState.parse(str(text)) for text in switch)
         for last in missing.position().values():
-            had = _had(gtid for gtid in then if gtid.domain == last.domain)
-            yield _GIVEN_UP.format(last=last, at=_at([last]), had=had)
+            had = _count_included(gtid for gtid in then if gtid.domain == last.domain)
+            yield _GIVEN_UP.format(last=last, at=_is_at([last]), had=had)
 
 
-def _beyond(state: MariadbState) -> str:
+def _is_beyond(state: MariadbState) -> str:
     """Return SQL that is true if the server's position has a GTID that `state` lacks. Each GTID has two dashes."""
-    return f"LENGTH(REGEXP_REPLACE(@@gtid_slave_pos, '[^-]', '')) / 2 > {_had(state)}"
+    return f"LENGTH(REGEXP_REPLACE(@@gtid_slave_pos, '[^-]', '')) / 2 > {_count_included(state)}"
 
 
-def _had(state: Iterable[MariadbGtid]) -> str:
+def _count_included(state: Iterable[MariadbGtid]) -> str:
     """Return SQL that counts the GTIDs of the server's position that `state` includes."""
     number = "CAST(NULLIF(REGEXP_SUBSTR(@@gtid_slave_pos, '(?<=^{0}-{1}-|,{0}-{1}-)[0-9]+'), '') AS UNSIGNED)"
     return "0" + "".join(f"\n        + IFNULL({number.format(*gtid)} <= {gtid.sequence}, 0)" for gtid in state)

@@ -23,7 +23,7 @@ class _Archive(NamedTuple):
     newest: ObjectMetadata
     end: LogState
 
-    def takes_over(self, other: _Archive) -> bool:
+    def supersedes(self, other: _Archive) -> bool:
         """Return whether this archive continues `other` and has all its transactions; `other` may have grown since."""
         if other.parts[-1] not in self.parts[:-1]:
             return False
@@ -56,10 +56,12 @@ def open_archive(settings: ArchiveSettings, name: str | None = None, *, latest: 
                     error.with_advice + ". Use --archive to choose another archive" * bool(found)
                 ) from error
     continued = {part.name for item in found.values() for part in item.parts[:-1]}
-    for part_name, frozen in cold.items():
+    for part_name, cold_error in cold.items():
         if part_name == name or (name is None and part_name not in continued):
-            raise RestoreError(f"{frozen}" + "".join(f", or choose --archive {item}" for item in found)) from frozen
-    names = [part_name for part_name, old in found.items() if not any(new.takes_over(old) for new in found.values())]
+            raise RestoreError(
+                f"{cold_error}" + "".join(f", or choose --archive {item}" for item in found)
+            ) from cold_error
+    names = [part_name for part_name, old in found.items() if not any(new.supersedes(old) for new in found.values())]
     if name is None and len(names) == 1:
         name = names[0]
     if name is None or name not in names:

@@ -26,7 +26,7 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.config.schema import ServeSettings
 from kingbus_node.restore.script import statements
-from kingbus_node.restore.target import End, Finder, RestoreError, Until
+from kingbus_node.restore.target import RestoreError, RestoreTarget, StopPosition, TargetResolver
 from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.serve.dump.mysql_start import KEY_WRITERS, writers
 from kingbus_node.serve.settings import ServeOptions
@@ -42,13 +42,13 @@ from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 
 _MAX_LAG: Final = 10_000
-"""The delay in milliseconds between an event and its arrival, above which `reaches` reports both times."""
+"""The delay in milliseconds between an event and its arrival, above which `describe_end` reports both times."""
 
 
 class Restore:
     """A log that ends at the restore target, and the processes that serve it. Call `close` once."""
 
-    def __init__(self, catalog: ArchiveCatalog, directory: Path, cache: int, until: Until) -> None:
+    def __init__(self, catalog: ArchiveCatalog, directory: Path, cache: int, target: RestoreTarget) -> None:
         """Cache up to `cache` bytes in `directory`, which is emptied first. Raises RestoreError, StoreError or OSError."""
         self._catalog = catalog
         self._directory = directory
@@ -59,18 +59,18 @@ class Restore:
         newest = catalog.newest()
         if newest is None:
             raise RestoreError("the archive is empty")
-        self.end: End | None = None  # the stop position; None means the end of the archive
+        self.end: StopPosition | None = None  # the stop position; None means the end of the archive
         self.last_error = ""  # the last error in fetching from the archive for a server
         self.cold: ColdObjectError | None = None
         """The cold object that keeps older binlogs from being served, if there is one."""
         self._lock = threading.Lock()
         try:
-            self._log = self._ending(until, newest)
+            self._log = self._build_log(target, newest)
         except BaseException:
             self._cache.close(wait=True)
             raise
         self.state: LogState = self._log.state  # the state at the end of the served log
-        self.last = self._last_events()  # the index of the last entry with binlog events
+        self.last = self._last_data_index()  # the index of the last entry with binlog events
 
     def serve(self, options: ServeOptions) -> Supervisor:
         """Start serving, with the address and users in `options`."""
@@ -81,19 +81,19 @@ class Restore:
         self._supervisor.start()
         return self._supervisor
 
-    def reaches(self) -> str:
+    def describe_end(self) -> str:
         """Return when the last entry arrived, preceded by its source time if it lagged. Raises StoreError."""
         obj = self._catalog.lookup(self.last)
-        came, written = 0 if obj is None else arrival_time(obj, self.last), 1000 * self.state.timestamp
+        arrived, written = 0 if obj is None else arrival_time(obj, self.last), 1000 * self.state.timestamp
         return (
-            format_time(came)
-            if came - written < _MAX_LAG
-            else f"{format_time(written)} (received by the cluster at {format_time(came)})"
+            format_time(arrived)
+            if arrived - written < _MAX_LAG
+            else f"{format_time(written)} (received by the cluster at {format_time(arrived)})"
         )
 
     def readers(self) -> list[ReplicaReport]:
-        served = self._supervisor
-        return [] if served is None else [*served.replicas(), *served.disconnected()]
+        supervisor = self._supervisor
+        return [] if supervisor is None else [*supervisor.replicas(), *supervisor.disconnected()]
 
     def deleted_domains(self) -> Iterator[tuple[MariadbGtid, MariadbState]]:
         """Yield, for each domain that MariaDB had deleted by the end, its last GTID and the GTID state before the first
@@ -146,7 +146,7 @@ class Restore:
         self._cache.close(wait=True)
         shutil.rmtree(self._directory, ignore_errors=True)
 
-    def _last_events(self) -> int:
+    def _last_data_index(self) -> int:
         last = self._log.last_index
         while last > self._log.first_index and self._log.read(last).kind is not Kind.DATA:
             last -= 1
@@ -172,24 +172,24 @@ class Restore:
                 _append(self._log, self._log.purge_entry(file.id))
             raise PurgedError(str(error)) from error
 
-    def _ending(self, until: Until, newest: ObjectMetadata) -> Log:
+    def _build_log(self, target: RestoreTarget, newest: ObjectMetadata) -> Log:
         """Build a log that ends at the target."""
         state = LogState.from_json(newest.snapshot)
         try:
-            state = self._state_behind(newest)
+            state = self._state_after(newest)
         except ObjectError:
-            if until == Until() or state.flavor is None:
+            if target == RestoreTarget() or state.flavor is None:
                 raise
         if state.flavor is None:
             raise RestoreError("the archive holds no binlog yet")
-        self.end = Finder(self._catalog, state.flavor, newest.last, history_of(state)).find(until)
+        self.end = TargetResolver(self._catalog, state.flavor, newest.last, history_of(state)).find(target)
         index, rest = self.end or (state.visible_index + 1, None)
         found = self._catalog.entries(index if rest is not None else index - 1)
         if found is None:
             raise RestoreError(
                 "the binlogs just before the target are not in the archive: run `kingbus archive verify`"
             )
-        obj, entries = _not_purged(*found)
+        obj, entries = _undo_purges(*found)
         directory = self._directory / "log"
         unpack(directory, obj if obj.last < index else obj.up_to(index - 1), entries)
         log = Log.open(directory)
@@ -203,7 +203,7 @@ class Restore:
             raise
         return log
 
-    def _state_behind(self, obj: ObjectMetadata) -> LogState:
+    def _state_after(self, obj: ObjectMetadata) -> LogState:
         found = self._catalog.entries(obj.first)
         state, problem = (None, f"the object with entry {obj.first} is gone") if found is None else replay(*found)
         if state is None:
@@ -240,12 +240,14 @@ class Restore:
         raise RestoreError("the start of the binlog file that contains the target is missing from the archive")
 
 
-def start_serving(restore: Restore, serve: ServeSettings, address: Address, place: Path, *, once: bool) -> str:
+def start_serving(
+    restore: Restore, serve: ServeSettings, address: Address, directory: Path, *, one_time_user: bool
+) -> str:
     """Start serving, with the node's users and certificate if they are readable here. Return the SQL for the server."""
     users, password = serve.users_file, "…"
-    user = None if once else replication_user(users)
+    user = None if one_time_user else replication_user(users)
     if user is None:
-        users, user, password = place / "users", "restore", secrets.token_hex(16)
+        users, user, password = directory / "users", "restore", secrets.token_hex(16)
         users.mkdir()
         (users / user).write_text(password)
     tls = all(file is not None and os.access(file, os.R_OK) for file in (serve.tls.cert, serve.tls.key))
@@ -253,8 +255,8 @@ def start_serving(restore: Restore, serve: ServeSettings, address: Address, plac
     text = statements(restore, host, address.port, user, password)
     restore.serve(
         ServeOptions(
-            log_dir=place,
-            keys_dir=place / "keys",
+            log_dir=directory,
+            keys_dir=directory / "keys",
             users_file=users,
             host=address.host,
             port=address.port,
@@ -282,7 +284,7 @@ def _is_unreadable(error: LaterError) -> bool:
     return _is_lost(error) or isinstance(error.__cause__, ColdObjectError)
 
 
-def _not_purged(obj: ObjectMetadata, entries: bytes) -> tuple[ObjectMetadata, bytes]:
+def _undo_purges(obj: ObjectMetadata, entries: bytes) -> tuple[ObjectMetadata, bytes]:
     """Return an archive object with its purges undone, so that `Restore._choose_start` can choose the start of the log."""
     kept, at = bytearray(), 0
     for header in headers_in(entries):

@@ -31,11 +31,11 @@ from kingbus_node.store.errors import StoreError
 from kingbus_node.store.state import KEY_ACCEPTED_PURGED, KEY_RESET, KEY_SOURCE, LogState
 from kingbus_node.util.crc import crc32
 
-_WRONG: Final = 60_000_000
+_MAX_SKEW: Final = 60_000_000
 """Microseconds by which the source's clock may be ahead of the cluster's. Beyond that, neither is trusted."""
 _NEVER: Final = 1 << 62
-_UNREADABLE: Final = 8  # consecutive objects to skip; more suggest a missing encryption key
-_COLD_DETOURS: Final = 16  # resumptions before a cold object; if all older ones are cold, each would be tried
+_MAX_UNREADABLE: Final = 8  # consecutive objects to skip; more suggest a missing encryption key
+_MAX_COLD_RETRIES: Final = 16  # resumptions before a cold object; if all older ones are cold, each would be tried
 
 
 class RestoreError(StoreError):
@@ -51,7 +51,7 @@ class _LaterError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Until:
+class RestoreTarget:
     """The target of a point-in-time recovery. With neither a time nor a GTID, it is the end of the archive."""
 
     timestamp: int | None = None  # stop after everything committed by this time, in Unix microseconds
@@ -59,10 +59,10 @@ class Until:
     before: bool = False  # stop before it instead
 
 
-class End(NamedTuple):
-    """The stop position. Entry `place` is the first that is not served whole; `rest` is its part that is served."""
+class StopPosition(NamedTuple):
+    """The stop position. Entry `index` is the first that is not served whole; `rest` is its part that is served."""
 
-    place: int
+    index: int
     rest: Entry | None
 
 
@@ -79,39 +79,39 @@ class _Transaction(NamedTuple):
     uncertainty: str  # why that time is uncertain
 
 
-class Finder:
+class TargetResolver:
     """The resolver of restore targets. Not thread-safe. Raises BucketError, ObjectError and RestoreError."""
 
     def __init__(self, catalog: ArchiveCatalog, flavor: Flavor, last: int, history: int = 0) -> None:
         """`last` is the archive's last entry, and `history` is `history_of` the state there."""
         self._history = history
-        self._unnoted = (0, 0, 0)  # a range of entries without arrival times, and the next recorded time
+        self._untimed = (0, 0, 0)  # a range of entries without arrival times, and the next recorded time
         self._catalog = catalog
         self._flavor = flavor
         self._archive_end = last
         self._first, self._last = 1, last  # the entries being searched: narrowed to avoid cold objects
         self._earliest = _NEVER  # the earliest arrival time seen among them, Unix microseconds
-        self._passed: list[ColdObjectError] = []  # cold objects that the target is in or before, newest first
+        self._cold: list[ColdObjectError] = []  # cold objects that the target is in or before, newest first
 
-    def find(self, until: Until) -> End | None:
+    def find(self, target: RestoreTarget) -> StopPosition | None:
         """Return the stop position for a target; None for the end of the archive."""
-        if until.timestamp is None and not until.gtid:
+        if target.timestamp is None and not target.gtid:
             return None
         try:
-            return self._search(until, 1, self._archive_end)
+            return self._search(target, 1, self._archive_end)
         except (_EarlierError, _LaterError):
             raise RestoreError(
-                f"cannot find the restore target: {self._passed[0]}. Thaw any other cold objects between the "
+                f"cannot find the restore target: {self._cold[0]}. Thaw any other cold objects between the "
                 "backup and the target too: `kingbus archive verify` lists them"
             ) from None
 
-    def _search(self, until: Until, first: int, last: int) -> End | None:
+    def _search(self, target: RestoreTarget, first: int, last: int) -> StopPosition | None:
         """Search the entries `first` to `last`. At a cold object, search after it and then before it."""
-        self._first, self._last, self._earliest, self._unnoted = first, last, _NEVER, (0, 0, 0)
+        self._first, self._last, self._earliest, self._untimed = first, last, _NEVER, (0, 0, 0)
         try:
-            if until.timestamp is not None:
-                return self._find_time(until.timestamp)
-            return self._find_gtid(until.gtid, before=until.before)
+            if target.timestamp is not None:
+                return self._find_time(target.timestamp)
+            return self._find_gtid(target.gtid, before=target.before)
         except ColdObjectError as error:
             if not first <= error.first <= last:
                 raise
@@ -119,25 +119,25 @@ class Finder:
         following = self._catalog.first_from(cold.first + 1)
         if following is not None and following <= last:
             with suppress(_EarlierError):
-                return self._search(until, following, last)
-        self._passed.append(cold)
-        if len(self._passed) > _COLD_DETOURS or self._catalog.first_from(first) == cold.first:
+                return self._search(target, following, last)
+        self._cold.append(cold)
+        if len(self._cold) > _MAX_COLD_RETRIES or self._catalog.first_from(first) == cold.first:
             raise _EarlierError
         try:
-            return self._search(until, first, cold.first - 1)
+            return self._search(target, first, cold.first - 1)
         except _LaterError:
-            if cold in self._passed[-1:]:  # everything before it was read, so the target is in it or just after
-                self._passed = [cold]
+            if cold in self._cold[-1:]:  # everything before it was read, so the target is in it or just after
+                self._cold = [cold]
             raise
 
-    def _find_time(self, timestamp: int) -> End | None:
-        near = self._near(timestamp)
+    def _find_time(self, timestamp: int) -> StopPosition | None:
+        near = self._lower_bound(timestamp)
         if self._first > 1 and self._earliest > timestamp:
             raise _EarlierError  # commit times alone prove nothing: a new source may begin with old transactions
         last: _Transaction | None = None
         reset: _Transaction | None = None  # a reset after the target time; the new source's older commits follow it
         gap = ""
-        begin = self._catalog.first_from(self._first) or 1 if near is None else max(self._first, _begins(near))
+        begin = self._catalog.first_from(self._first) or 1 if near is None else max(self._first, _first_start(near))
         for txn in self._transactions(begin):
             if isinstance(txn, str):
                 gap = gap or txn
@@ -164,20 +164,20 @@ class Finder:
             if self._last < self._archive_end:
                 raise _LaterError
         if gap:
-            way = (
+            hint = (
                 "" if last is None else f"--until-gtid {last.gtid} stops earlier, at {format_time(last.time // 1000)}. "
             )
             raise RestoreError(
-                f"the archive has a gap around that time: {gap}. {way}`kingbus archive verify` lists the gaps"
+                f"the archive has a gap around that time: {gap}. {hint}`kingbus archive verify` lists the gaps"
             )
-        return None if reset is None else End(reset.entry.index, None)
+        return None if reset is None else StopPosition(reset.entry.index, None)
 
-    def _near(self, timestamp: int) -> ObjectMetadata | None:
+    def _lower_bound(self, timestamp: int) -> ObjectMetadata | None:
         """Return the last object before which everything was committed by `timestamp`. Arrival times give only a lower
         bound, because the cluster may have been behind its source. From there, commit times ascend only until the next
         source, which may start with old transactions of its own.
         """
-        surely = timestamp - _WRONG * (self._flavor is Flavor.MYSQL)
+        latest = timestamp - _MAX_SKEW * (self._flavor is Flavor.MYSQL)
         changes = _NEVER  # the first entry of the object in which the source changes
 
         def begins_before(obj: ObjectMetadata) -> bool:
@@ -185,14 +185,14 @@ class Finder:
             return next((txn.time <= timestamp and txn.last < changes for txn in starts), False)
 
         found = self._last_where(
-            lambda obj: 0 < max((at for _, at in obj.times), default=0) * 1000 <= surely, self._first, self._last
+            lambda obj: 0 < max((at for _, at in obj.times), default=0) * 1000 <= latest, self._first, self._last
         )
         if found is not None and not begins_before(found):  # the cluster's clock may have been wrong
             found = None
         if self._flavor is Flavor.MYSQL:
-            changes = self._next_source(found or self._from(self._first))
+            changes = self._next_source(found or self._object_at(self._first))
         low, step = (self._first, self._last) if found is None else (found.last + 1, found.last + 1 - found.first)
-        while (obj := self._from(low + step)) is not None and begins_before(obj):
+        while (obj := self._object_at(low + step)) is not None and begins_before(obj):
             found, low, step = obj, obj.last + 1, 2 * step
         return self._last_where(begins_before, low, min(low + step, self._last)) or found
 
@@ -203,7 +203,7 @@ class Finder:
         source = _source_of(obj)
         return (self._last_where(lambda other: _source_of(other) == source, obj.first, self._last) or obj).first
 
-    def _find_gtid(self, text: str, *, before: bool) -> End:
+    def _find_gtid(self, text: str, *, before: bool) -> StopPosition:
         try:
             wanted, holds = parse_single_gtid(self._flavor, text)
         except BinlogError as error:
@@ -213,21 +213,25 @@ class Finder:
             executed = LogState.from_json(obj.snapshot).executed
             return executed is None or not holds(executed)
 
-        places = {obj.first: obj for obj in self._places(lacks) if obj is not None}
-        if not places and self._first > 1:
+        candidates = {obj.first: obj for obj in self._candidates(lacks) if obj is not None}
+        if not candidates and self._first > 1:
             raise _EarlierError
-        if not places:
+        if not candidates:
             raise RestoreError(f"{wanted} was executed before the archive begins")
         reason, found = "if it is recent, retry after archive.interval. `kingbus archive verify` lists the GTIDs", []
-        for obj in places.values():
-            for txn in self._transactions(max(self._first, _begins(obj))):
+        for obj in candidates.values():
+            for txn in self._transactions(max(self._first, _first_start(obj))):
                 if isinstance(txn, str):
                     reason = f"{txn}. `kingbus archive verify` lists the gaps"
                 elif txn.last > obj.last:
                     break
                 elif txn.gtid == wanted:
                     found.append(txn)
-        if not found and self._first > 1 and (self._history or min(map(_begins, places.values())) < self._first):
+        if (
+            not found
+            and self._first > 1
+            and (self._history or min(map(_first_start, candidates.values())) < self._first)
+        ):
             raise _EarlierError
         if not found and self._last < self._archive_end:
             raise _LaterError
@@ -239,9 +243,9 @@ class Finder:
         (txn,) = found
         if before:
             return self._cut(txn, txn.row)
-        return self._cut(txn, txn.following) if txn.following else End(txn.last + 1, None)
+        return self._cut(txn, txn.following) if txn.following else StopPosition(txn.last + 1, None)
 
-    def _places(self, lacks: Callable[[ObjectMetadata], bool]) -> Iterator[ObjectMetadata | None]:
+    def _candidates(self, lacks: Callable[[ObjectMetadata], bool]) -> Iterator[ObjectMetadata | None]:
         """Yield, for each history between resets, its first object and the last whose initial state lacks the GTID."""
         history, high = self._history, self._last
 
@@ -259,14 +263,14 @@ class Finder:
         found = None
         while low <= high:
             middle = (low + high) // 2
-            obj = self._from(middle)
+            obj = self._object_at(middle)
             if obj is not None and obj.first <= high and fits(obj):
                 found, low = obj, obj.last + 1
             else:
                 high = (middle if obj is None else min(middle, obj.first)) - 1
         return found
 
-    def _from(self, index: int | None) -> ObjectMetadata | None:
+    def _object_at(self, index: int | None) -> ObjectMetadata | None:
         """Return the object that holds entry `index`, or the next readable one."""
         unreadable = 0
         while index is not None and index <= self._last:
@@ -276,7 +280,7 @@ class Finder:
                     return obj
             except ObjectError:
                 unreadable += 1
-                if unreadable > _UNREADABLE:
+                if unreadable > _MAX_UNREADABLE:
                     raise
             index = self._catalog.first_from(index + 1)
         return None
@@ -320,27 +324,27 @@ class Finder:
         """Return a transaction's commit time, and why it is uncertain. `logged` is MySQL's commit timestamp. MariaDB logs
         the statement's start or ``SET TIMESTAMP``, so its arrival time is used, or else the next recorded one.
         """
-        came = next((at * 1000 for index, at in obj.times if index >= entry.index), 0)
+        arrived = next((at * 1000 for index, at in obj.times if index >= entry.index), 0)
         if logged:
             return logged, "the clocks of source and cluster were more than a minute apart" * (
-                0 < came < logged - _WRONG
+                0 < arrived < logged - _MAX_SKEW
             )
-        if came:
-            return came, ""
-        if not self._unnoted[0] <= entry.index <= self._unnoted[1]:
+        if arrived:
+            return arrived, ""
+        if not self._untimed[0] <= entry.index <= self._untimed[1]:
             following: ObjectMetadata | None = obj
             end = None
             while following is not None and end is None:
                 end = next(((index, at * 1000) for index, at in following.times if at and index >= entry.index), None)
-                following = self._from(following.last + 1)
-            self._unnoted = (entry.index, *(end or (self._last, _NEVER)))
-        return self._unnoted[2], "no time was recorded for it, as archiving was not set up yet or a node was restarting"
+                following = self._object_at(following.last + 1)
+            self._untimed = (entry.index, *(end or (self._last, _NEVER)))
+        return self._untimed[2], "no time was recorded for it, as archiving was not set up yet or a node was restarting"
 
-    def _cut(self, txn: _Transaction, row: int) -> End:
+    def _cut(self, txn: _Transaction, row: int) -> StopPosition:
         """Return the stop position before event `row` of the entry in which a transaction starts."""
         entry = txn.entry
         if not row:
-            return End(entry.index, None)
+            return StopPosition(entry.index, None)
         events = Events.gather(entry.payload, entry.packets)
         packet = int(events.packet[row])
         end = int(entry.packets[packet]) & OFFSET_MASK
@@ -359,7 +363,7 @@ class Finder:
             event_count=row,
             transaction_count=len(found),
         )
-        return End(entry.index, rest)
+        return StopPosition(entry.index, rest)
 
 
 def _source_of(obj: ObjectMetadata) -> object:
@@ -368,6 +372,6 @@ def _source_of(obj: ObjectMetadata) -> object:
     return value.get("since_file") if isinstance(value, dict) else 1
 
 
-def _begins(obj: ObjectMetadata) -> int:
+def _first_start(obj: ObjectMetadata) -> int:
     """Return the entry in which the first transaction that ends in this object starts."""
     return LogState.from_json(obj.snapshot).open_index or obj.first

@@ -357,8 +357,8 @@ def _with_dry_run(actions: Sequence[Action]) -> Sequence[Action]:
     config, pods = changes.get("ConfigMap"), changes.get("StatefulSet")
     if config is None or pods is None or NOWHERE in (_version(config), _version(pods)):
         return actions  # not needed unless both exist and change
-    place = actions.index(config)
-    return [*actions[:place], replace(pods, dry=True), *actions[place:]]
+    index = actions.index(config)
+    return [*actions[:index], replace(pods, dry=True), *actions[index:]]
 
 
 def _version(change: Apply) -> object:

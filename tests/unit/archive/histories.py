@@ -25,7 +25,7 @@ from kingbus_node.binlog.transactions import TransactionTracker
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.restore.select_archive import open_archive
 from kingbus_node.restore.server import Restore
-from kingbus_node.restore.target import Until
+from kingbus_node.restore.target import RestoreTarget
 from kingbus_node.store.entry import WHOLE, Entry, Flag, Kind, Meta, SourceFile
 from kingbus_node.store.log import Log
 from kingbus_node.store.watermark import Watermark
@@ -204,9 +204,9 @@ def archived(flavor: Flavor, plan: list[str]) -> Iterator[tuple[ArchiveSettings,
         shutil.rmtree(directory)
 
 
-def served(settings: ArchiveSettings, directory: Path, until: Until) -> str:
+def served(settings: ArchiveSettings, directory: Path, target: RestoreTarget) -> str:
     """Return the transactions that a restored server ends up with."""
-    restore = Restore(open_archive(settings), directory / "restore", 1 << 30, until)
+    restore = Restore(open_archive(settings), directory / "restore", 1 << 30, target)
     try:
         return str(restore.state.executed)
     finally:

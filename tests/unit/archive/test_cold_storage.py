@@ -14,7 +14,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.restore.script import statements
 from kingbus_node.restore.select_archive import open_archive
 from kingbus_node.restore.server import Restore
-from kingbus_node.restore.target import RestoreError, Until
+from kingbus_node.restore.target import RestoreError, RestoreTarget
 from kingbus_node.store.errors import StoreError
 
 OBJECTS = 9
@@ -47,12 +47,12 @@ def test_a_restore_needs_only_the_objects_at_its_end(flavor, frozen, cold):
     with archived(flavor, PLAN) as (settings, source, directory):
         names = objects(directory)
         cold.update(names[number] for number in frozen)
-        assert served(settings, directory, Until()) == expected(source, OBJECTS)
+        assert served(settings, directory, RestoreTarget()) == expected(source, OBJECTS)
         for number, (gtid, at) in enumerate(source.commits, 1):
             # A time needs the next object too: only its first transaction proves that none is left out.
             for until, needed in (
-                (Until(gtid=gtid), {number}),
-                (Until(timestamp=at + MINUTE // 2), {number, number + 1}),
+                (RestoreTarget(gtid=gtid), {number}),
+                (RestoreTarget(timestamp=at + MINUTE // 2), {number, number + 1}),
             ):
                 if not needed & frozen:
                     assert served(settings, directory, until) == expected(source, number)
@@ -67,7 +67,7 @@ def test_a_restore_needs_only_the_objects_at_its_end(flavor, frozen, cold):
 def test_a_backup_that_is_too_old_is_told_what_to_thaw(cold):
     with archived(Flavor.MYSQL, PLAN) as (settings, source, directory):
         cold.add(name := objects(directory)[3])
-        with closing(Restore(open_archive(settings), directory / "restore", 1 << 30, Until())) as found:
+        with closing(Restore(open_archive(settings), directory / "restore", 1 << 30, RestoreTarget())) as found:
             assert (str(found.state.purged), found.cold.name) == (expected(source, 3), name)
             assert f"thaw {name} and older objects" in statements(found, "host", 3307, "user", "password")
 
@@ -76,13 +76,13 @@ def test_a_cold_start_of_the_only_file_is_named(cold):
     with archived(Flavor.MYSQL, ["one", "store"] * 3) as (settings, _, directory):
         cold.add(name := objects(directory)[1])
         with pytest.raises(RestoreError, match=f"start of the last binlog file.*{name} is in cold storage"):
-            served(settings, directory, Until())
+            served(settings, directory, RestoreTarget())
 
 
 def test_old_transactions_of_a_new_source_do_not_move_the_end_past_a_cold_object(cold):
     with archived(Flavor.MYSQL, [*["one", "store"] * 3, "errant", "store", "one"]) as (settings, source, directory):
         cold.add(objects(directory)[3])
-        assert served(settings, directory, Until(timestamp=source.commits[0][1])) == expected(source, 1)
+        assert served(settings, directory, RestoreTarget(timestamp=source.commits[0][1])) == expected(source, 1)
 
 
 def test_verify_lists_cold_objects_and_checks_the_rest(cold):

@@ -15,7 +15,7 @@ from kingbus_node.archive.verify import Verification, format_time
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.restore.select_archive import open_archive
 from kingbus_node.restore.server import Restore
-from kingbus_node.restore.target import Finder, RestoreError, Until
+from kingbus_node.restore.target import RestoreError, RestoreTarget, TargetResolver
 from kingbus_node.source.settings import accepted_missing
 
 
@@ -32,10 +32,10 @@ def test_a_restore_ends_where_a_plain_look_says(flavor: Flavor, plan: list[str],
     with archived(flavor, ["one", *plan]) as (settings, source, directory):
         number = data.draw(st.integers(1, len(source.commits)))
         gtid, at = source.commits[number - 1]
-        assert served(settings, directory, Until(gtid=gtid)) == expected(source, number)
-        assert served(settings, directory, Until(gtid=gtid, before=True)) == expected(source, number - 1)
-        assert served(settings, directory, Until(timestamp=at + MINUTE // 2)) == expected(source, number)
-        assert served(settings, directory, Until()) == expected(source, len(source.commits))
+        assert served(settings, directory, RestoreTarget(gtid=gtid)) == expected(source, number)
+        assert served(settings, directory, RestoreTarget(gtid=gtid, before=True)) == expected(source, number - 1)
+        assert served(settings, directory, RestoreTarget(timestamp=at + MINUTE // 2)) == expected(source, number)
+        assert served(settings, directory, RestoreTarget()) == expected(source, len(source.commits))
 
 
 @pytest.mark.parametrize("flavor", Flavor)
@@ -44,7 +44,7 @@ def test_an_end_that_is_nowhere_is_refused(flavor: Flavor) -> None:
         unknown = "0-2-2" if flavor is Flavor.MARIADB else f"{WHO}:99"
         for before in (True, False):
             with pytest.raises(RestoreError, match="no transaction"):
-                served(settings, directory, Until(gtid=unknown, before=before))
+                served(settings, directory, RestoreTarget(gtid=unknown, before=before))
 
 
 def test_what_the_oldest_objects_held_is_not_needed() -> None:
@@ -55,12 +55,12 @@ def test_what_the_oldest_objects_held_is_not_needed() -> None:
     ):
         oldest = min((directory / "bucket" / "a").iterdir())
         oldest.unlink()
-        assert served(settings, directory, Until(gtid=source.commits[2][0])) == expected(source, 3)
+        assert served(settings, directory, RestoreTarget(gtid=source.commits[2][0])) == expected(source, 3)
 
 
 def test_a_long_transaction_of_a_mariadb_counts_from_its_end() -> None:
     with archived(Flavor.MARIADB, ["one", "slow"]) as (settings, _, directory):
-        assert served(settings, directory, Until(timestamp=BEGIN + MINUTE // 2)) == "0-1-1"
+        assert served(settings, directory, RestoreTarget(timestamp=BEGIN + MINUTE // 2)) == "0-1-1"
 
 
 @pytest.mark.parametrize("flavor", Flavor)
@@ -69,7 +69,7 @@ def test_a_moment_before_the_archive_is_refused(flavor: Flavor) -> None:
         archived(flavor, ["one"]) as (settings, _, directory),
         pytest.raises(RestoreError, match="begins after that time"),
     ):
-        served(settings, directory, Until(timestamp=BEGIN - 1))
+        served(settings, directory, RestoreTarget(timestamp=BEGIN - 1))
 
 
 @pytest.mark.parametrize("left", [None, 0, 10, -10], ids=["missing", "empty", "head", "entries"])
@@ -82,12 +82,12 @@ def test_only_an_end_in_what_is_lost_is_refused(flavor: Flavor, left: int | None
         else:
             third.write_bytes(third.read_bytes()[:left])
         gtid, at = source.commits[2]
-        for until in (Until(gtid=gtid), Until(timestamp=at), Until(timestamp=at - 1)):
+        for until in (RestoreTarget(gtid=gtid), RestoreTarget(timestamp=at), RestoreTarget(timestamp=at - 1)):
             with pytest.raises(RestoreError, match="lists the gaps"):
                 served(settings, directory, until)
-        assert served(settings, directory, Until(gtid=source.commits[1][0])) == expected(source, 2)
+        assert served(settings, directory, RestoreTarget(gtid=source.commits[1][0])) == expected(source, 2)
         for number in (1, 4, 5):
-            assert served(settings, directory, Until(timestamp=source.commits[number - 1][1])) == expected(
+            assert served(settings, directory, RestoreTarget(timestamp=source.commits[number - 1][1])) == expected(
                 source, number
             )
         before, problem, missing, behind = Verification().run(open_archive(settings))
@@ -110,8 +110,8 @@ def test_whole_objects_are_read_near_the_end_alone(flavor: Flavor, monkeypatch: 
 
         monkeypatch.setattr(parcels, "entries", noted)
         gtid, at = source.commits[8]
-        for until in (Until(gtid=gtid), Until(timestamp=at)):
-            assert Finder(parcels, flavor, 42).find(until) == (12, None)
+        for until in (RestoreTarget(gtid=gtid), RestoreTarget(timestamp=at)):
+            assert TargetResolver(parcels, flavor, 42).find(until) == (12, None)
         assert set(read) <= {10, 11, 12, 13}
 
 
@@ -125,9 +125,9 @@ def test_no_end_is_guessed(flavor: Flavor, doubt: str) -> None:
         with pytest.raises(
             RestoreError, match=f"cannot tell whether {source.commits[3][0]} was committed by that time"
         ):
-            served(settings, directory, Until(timestamp=source.commits[3][1] - 1))
+            served(settings, directory, RestoreTarget(timestamp=source.commits[3][1] - 1))
         for number in (1, 2, 5, 7):
-            assert served(settings, directory, Until(timestamp=source.commits[number - 1][1])) == expected(
+            assert served(settings, directory, RestoreTarget(timestamp=source.commits[number - 1][1])) == expected(
                 source, number
             )
 
@@ -136,11 +136,11 @@ def test_no_end_is_guessed(flavor: Flavor, doubt: str) -> None:
 @pytest.mark.parametrize("flavor", Flavor)
 def test_two_histories_are_not_mixed(flavor: Flavor, apart: list[str]) -> None:
     with archived(flavor, [*["one", *apart] * 5, "anew", *[*apart, "one"] * 2]) as (settings, source, directory):
-        assert served(settings, directory, Until(timestamp=BEGIN + 4 * MINUTE + 1)) == expected(source, 5)
-        assert served(settings, directory, Until(timestamp=source.commits[1][1])) == expected(source, 2)
-        assert served(settings, directory, Until(gtid=source.commits[0][0][:-1] + "4")) == expected(source, 4)
+        assert served(settings, directory, RestoreTarget(timestamp=BEGIN + 4 * MINUTE + 1)) == expected(source, 5)
+        assert served(settings, directory, RestoreTarget(timestamp=source.commits[1][1])) == expected(source, 2)
+        assert served(settings, directory, RestoreTarget(gtid=source.commits[0][0][:-1] + "4")) == expected(source, 4)
         with pytest.raises(RestoreError, match="used more than once"):
-            served(settings, directory, Until(gtid=source.commits[2][0]))
+            served(settings, directory, RestoreTarget(gtid=source.commits[2][0]))
         assert [line.split()[0] for line in Verification().run(open_archive(settings))] == ["Can", "Break:", "Can"]
 
 
@@ -154,19 +154,21 @@ def test_an_archive_without_the_beginning_of_its_binlog_has_a_problem() -> None:
 
 def test_a_moment_in_an_accepted_gap_is_refused_and_one_in_the_backlog_behind_it_is_found() -> None:
     with archived(Flavor.MYSQL, ["three", "gap", "three"]) as (settings, source, directory):
-        assert served(settings, directory, Until(timestamp=source.commits[4][1])) == expected(source, 5)
+        assert served(settings, directory, RestoreTarget(timestamp=source.commits[4][1])) == expected(source, 5)
         with pytest.raises(RestoreError, match="transactions that the new source had purged"):
-            served(settings, directory, Until(timestamp=source.commits[3][1] - 1))
+            served(settings, directory, RestoreTarget(timestamp=source.commits[3][1] - 1))
 
 
 @pytest.mark.parametrize("count", range(2, 7))
 def test_an_old_transaction_of_the_next_source_moves_no_end(count: int) -> None:
     with archived(Flavor.MYSQL, [*["one", "store"] * count, "errant", "store", "one"]) as (settings, source, directory):
         for number in range(1, count):
-            assert served(settings, directory, Until(timestamp=source.commits[number - 1][1])) == expected(
+            assert served(settings, directory, RestoreTarget(timestamp=source.commits[number - 1][1])) == expected(
                 source, number
             )
-        assert served(settings, directory, Until(timestamp=source.commits[-1][1])) == expected(source, count + 2)
+        assert served(settings, directory, RestoreTarget(timestamp=source.commits[-1][1])) == expected(
+            source, count + 2
+        )
 
 
 @pytest.mark.parametrize("flavor", Flavor)
@@ -176,7 +178,7 @@ def test_before_a_switch_by_force_nothing_is_given_up(flavor: Flavor, behind: li
         lost, at = source.commits[1]
         for moment, given_up in ((at + MINUTE // 2, ""), (at + 10 * MINUTE, lost)):
             with closing(
-                Restore(open_archive(settings), directory / "restore", 1 << 30, Until(timestamp=moment))
+                Restore(open_archive(settings), directory / "restore", 1 << 30, RestoreTarget(timestamp=moment))
             ) as found:
                 assert accepted_missing(found.state.metadata) == given_up
 
@@ -197,8 +199,8 @@ def test_verify_shows_a_break_at_a_forced_switch(flavor: Flavor, apart: list[str
 @pytest.mark.parametrize("came", [[], ["late"]])
 def test_the_archive_reaches_no_further_for_a_cluster_that_was_behind(came: list[str]) -> None:
     with archived(Flavor.MYSQL, ["one", *came]) as (settings, source, directory):
-        with closing(Restore(open_archive(settings), directory / "restore", 1 << 30, Until())) as found:
-            told = found.reaches()
+        with closing(Restore(open_archive(settings), directory / "restore", 1 << 30, RestoreTarget())) as found:
+            told = found.describe_end()
         written = source.now // 1000  # the events of a batch have the time at which the next one begins
         assert told.startswith(format_time(written if came else source.commits[-1][1] // 1000))
 
