@@ -234,7 +234,7 @@ class Node:
             self._cleanup.callback(self._existing.stop)
             self._existing.start()
             cluster.bootstrap_advice = self._empty_node_advice
-            purge, interval = retention.give_up, config.archive.interval
+            purge, interval = retention.purge_lost, config.archive.interval
             metadata, source = self._ingest.metadata, self._ingest.status
             self._archiver = ArchiveController(self._log, cluster, metadata, self._archive, purge, interval, source)
             self._cleanup.callback(self._archiver.stop)

@@ -16,7 +16,7 @@ logger = logging.getLogger(__name__)
 
 STREAM: Final = "replica-floors"
 EVERYTHING: Final = 0
-_SECONDS: Final = 5.0
+_TIMEOUT: Final = 5.0
 
 
 class RequiredIndexes:
@@ -37,7 +37,7 @@ class RequiredIndexes:
 
     def _ask(self, member: MemberStatus) -> list[int]:
         try:
-            response = rpc.call(self._cluster, member, STREAM, None, _SECONDS)
+            response = rpc.call(self._cluster, member, STREAM, None, _TIMEOUT)
         except rpc.RpcError as error:
             logger.info("not purging, because node %s did not report its replicas' positions: %s", member.name, error)
             return [EVERYTHING]

@@ -27,7 +27,7 @@ from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.config.schema import StorageSettings
 from kingbus_node.raft.errors import ChangeRefusedError, ConsensusError
 from kingbus_node.retention import disconnected_replicas
-from kingbus_node.retention.planner import NothingGoes, PurgePlan, Purger
+from kingbus_node.retention.planner import PurgeBlocked, PurgePlan, PurgePlanner
 from kingbus_node.retention.policy import NOTHING, Decision, RetentionPolicy, SegmentUse, decide
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.store.catalogue import CatalogueReader, FileInfo
@@ -39,7 +39,7 @@ logger = logging.getLogger(__name__)
 
 INTERVAL: Final = 1.0
 _TIMEOUT: Final = 30.0
-TIGHT: Final = 1.5
+LOW_SPACE_FACTOR: Final = 1.5
 """Multiple of ``storage.min_free_bytes`` below which binlogs are kept only for connected replicas."""
 _ARCHIVE_GRACE: Final = 10.0
 """Seconds without knowing the archive's progress after which low disk space may force a purge anyway."""
@@ -111,7 +111,7 @@ class RetentionController:
         self._progress_at = time.monotonic()  # when the archive's progress was last known
         self._interval = interval
         self._space = DiskSpace(log.directory, policy.min_free_bytes)
-        self._purger = Purger(log)
+        self._planner = PurgePlanner(log)
         self._seen: dict[tuple[int, int], float] = {}  # when each (first index, size) of a segment was first seen
         self._lock = threading.Lock()
         self._stopping = threading.Event()
@@ -134,8 +134,8 @@ class RetentionController:
         leader_term = self._cluster.leader_term()
         with self._lock:
             policy, now = self._policy, time.time()
-            segments, free_bytes = self._purger.survey(now), self._space.free_bytes()
-            self._watch(segments)
+            segments, free_bytes = self._planner.segments(now), self._space.free_bytes()
+            self._track_segments(segments)
             archived = self._archived()
             self.at_risk = (
                 disconnected_replicas.at_risk(self._disconnected(), segments, policy) if archived == NO_ARCHIVE else []
@@ -143,21 +143,25 @@ class RetentionController:
             if archived is not None:
                 self._progress_at = time.monotonic()
             if archived == NO_ARCHIVE:  # local knowledge first: no RPCs while a reader holds the purge back
-                decision = self._sparing(segments, free_bytes, ())
+                decision = self._decide(segments, free_bytes, ())
             else:
                 decision = decide(segments, policy, free_bytes, ())
             if decision.cut is None:
                 return decision
             if policy.max_age is not None:
-                theirs = self._source_clock()
-                segments = self._watched(segments) if theirs is None else self._purger.survey(min(now, theirs))
+                source_now = self._source_clock()
+                segments = (
+                    self._observed_ages(segments)
+                    if source_now is None
+                    else self._planner.segments(min(now, source_now))
+                )
             if archived != NO_ARCHIVE:
-                return self._leave_to_archive(leader_term, segments, free_bytes, archived)
-            decision = self._sparing(segments, free_bytes, ())
+                return self._evict_archived(leader_term, segments, free_bytes, archived)
+            decision = self._decide(segments, free_bytes, ())
             if decision.cut is not None:  # ask the other nodes only when there is something to purge
                 positions = list(self._required())
                 self._fetch_disconnected()
-                decision = self._sparing(segments, free_bytes, positions)
+                decision = self._decide(segments, free_bytes, positions)
             if decision.cut is None:
                 return decision
             if decision.forced is not None:
@@ -165,27 +169,30 @@ class RetentionController:
                     "the disk is low on space: purging what a connected replica still needs, from entry %d on",
                     decision.forced,
                 )
-            self._carry_out(leader_term, self._purger.plan_at(decision.cut), decision.reason)
+            self._commit_purge(leader_term, self._planner.plan_at(decision.cut), decision.reason)
         return decision
 
-    def _sparing(self, segments: Sequence[SegmentUse], free_bytes: int, connected: Sequence[int]) -> Decision:
+    def _decide(self, segments: Sequence[SegmentUse], free_bytes: int, connected: Sequence[int]) -> Decision:
         """Decide what to purge without an archive, sparing the `connected` positions and disconnected readers."""
         absent = disconnected_replicas.required_indexes(self._disconnected(), segments, self._policy)
         if absent and decide(segments, self._policy, free_bytes, absent).held is not None:
-            absent = [max(*absent, self._needed(segments, free_bytes))]
+            absent = [max(*absent, self._cut_for_space(segments, free_bytes))]
         return decide(segments, self._policy, free_bytes, [*connected, *absent])
 
-    def _needed(self, segments: Sequence[SegmentUse], free_bytes: int) -> int:
+    def _cut_for_space(self, segments: Sequence[SegmentUse], free_bytes: int) -> int:
         """Return the entry before which everything must be purged to free enough disk space; 0 if there is enough."""
-        return decide(segments, RetentionPolicy(max_bytes=self._fitting(segments, free_bytes)), free_bytes, ()).cut or 0
+        return (
+            decide(segments, RetentionPolicy(max_bytes=self._max_log_size(segments, free_bytes)), free_bytes, ()).cut
+            or 0
+        )
 
-    def _fitting(self, segments: Sequence[SegmentUse], free_bytes: int) -> int:
+    def _max_log_size(self, segments: Sequence[SegmentUse], free_bytes: int) -> int:
         """Return how many bytes of log fit both on this disk and on a majority of the disks."""
         own, others = sum(seg.bytes for seg in segments) + free_bytes, self._capacity()
-        own -= int(TIGHT * self._policy.min_free_bytes)
+        own -= int(LOW_SPACE_FACTOR * self._policy.min_free_bytes)
         return own if others is None else min(own, others)
 
-    def _leave_to_archive(
+    def _evict_archived(
         self, leader_term: LeaderTerm, segments: Sequence[SegmentUse], free_bytes: int, archived: int | None
     ) -> Decision:
         """Delete the local copy of expired, archived segments. Purge unarchived ones only if disk space runs out."""
@@ -198,28 +205,28 @@ class RetentionController:
             return decision
         if decision.cut <= (archived or 0) + 1:
             return decision
-        cut = min(decision.cut, self._needed(self._purger.survey(), self._space.free_bytes()))
+        cut = min(decision.cut, self._cut_for_space(self._planner.segments(), self._space.free_bytes()))
         if cut > (archived or 0) + 1:
-            plan = self._purger.plan_at(cut)
-            self._carry_out(leader_term, plan, "the disk is low on space")
+            plan = self._planner.plan_at(cut)
+            self._commit_purge(leader_term, plan, "the disk is low on space")
             self._on_gap(f"disk full: binlogs before {plan.oldest.name} were purged before they were all archived")
         return decision
 
-    def give_up(self, name: str) -> None:
+    def purge_lost(self, name: str) -> None:
         """Purge the files before `name`, which are lost, even if readers need them. Raises like `purge`."""
-        leader_term = self._all_known()
-        plan = Purger(self._log).to_file(name)
+        leader_term = self._catch_up()
+        plan = PurgePlanner(self._log).to_file(name)
         with self._lock:
             if isinstance(plan, PurgePlan) and plan.oldest.id > self._log.state.oldest_file:
-                self._carry_out(leader_term, plan, "they are no longer in the archive")
+                self._commit_purge(leader_term, plan, "they are no longer in the archive")
 
-    def _watch(self, segments: Sequence[SegmentUse]) -> None:
+    def _track_segments(self, segments: Sequence[SegmentUse]) -> None:
         now = time.monotonic()
         self._seen = {
             (seg.first_index, seg.bytes): self._seen.get((seg.first_index, seg.bytes), now) for seg in segments
         }
 
-    def _watched(self, segments: Sequence[SegmentUse]) -> list[SegmentUse]:
+    def _observed_ages(self, segments: Sequence[SegmentUse]) -> list[SegmentUse]:
         """Limit each segment's age to the time for which this leader has seen it unchanged. No wall clock is used."""
         now = time.monotonic()
         return [replace(seg, age=min(seg.age, now - self._seen[seg.first_index, seg.bytes])) for seg in segments]
@@ -228,11 +235,13 @@ class RetentionController:
         """Purge the files before `to`, or those that ended before Unix time `before`, unless a connected replica needs
         them. Return None if nothing matches. Raises UnknownLogError, StoreError or ConsensusError.
         """
-        leader_term = self._all_known()
+        leader_term = self._catch_up()
         with self._lock:
             positions = self._required()
             found = (
-                self._purger.to_file(to, positions) if to is not None else self._purger.before(before or 0.0, positions)
+                self._planner.to_file(to, positions)
+                if to is not None
+                else self._planner.before(before or 0.0, positions)
             )
             return self._run_requested(leader_term, found, dry_run=dry_run)
 
@@ -240,9 +249,9 @@ class RetentionController:
         """Delete this disk's copy of the files that `purge` selects, and return the bytes freed. Followers then do the
         same. Replicas hold nothing back, since the archive serves them. Raises ChangeRefusedError, or like `purge`.
         """
-        self._all_known()
+        self._catch_up()
         with self._lock:
-            plan = self._purger.to_file(to) if to is not None else self._purger.before(before or 0.0)
+            plan = self._planner.to_file(to) if to is not None else self._planner.before(before or 0.0)
             first, archived = self._log.retained_index, self._archived() or 0
             if not isinstance(plan, PurgePlan) or plan.oldest.start_index <= first:
                 return 0
@@ -264,33 +273,33 @@ class RetentionController:
                 self._log.drop_segments_before(cut)
             return freed
 
-    def _all_known(self) -> LeaderTerm:
+    def _catch_up(self) -> LeaderTerm:
         """Wait until this leader has caught up. A new one may not yet know a file name that another node has shown."""
         leader_term = self._cluster.leader_term()
         leader_term.barrier(time.monotonic() + _TIMEOUT)
         return leader_term
 
     def _run_requested(
-        self, leader_term: LeaderTerm, plan: PurgePlan | NothingGoes | None, *, dry_run: bool
+        self, leader_term: LeaderTerm, plan: PurgePlan | PurgeBlocked | None, *, dry_run: bool
     ) -> PurgeOutcome | None:
         if plan is None:
             return None
-        if isinstance(plan, NothingGoes):
+        if isinstance(plan, PurgeBlocked):
             return PurgeOutcome(plan.oldest.name, 0, plan.held, readers=plan.readers)
-        self._check_stored(plan.oldest)
+        self._check_archived(plan.oldest)
         if not dry_run:
-            self._carry_out(leader_term, plan, "requested by an administrator")
+            self._commit_purge(leader_term, plan, "requested by an administrator")
         return PurgeOutcome(plan.oldest.name, plan.files, plan.held, plan.readers)
 
-    def _check_stored(self, oldest: FileInfo) -> None:
+    def _check_archived(self, oldest: FileInfo) -> None:
         """Raise PurgeUnfinishedError if files before `oldest` are not archived yet, unless the disk is full. If the
         archive is lost or no longer configured, files whose beginning is no longer on the disk may be purged.
         """
         archived = self._archived()
         if archived == NO_ARCHIVE or oldest.start_index <= (archived or 0) + 1:
             return
-        segments = self._purger.survey()
-        if self._fitting(segments, self._space.free_bytes()) < sum(seg.bytes for seg in segments):
+        segments = self._planner.segments()
+        if self._max_log_size(segments, self._space.free_bytes()) < sum(seg.bytes for seg in segments):
             return
         known = CatalogueReader(self._log.directory)
         whole = known.starting_from(self._log.first_index, self._log.state.oldest_file, oldest.id - 1)
@@ -298,7 +307,7 @@ class RetentionController:
             what = f"a file before {oldest.name}" if archived or whole is None else f"{whole.name} or a later file"
             raise PurgeUnfinishedError(f"{what} is not in the archive yet: see `kingbus archive status`")
 
-    def _carry_out(self, leader_term: LeaderTerm, plan: PurgePlan, reason: str) -> None:
+    def _commit_purge(self, leader_term: LeaderTerm, plan: PurgePlan, reason: str) -> None:
         logger.info("purging %d binlogs up to %s: %s", plan.files, plan.oldest.name, reason)
         index = leader_term.propose([plan.entry])
         deadline = time.monotonic() + _TIMEOUT

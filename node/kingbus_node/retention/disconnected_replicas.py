@@ -13,8 +13,8 @@ from kingbus_node.retention.policy import RetentionPolicy, SegmentUse
 from kingbus_node.serve.connections import ReplicaReport
 
 MARGIN: Final = 64 << 20  # bytes that a reader may have received but lost with its buffers
-_SOON: Final = 86400.0
-_MOVING: Final = 120.0
+_WARNING_PERIOD: Final = 86400.0
+_RECONNECT_GRACE: Final = 120.0
 """Seconds for which a reader may just have moved to another node, without this node knowing yet."""
 
 
@@ -36,13 +36,13 @@ class ReaderAtRisk:
 
 
 def resumable_readers(
-    left: Iterable[ReplicaReport], connected: Iterable[ReplicaReport], first: int, now: float
+    disconnected: Iterable[ReplicaReport], connected: Iterable[ReplicaReport], first: int, now: float
 ) -> list[DisconnectedReader]:
-    """Return the readers in `left` that could resume from a log that starts at `first`. `now` is in Unix seconds."""
+    """Return the readers in `disconnected` that could resume from a log that starts at `first`. `now` is in Unix seconds."""
     online = {r.user for r in connected if not r.registered and not r.once}
     latest = {
         (r.user, r.identity if r.registered else ""): r
-        for r in sorted(left, key=lambda r: r.last_seen)
+        for r in sorted(disconnected, key=lambda r: r.last_seen)
         if r.file and (r.registered or r.user not in online)
     }
     return [
@@ -72,14 +72,14 @@ def at_risk(
     """Return the readers whose binlogs will be purged within a day at the current write rate, soonest first."""
     kept = policy.keep_for_replicas_for if policy.keep_for_replicas else 0.0
     found = (
-        ReaderAtRisk(r.id, r.user, max(0.0, kept - r.seconds, _lasts(r.index, segments, policy)))
+        ReaderAtRisk(r.id, r.user, max(0.0, kept - r.seconds, _time_to_expiry(r.index, segments, policy)))
         for r in readers
-        if r.seconds > min(_MOVING, kept / 2 or _MOVING)
+        if r.seconds > min(_RECONNECT_GRACE, kept / 2 or _RECONNECT_GRACE)
     )
-    return sorted((r for r in found if r.seconds < _SOON), key=lambda r: r.seconds)
+    return sorted((r for r in found if r.seconds < _WARNING_PERIOD), key=lambda r: r.seconds)
 
 
-def _lasts(index: int, segments: Sequence[SegmentUse], policy: RetentionPolicy) -> float:
+def _time_to_expiry(index: int, segments: Sequence[SegmentUse], policy: RetentionPolicy) -> float:
     """Return the seconds until the binlog file with this entry expires by age or size. The active file never does."""
     if not any((seg.file_start or 0) > index for seg in segments):
         return math.inf

@@ -9,11 +9,11 @@ from typing import Final
 
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
-from kingbus_node.retention.controller import TIGHT
+from kingbus_node.retention.controller import LOW_SPACE_FACTOR
 from kingbus_node.store.log import Log
 
 _STREAM: Final = "room"
-_SECONDS: Final = 2.0
+_TIMEOUT: Final = 2.0
 
 
 class ClusterCapacity:
@@ -22,7 +22,7 @@ class ClusterCapacity:
     def __init__(self, cluster: Cluster, log: Log, min_free_bytes: int) -> None:
         self._cluster = cluster
         self._log = log
-        self._spare = int(TIGHT * min_free_bytes)
+        self._spare = int(LOW_SPACE_FACTOR * min_free_bytes)
         rpc.register(cluster, _STREAM, lambda _: self._own())
 
     def __call__(self) -> int | None:
@@ -31,7 +31,7 @@ class ClusterCapacity:
         for member in voters:
             if member.address != self._cluster.address and member.reachable:
                 with contextlib.suppress(rpc.RpcError):
-                    responses.append(rpc.call(self._cluster, member, _STREAM, None, _SECONDS))
+                    responses.append(rpc.call(self._cluster, member, _STREAM, None, _TIMEOUT))
         sizes = sorted((item for item in responses if isinstance(item, int)), reverse=True)
         return next(iter(sizes[len(voters) // 2 :]), None)
 

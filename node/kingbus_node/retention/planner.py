@@ -29,7 +29,7 @@ class PurgePlan:
 
 
 @dataclass(frozen=True, slots=True)
-class NothingGoes:
+class PurgeBlocked:
     """The result when replicas need even the oldest binlog file. `held` and `readers` are as in `PurgePlan`."""
 
     oldest: FileInfo
@@ -37,7 +37,7 @@ class NothingGoes:
     readers: int
 
 
-class Purger:
+class PurgePlanner:
     """The planner of purges. Not thread-safe."""
 
     def __init__(self, log: Log) -> None:
@@ -54,7 +54,7 @@ class Purger:
         return True
 
     @retry_after_repair
-    def survey(self, now: float | None = None) -> list[SegmentUse]:
+    def segments(self, now: float | None = None) -> list[SegmentUse]:
         """Describe the segments for the policy. `now` is in Unix seconds, and defaults to the current time."""
         now = time.time() if now is None else now
         settled = self._log.commit_index  # the catalogue has every file up to this index
@@ -97,7 +97,7 @@ class Purger:
         return self._plan(state, file)
 
     @retry_after_repair
-    def to_file(self, name: str, replicas: Iterable[int] = ()) -> PurgePlan | NothingGoes | None:
+    def to_file(self, name: str, replicas: Iterable[int] = ()) -> PurgePlan | PurgeBlocked | None:
         """Plan a purge up to the named file, or up to an older one that a replica needs; None if it is the oldest.
         `replicas` has the oldest entry that each connected replica needs. Raises UnknownLogError.
         """
@@ -109,7 +109,7 @@ class Purger:
         return self._up_to(state, file.id, replicas)
 
     @retry_after_repair
-    def before(self, timestamp: float, replicas: Iterable[int] = ()) -> PurgePlan | NothingGoes | None:
+    def before(self, timestamp: float, replicas: Iterable[int] = ()) -> PurgePlan | PurgeBlocked | None:
         """Plan a purge of the oldest files that ended before `timestamp` (Unix seconds); None if there are none.
 
         Clients control event timestamps, so an event counts as no older than those before it. Files that are only in
@@ -140,18 +140,18 @@ class Purger:
             first += len(stamps)
         return found
 
-    def _up_to(self, state: LogState, file_id: int, replicas: Iterable[int]) -> PurgePlan | NothingGoes | None:
+    def _up_to(self, state: LogState, file_id: int, replicas: Iterable[int]) -> PurgePlan | PurgeBlocked | None:
         positions = sorted(replicas)
         wanted, readers = file_id, 0
         catalogue, newest = self._catalogue(state)
         if positions:
-            behind = catalogue.starting_from(positions[0] + 1, state.oldest_file, newest)
-            file_id = min(file_id, (newest if behind is None else behind.id - 1))
-            readers = sum(behind is None or position + 1 < behind.start_index for position in positions)
+            after = catalogue.starting_from(positions[0] + 1, state.oldest_file, newest)
+            file_id = min(file_id, (newest if after is None else after.id - 1))
+            readers = sum(after is None or position + 1 < after.start_index for position in positions)
         held = wanted - file_id
         if file_id > state.oldest_file:
             return self._plan(state, catalogue.get(file_id), held, readers)
-        return NothingGoes(catalogue.get(state.oldest_file), wanted - state.oldest_file, readers) if held else None
+        return PurgeBlocked(catalogue.get(state.oldest_file), wanted - state.oldest_file, readers) if held else None
 
     def _catalogue(self, state: LogState) -> tuple[CatalogueReader, int]:
         """Return the catalogue and its newest file id. On a full disk the state may already know a later file."""

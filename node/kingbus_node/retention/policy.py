@@ -60,14 +60,14 @@ def decide(
     entry that each connected replica still needs.
     """
     aged, sized = _aged(segments, policy.max_age), _oversized(segments, policy.max_bytes)
-    condemned = max(aged, sized)
-    if not condemned:
+    expired = max(aged, sized)
+    if not expired:
         return NOTHING
     position = min(replicas, default=None) if policy.keep_for_replicas else None
-    allowed = condemned if position is None else _last_cut(segments, condemned, position)
+    allowed = expired if position is None else _last_cut(segments, expired, position)
     low = free_bytes < policy.min_free_bytes
-    held = position if allowed < condemned else None
-    chosen = condemned if low else allowed
+    held = position if allowed < expired else None
+    chosen = expired if low else allowed
     if not chosen:
         return Decision(None, held=held)
     purged = segments[:chosen]

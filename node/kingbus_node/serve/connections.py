@@ -297,10 +297,13 @@ class ConnectionTable:
 
 
 def _report(
-    connection: _Connection, dump: Message, left: Mapping[str, ReplicaReport], table: ProgressTable | None = None
+    connection: _Connection,
+    dump: Message,
+    disconnected: Mapping[str, ReplicaReport],
+    table: ProgressTable | None = None,
 ) -> ReplicaReport:
     progress = connection.progress
-    before = left.get(identity_of(text_of(dump, "uuid"), number_of(dump, "server_id")))
+    before = disconnected.get(identity_of(text_of(dump, "uuid"), number_of(dump, "server_id")))
     started, slot = dump.get("started"), dump.get("slot")
     return ReplicaReport(
         connection_id=connection.id,

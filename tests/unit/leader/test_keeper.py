@@ -22,7 +22,7 @@ from kingbus_node.raft.errors import NotLeaderError
 from kingbus_node.retention import controller as keeper_module
 from kingbus_node.retention.controller import PurgeUnfinishedError, RetentionController, policy_of
 from kingbus_node.retention.disconnected_replicas import DisconnectedReader
-from kingbus_node.retention.planner import Purger
+from kingbus_node.retention.planner import PurgePlanner
 from kingbus_node.retention.policy import Decision, RetentionPolicy
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.store.entry import Entry
@@ -116,7 +116,7 @@ def test_what_was_written_while_the_clock_was_ahead_is_as_old_as_what_follows(no
     for number, first in enumerate(firsts[:6]):
         written = now + 1e8 if number in (1, 2, 5) else now - 1000
         os.utime(node.directory / f"{first:020}.log", (written, written))
-    ages = [use.age for use in Purger(node.log).survey(now)]
+    ages = [use.age for use in PurgePlanner(node.log).segments(now)]
     assert ages[:5] == pytest.approx([1000] * 5)
     assert ages[5] == ages[6] < 900
     assert node.controller(RetentionPolicy(max_age=900)).run_once().segments >= 3
@@ -307,14 +307,14 @@ def test_the_purged_set_is_exact_with_many_servers(tmp_path: Path) -> None:
 
 
 def test_what_was_looked_up_once_is_known_until_its_segment_is_gone(node: Node) -> None:
-    purger = Purger(node.log)
-    first = purger.survey()
-    again = purger.survey()
+    purger = PurgePlanner(node.log)
+    first = purger.segments()
+    again = purger.segments()
     assert [one.file_start for one in first] == [one.file_start for one in again]
     assert [one.first_index for one in first] == list_segments(node.directory)
     order = purger.plan_at(next(one.file_start for one in first[3:] if one.file_start))
     write(node.log, order.entry)
-    left = purger.survey()
+    left = purger.segments()
     assert [one.first_index for one in left] == list_segments(node.directory)
     assert len(left) < len(first)
 

@@ -10,7 +10,7 @@ import pytest
 from unit.store.kills import no_space
 from unit.store.samples import started, write
 
-from kingbus_node.retention.planner import PurgePlan, Purger
+from kingbus_node.retention.planner import PurgePlan, PurgePlanner
 from kingbus_node.store import catalogue as catalogue_module
 
 
@@ -25,8 +25,8 @@ def test_a_file_that_finds_no_room_in_the_catalogue_stands_in_no_purges_way(
         write(log, source.file(), *(source.transaction([20_000]) for _ in range(3)))
         assert log.state.file_id == 8
         assert log.commit_index < log.state.index
-        purger = Purger(log)
-        seen = purger.survey()
+        purger = PurgePlanner(log)
+        seen = purger.segments()
         cut = seen[2].file_start
         assert cut is not None
         assert purger.plan_at(cut).oldest.start_index == cut
@@ -38,7 +38,7 @@ def test_a_file_that_finds_no_room_in_the_catalogue_stands_in_no_purges_way(
     assert last is not None
     # Nor is it taken for a segment without a file later on.
     write(log, source.file(), *(source.transaction([20_000]) for _ in range(4)))
-    assert last.start_index in [use.file_start for use in purger.survey()]
+    assert last.start_index in [use.file_start for use in purger.segments()]
     order = purger.before(2e9)
     assert isinstance(order, PurgePlan)
     assert order.oldest.id == 9
@@ -52,7 +52,7 @@ def test_old_binlogs_that_were_applied_today_are_not_old(tmp_path: Path) -> None
         write(
             log, *(replace(entry, timestamp=1_700_000_000 + later) for entry in (source.file(), source.transaction()))
         )
-    purger = Purger(log)
+    purger = PurgePlanner(log)
     for before, oldest in ((1_800, 3), (2_500, 6)):
         order = purger.before(1_700_000_000 + before)
         assert isinstance(order, PurgePlan)
@@ -66,7 +66,7 @@ def test_a_clock_that_is_behind_makes_nothing_old(tmp_path: Path) -> None:
     for later in (3600, 10 * 365 * 86400):
         write(log, *(replace(entry, timestamp=now + later) for entry in (source.file(), source.transaction())))
     write(log, source.file())
-    order = Purger(log).before(now - 60)
+    order = PurgePlanner(log).before(now - 60)
     assert isinstance(order, PurgePlan)
     assert order.oldest.id == 2, "the source's clock is an hour ahead"
     log.close()

@@ -20,7 +20,7 @@ from hypothesis import strategies as st
 from unit.store.kills import abandon, ends_before_kill, no_space
 from unit.store.samples import CANCEL, NOOP, Source, append, examples, executed, scratch, served, started, write
 
-from kingbus_node.retention.planner import Purger
+from kingbus_node.retention.planner import PurgePlanner
 from kingbus_node.store import active as active_module
 from kingbus_node.store import catalogue as catalogue_module
 from kingbus_node.store import commits as commits_module
@@ -259,14 +259,14 @@ def test_a_catalogue_that_loses_its_end_is_made_again_by_whoever_reads_it(tmp_pa
     log, source = started(tmp_path, segment_bytes=4096, transactions=3)
     for _ in range(20):
         write(log, source.file(), source.transaction(), source.transaction())
-    path, purger = tmp_path / "files.cat", Purger(log)
+    path, purger = tmp_path / "files.cat", PurgePlanner(log)
     reader = LogReader(tmp_path, on_corruption=purger.on_corruption)
     files, whole = list(reader.files()), path.read_bytes()
     uses: tuple[Callable[[], object], ...] = (
         lambda: list(reader.files()) == files,
         lambda: reader.file(20) == files[19],
         lambda: reader.file_by_name(files[19].name) == files[19],
-        lambda: purger.survey()[-1].file_start,
+        lambda: purger.segments()[-1].file_start,
         lambda: purger.to_file(files[19].name),
         lambda: purger.before(2e9),
     )
