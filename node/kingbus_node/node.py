@@ -197,7 +197,9 @@ class Node:
         self._cleanup.callback(reader.close)
         self._cluster = cluster = self._start_raft()
         self._cleanup.callback(cluster.close)
-        self._lease = ReadLease(cluster, self._log, config.raft.isolation, barred=lambda: cluster.ineligible_reason)
+        self._lease = ReadLease(
+            cluster, self._log, config.raft.isolation, blocked_reason=lambda: cluster.ineligible_reason
+        )
         self._cleanup.callback(self._lease.stop)
         on_ack = self._metrics.observe_ack
         self._ingest = IngestManager(
@@ -350,7 +352,7 @@ class Node:
 
     def _query_route(self) -> Route:
         """Return where pass-through sessions connect. A node without quorum contact may have missed a promotion."""
-        if (reason := self._lease.reason()) is not None:
+        if (reason := self._lease.unready_reason()) is not None:
             raise UnavailableError(reason)
         return current_route(self._config, self._log.state.metadata, writable=self._primary() is not None)
 
@@ -389,8 +391,8 @@ class Node:
             compression_algorithms=serve.compression_algorithms,
             max_connections=serve.max_connections,
             max_query_connections=serve.max_query_connections,
-            isolation=config.raft.isolation,
-            archived=None if self._archive is None else self._archive.directory,
+            read_lease=config.raft.isolation,
+            archive_cache=None if self._archive is None else self._archive.directory,
             log_level=config.log.level,
             log_format=config.log.format,
         )

@@ -36,7 +36,7 @@ def fenced(node: Node) -> Iterator[tuple[ReadLease, Lease]]:
     fence = ReadLease(node.cluster, lease, ISOLATION)
     fence.start()
     try:
-        until(lambda: fence.reason() is None, "the node to be level with a quorum")
+        until(lambda: fence.unready_reason() is None, "the node to be level with a quorum")
         yield fence, lease
     finally:
         fence.stop()
@@ -59,7 +59,10 @@ def test_who_is_cut_off_serves_no_longer_than_the_isolation_timeout_however_far_
         with fenced(follower) as (fence, lease):
             lab.network.part([n.address for n in gone], [n.address for n in nodes if n not in gone])
             moment = time.monotonic()
-            until(lambda: fence.reason() is not None and not follower.cluster.has_quorum_contact, "the fence to close")
+            until(
+                lambda: fence.unready_reason() is not None and not follower.cluster.has_quorum_contact,
+                "the fence to close",
+            )
             assert lease.notes[-1] <= moment, "it has counted from later than it was cut off"
             lab.network.heal()
-            until(lambda: fence.reason() is None, "the node to serve again")
+            until(lambda: fence.unready_reason() is None, "the node to serve again")

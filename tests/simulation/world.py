@@ -268,7 +268,7 @@ class World:
         if node.paused_until <= self.now:
             lease.renew()
         expected = bisect_left(self._committed_at, self.now - isolation)
-        if lease.reason() is None and node.raft.readable_index < expected and not node.disk.beside:
+        if lease.unready_reason() is None and node.raft.readable_index < expected and not node.disk.beside:
             raise ViolationError(
                 f"late, never wrong: {node.address} serves up to entry {node.raft.readable_index}, and {expected} was "
                 f"committed more than {isolation:g} s ago"

@@ -101,7 +101,7 @@ class NodeBackend:
             yield "no serve process is up yet"
         if self.cluster.failure is not None:
             yield f"cannot write to the log: {self.cluster.failure}"
-        if (reason := self.lease.reason()) is not None:
+        if (reason := self.lease.unready_reason()) is not None:
             yield reason
         if self.log.state.file is None:
             source = self.ingest.status()
@@ -179,13 +179,13 @@ class NodeBackend:
         return replace(view, earliest=stored.earliest, earliest_file=stored.earliest_file or None, cold=stored.cold)
 
     def is_primary(self, server: str) -> bool:
-        return self.lease.reason() is None and is_primary(self.config, self.log.state.metadata, server)
+        return self.lease.unready_reason() is None and is_primary(self.config, self.log.state.metadata, server)
 
     def replicas(self) -> list[Replica]:
         return admin_status.replicas(self.supervisor.replicas(), self.reader, self.config.node.name)
 
     def stale_reason(self) -> str | None:
-        return self.lease.reason()
+        return self.lease.unready_reason()
 
     def leader_health(self) -> Health | None:
         try:
@@ -208,7 +208,7 @@ class NodeBackend:
             source_reconnects=source.reconnects,
             semisync_acks=source.acks,
             clock_ahead=None if source.clock is None else time.time() - source.clock,
-            replica_errors=supervisor.refusals(),
+            replica_errors=supervisor.dump_errors(),
             sent_bytes=supervisor.sent_bytes(),
             send_latency=supervisor.send_latency(),
         )

@@ -16,7 +16,7 @@ from kingbus_node.cluster.options import PeerTlsError, TlsFiles
 from kingbus_node.cluster.transport.tls import PeerTls
 from kingbus_node.config.schema import AdminTls, ArchiveSettings, Config, ServeTls, SourceSettings, SourceTls
 from kingbus_node.serve import users
-from kingbus_node.serve.passthrough.route import reserved_user_problem, reserved_users
+from kingbus_node.serve.passthrough.route import reserved_user_message, reserved_users
 from kingbus_node.serve.sql.privileges import ALL
 from kingbus_node.source.connection import read_password, read_user
 from kingbus_node.source.errors import Refused
@@ -82,7 +82,7 @@ def _check_users(path: Path, reserved: tuple[str, ...], findings: Findings) -> N
             )
             if user.query_as is not None and user.query_as.user in reserved:
                 findings.problems.append(
-                    f"serve.users_file: user {name!r}: {reserved_user_problem(user.query_as.user)}"
+                    f"serve.users_file: user {name!r}: {reserved_user_message(user.query_as.user)}"
                 )
             if user.hint:
                 findings.warnings.append(f"user {name!r}: {user.hint}")

@@ -740,7 +740,7 @@ class Raft:
         self._leader_commit = max(self._leader_commit, message.commit)
         if message.is_heartbeat:
             self._record_quorum_contact(message.prev_term)
-        if not self._holds(message.prev_index, message.prev_term):
+        if not self._matches(message.prev_index, message.prev_term):
             self._reply(peer, rejected=message.prev_index, rejected_term=message.prev_term)
             return
         new = self._from_first_conflict(message.entries)
@@ -810,7 +810,7 @@ class Raft:
         seconds = contact / 1e6 if contact else self.now  # release 0.1.0 sends 0
         self._quorum_contact = max(self._quorum_contact, seconds)
 
-    def _holds(self, index: int, term: int) -> bool:
+    def _matches(self, index: int, term: int) -> bool:
         """Return whether this log matches the leader's at `index`. Committed entries always must (3.6.3)."""
         if not index:
             return True  # no consistency check: a heartbeat, or the start of the log
@@ -840,7 +840,7 @@ class Raft:
         Simulation: ``truncate-what-matches``, seed 1.
         """
         for number, entry in enumerate(entries):
-            if not self._holds(entry.index, entry.term):
+            if not self._matches(entry.index, entry.term):
                 return entries[number:]
         return ()
 

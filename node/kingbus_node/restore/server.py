@@ -75,7 +75,7 @@ class Restore:
     def serve(self, options: ServeOptions) -> Supervisor:
         """Start serving, with the address and users in `options`."""
         options = replace(
-            options, log_dir=self._log.directory, archived=self._cache.directory, isolation=None, ends=True
+            options, log_dir=self._log.directory, archive_cache=self._cache.directory, read_lease=None, finite=True
         )
         self._supervisor = Supervisor(options, fetch=self._fetch)
         self._supervisor.start()

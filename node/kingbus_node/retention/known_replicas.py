@@ -11,7 +11,7 @@ from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.retention.disconnected_replicas import DisconnectedReader, resumable_readers
 from kingbus_node.serve.connections import ReplicaReport
-from kingbus_node.serve.replica_history import RememberedFile
+from kingbus_node.serve.replica_history import ReplicaHistory
 from kingbus_node.serve.supervisor import Supervisor
 from kingbus_node.source.metadata import known_identity
 from kingbus_node.store.log import Log
@@ -27,8 +27,8 @@ class KnownReplicas:
         self._log = log
         self._cluster = cluster
         self._supervisor = supervisor
-        self.file = RememberedFile(path, supervisor, self._fetch_from_peers)
-        rpc.register(cluster, _RPC, lambda _: self.file.shared())
+        self.file = ReplicaHistory(path, supervisor, self._fetch_from_peers)
+        rpc.register(cluster, _RPC, lambda _: self.file.export())
 
     def disconnected(self) -> list[ReplicaReport]:
         """Return the disconnected replicas, except one that has been promoted to source."""

@@ -22,7 +22,7 @@ from kingbus_node.wire.packet import PacketAssembler, frame
 
 _IOV_MAX: Final = 1024
 _CHUNK: Final = 64 * 1024
-_SMALL: Final = 16 * 1024
+_TLS_RECORD: Final = 16 * 1024
 _KEEPALIVE_IDLE: Final = 60  # seconds
 _KEEPALIVE_INTERVAL: Final = 10
 _KEEPALIVE_PROBES: Final = 6
@@ -45,22 +45,22 @@ class Channel:
 
     `sequence` is the sequence number of the next outgoing packet (0..255). `send_packet` and `recv_packet` maintain it;
     a caller that sends framed packets (the dump) numbers them and updates it. Timeouts are seconds without progress,
-    not per call; None waits forever. `hold` gets the bytes buffered for an incoming packet, and may raise to refuse it.
+    not per call; None waits forever. `on_buffered` gets the bytes buffered for an incoming packet, and may raise to refuse it.
     """
 
     def __init__(
-        self, sock: socket.socket, *, timeout: float | None, hold: Callable[[int], None] = lambda _: None
+        self, sock: socket.socket, *, timeout: float | None, on_buffered: Callable[[int], None] = lambda _: None
     ) -> None:
         self._socket = sock
-        self._hold = hold
+        self._on_buffered = on_buffered
         self._tls: ssl.SSLSocket | None = None
         self._timeout = timeout
         self._send_attempts = 1  # how many timeouts in a row end a send
-        self._hurried = False
+        self._send_interrupted = False
         self._deadline: float | None = None
         self._compression: Compression | None = None
         self._inflated = memoryview(b"")  # the unread part of the last decompressed packet
-        self._torn = False  # a send failed midway; the peer would take any further data for its remainder
+        self._partial_write = False  # a send failed midway; the peer would take any further data for its remainder
         self._unsent = b""  # left over by `send_nowait`, already compressed
         self._aborted = False
         self.sequence = 0
@@ -78,7 +78,7 @@ class Channel:
     # -- state ---------------------------------------------------------------------------------------------------------
 
     def fileno(self) -> int:
-        """Return the descriptor to poll. When it is readable, call `received` or `recv_packet`."""
+        """Return the descriptor to poll. When it is readable, call `recv_pending` or `recv_packet`."""
         return self._socket.fileno()
 
     def set_timeout(self, timeout: float | None) -> None:
@@ -90,16 +90,16 @@ class Channel:
     def set_write_timeout(self, seconds: float | None) -> None:
         """Let the peer take no data for `seconds`, until the next `set_timeout`. None keeps the present timeout.
 
-        A longer time is waited in steps of at most the present timeout, so that `hurry` can end it.
+        A longer time is waited in steps of at most the present timeout, so that `interrupt_send` can end it.
         """
         if seconds is not None:
             attempts = 1 if self._timeout is None else math.ceil(seconds / self._timeout)
             self.set_timeout(seconds / attempts)
             self._send_attempts = attempts
 
-    def hurry(self) -> None:
+    def interrupt_send(self) -> None:
         """Make a blocked send fail at the end of its current step: see `set_write_timeout`. For any thread."""
-        self._hurried = True
+        self._send_interrupted = True
 
     def set_blocking(self, blocking: bool) -> None:
         """Switch between the channel's timeout and the non-blocking mode that `send_nowait` needs."""
@@ -142,10 +142,10 @@ class Channel:
         Raises `DisconnectedError` or `PeerTimeoutError`. Part of the data may then have been sent, so every later send
         raises `DisconnectedError`.
         """
-        if self._torn:
+        if self._partial_write:
             raise DisconnectedError("an earlier write to the client was incomplete")
         self._apply_deadline()
-        self._torn = True
+        self._partial_write = True
         if self._compression is not None:
             buffers = self._compression.deflate(buffers)
         if self._unsent:
@@ -157,14 +157,14 @@ class Channel:
                 self._send_plain(buffers)
         except TimeoutError:
             raise PeerTimeoutError("timeout writing to the client") from None
-        except (OSError, ValueError) as problem:
-            raise DisconnectedError(str(problem)) from problem
-        self._torn = False
+        except (OSError, ValueError) as exc:
+            raise DisconnectedError(str(exc)) from exc
+        self._partial_write = False
 
     def send_nowait(self, data: bytes | bytearray) -> bool:
         """Send as much as the socket takes, after ``set_blocking(False)``. Return whether that was everything.
 
-        Otherwise the rest is kept, and the next call must be `send_rest` or `send`, which also raise any error.
+        Otherwise the rest is kept, and the next call must be `flush` or `send`, which also raise any error.
         """
         if self._compression is not None:
             data = b"".join(self._compression.deflate((data,)))
@@ -182,12 +182,12 @@ class Channel:
         sent = 0
         try:
             while sent < len(data):  # one record at a time
-                sent += self._socket.send(data[sent : sent + _SMALL])
+                sent += self._socket.send(data[sent : sent + _TLS_RECORD])
         except (OSError, ValueError):
             forget_tls_errors()  # this thread writes to other connections too
         return sent
 
-    def send_rest(self) -> None:
+    def flush(self) -> None:
         """Send what `send_nowait` left over, blocking. Raises like `send`."""
         if self._unsent:
             self.send(())
@@ -199,7 +199,7 @@ class Channel:
                 return send(data)
             except TimeoutError as error:
                 attempts -= 1
-                if not attempts or self._hurried or error.errno is not None:  # with an errno, TCP has given up
+                if not attempts or self._send_interrupted or error.errno is not None:  # with an errno, TCP has given up
                     raise
 
     def _send_plain(self, buffers: Sequence[Buffer]) -> None:
@@ -219,7 +219,7 @@ class Channel:
         joined = bytearray()
         for buffer in buffers:
             view = memoryview(buffer)
-            if view.nbytes > _SMALL:
+            if view.nbytes > _TLS_RECORD:
                 self._send_tls_view(joined)
                 joined = bytearray()
                 self._send_tls_view(view)
@@ -246,8 +246,8 @@ class Channel:
         """Frame several payloads, such as a result set, and send them together."""
         out: list[Buffer] = []
         for payload in payloads:
-            pieces, self.sequence = frame(payload, self.sequence)
-            out += pieces
+            buffers, self.sequence = frame(payload, self.sequence)
+            out += buffers
         self.send(out if len(out) <= 2 else [b"".join(out)])
 
     # -- receiving -----------------------------------------------------------------------------------------------------
@@ -262,8 +262,8 @@ class Channel:
         try:
             while True:
                 payload = assembler.feed(self._recv(min(assembler.wanted, _CHUNK)))
-                compressed = 0 if self._compression is None else self._compression.held
-                self._hold(assembler.held + len(self._inflated) + compressed)
+                compressed = 0 if self._compression is None else self._compression.buffered
+                self._on_buffered(assembler.buffered + len(self._inflated) + compressed)
                 if payload is not None:
                     return payload
         finally:
@@ -285,13 +285,13 @@ class Channel:
             data = self._socket.recv(size)
         except TimeoutError:
             raise PeerTimeoutError("timeout reading from the client") from None
-        except (OSError, ValueError) as problem:
-            raise DisconnectedError(str(problem)) from problem
+        except (OSError, ValueError) as exc:
+            raise DisconnectedError(str(exc)) from exc
         if not data:
             raise DisconnectedError("the peer closed the connection")
         return data
 
-    def received(self) -> Iterator[bytes]:
+    def recv_pending(self) -> Iterator[bytes]:
         """Yield the input that has arrived during a dump, without waiting. EOF raises `DisconnectedError`."""
         try:
             self._socket.settimeout(0)
@@ -308,8 +308,8 @@ class Channel:
                     chunk = self._compression.inflate_aside()
         except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
             return
-        except (OSError, ValueError) as problem:
-            raise DisconnectedError(str(problem)) from problem
+        except (OSError, ValueError) as exc:
+            raise DisconnectedError(str(exc)) from exc
         finally:
             if self._socket.fileno() >= 0:
                 self._socket.settimeout(self._timeout)
@@ -318,15 +318,15 @@ class Channel:
 
     def pause(self, seconds: float) -> None:
         """Sleep for `seconds`. Raises `DisconnectedError` as soon as the peer leaves or `abort` is called."""
-        end = select.poll()
-        end.register(self._socket, select.POLLRDHUP)
-        if end.poll(seconds * 1000):
+        poll = select.poll()
+        poll.register(self._socket, select.POLLRDHUP)
+        if poll.poll(seconds * 1000):
             raise DisconnectedError("the connection closed while the client was waiting")
 
     def start_tls(self, context: ssl.SSLContext) -> None:
         """Perform the server side of the TLS handshake, after an SSLRequest."""
         self._apply_deadline()
-        self._torn = True  # nothing can be sent until the handshake completes
+        self._partial_write = True  # nothing can be sent until the handshake completes
         forget_tls_errors()  # of an earlier connection of this thread
         try:
             # Store the wrapped socket before the handshake, which may be slow: `abort` needs the current socket.
@@ -338,15 +338,15 @@ class Channel:
             self._tls.do_handshake()
         except TimeoutError:
             raise PeerTimeoutError("timeout during the TLS handshake") from None
-        except (OSError, ValueError) as problem:
-            raise DisconnectedError(f"TLS handshake failed: {problem}") from problem
-        self._torn = False
+        except (OSError, ValueError) as exc:
+            raise DisconnectedError(f"TLS handshake failed: {exc}") from exc
+        self._partial_write = False
 
     def start_compression(self, compression: Compression) -> None:
         """Switch to the compressed protocol, after the OK packet that ends the login."""
         self._compression = compression
 
-    def restart_pieces(self) -> None:
+    def reset_compressed_sequence(self) -> None:
         if self._compression is not None:
             self._compression.number = 0
 
@@ -372,12 +372,12 @@ class Channel:
             socket.socket.shutdown(self._socket, socket.SHUT_WR)
             socket.socket.settimeout(self._socket, _LINGER_SECONDS)
             deadline = time.monotonic() + _LINGER_SECONDS
-            taken = 0
-            while taken < _LINGER_BYTES and time.monotonic() < deadline:
+            drained = 0
+            while drained < _LINGER_BYTES and time.monotonic() < deadline:
                 data = socket.socket.recv(self._socket, _CHUNK)
                 if not data:
                     break
-                taken += len(data)
+                drained += len(data)
         except (OSError, ValueError):
             pass  # any error here means that the peer has left
         self._socket.close()

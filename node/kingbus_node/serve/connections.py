@@ -78,9 +78,9 @@ def identity_of(uuid: str, server_id: int) -> str:
     return uuid or (f"server-{server_id}" if server_id else "")
 
 
-_REMEMBERED: Final = 1000  # the most disconnected replicas to keep
-_FORGOTTEN: Final = 30 * 86400.0  # seconds after which a disconnected replica is no longer listed
-_KEPT_GTIDS: Final = 2048  # characters kept of a GTID set
+_MAX_DISCONNECTED: Final = 1000  # the most disconnected replicas to keep
+_DISCONNECTED_TTL: Final = 30 * 86400.0  # seconds after which a disconnected replica is no longer listed
+_MAX_GTID_TEXT: Final = 2048  # characters kept of a GTID set
 
 
 @dataclass(slots=True)
@@ -102,15 +102,15 @@ class ConnectionTable:
     def __init__(self, first_id: int = 1) -> None:
         self._connections: dict[int, _Connection] = {}
         self._unauthenticated: dict[int, str] = {}  # host by unauthenticated connection, oldest first
-        self._leaving: dict[int, str] = {}  # the same, for evicted connections that have not closed yet
+        self._evicted: dict[int, str] = {}  # the same, for evicted connections that have not closed yet
         self._last_id = first_id - 1
         self.query_routes: dict[int, object] = {}
         """The `Route.destination` of each connection that has a pass-through connection to the source."""
-        self.refusals: Counter[int] = Counter()
+        self.dump_errors: Counter[int] = Counter()
         """Errors that ended dumps, by number."""
         self.sent_bytes_ended = 0
         """Bytes sent by dumps that have ended."""
-        self._left: dict[str, ReplicaReport] = {}  # disconnected replicas by identity, most recent last
+        self._disconnected: dict[str, ReplicaReport] = {}  # disconnected replicas by identity, most recent last
 
     def __len__(self) -> int:
         return len(self._connections)
@@ -125,20 +125,22 @@ class ConnectionTable:
         self._unauthenticated[self._last_id] = host
         return self._last_id
 
-    def choose_eviction(self, host: str, most: int) -> int | None:
-        """Choose the connection to evict for a new one from `host` at the limit `most`; None to reject the new one.
+    def choose_eviction(self, host: str, limit: int) -> int | None:
+        """Choose the connection to evict for a new one from `host` at the limit `limit`; None to reject the new one.
 
         Evict the oldest unauthenticated connection of the address that has the most, so that a flood displaces itself.
-        Evicted connections take time to close, so up to `most` extra ones are admitted. The last quarter of those slots
+        Evicted connections take time to close, so up to `limit` extra ones are admitted. The last quarter of those slots
         is kept for other addresses: no address may have more unauthenticated connections than twice the free slots.
         """
-        left = 2 * most - len(self._connections)
-        crowds = left < most // 4 and [*self._unauthenticated.values(), *self._leaving.values()].count(host) >= 2 * left
-        if not self._unauthenticated or left <= 0 or crowds:
+        free = 2 * limit - len(self._connections)
+        floods = (
+            free < limit // 4 and [*self._unauthenticated.values(), *self._evicted.values()].count(host) >= 2 * free
+        )
+        if not self._unauthenticated or free <= 0 or floods:
             return None
-        number = oldest_of_the_crowd(self._unauthenticated)
-        self._leaving[number] = self._unauthenticated.pop(number)
-        return number
+        conn_id = oldest_of_the_crowd(self._unauthenticated)
+        self._evicted[conn_id] = self._unauthenticated.pop(conn_id)
+        return conn_id
 
     def least_loaded(self, workers: Iterable[int]) -> int:
         """Return the worker with the fewest dumps, and among those the fewest connections."""
@@ -159,19 +161,19 @@ class ConnectionTable:
         connection = self._connections.get(connection_id)
         return "" if connection is None else connection.user
 
-    def worker_gone(self, worker: int) -> None:
+    def remove_worker(self, worker: int) -> None:
         for connection in [conn for conn in self._connections.values() if conn.worker == worker]:
             self._close(connection.id)
 
     def apply_message(self, worker: int, message: Message) -> None:
         """Apply a worker's message about one of its connections."""
-        number = number_of(message, "id")
-        connection = self._connections.get(number)
+        conn_id = number_of(message, "id")
+        connection = self._connections.get(conn_id)
         if connection is None or connection.worker != worker:
             return
         match text_of(message, "op"):
             case "login":
-                self._unauthenticated.pop(number, None)
+                self._unauthenticated.pop(conn_id, None)
                 connection.user = text_of(message, "user")
                 connection.database = text_of(message, "database") or None
             case "dump":
@@ -182,31 +184,33 @@ class ConnectionTable:
             case "undump":
                 code = number_of(message, "code")
                 if code:
-                    self.refusals[code] += 1
+                    self.dump_errors[code] += 1
                 if connection.dump is None:
                     self.sent_bytes_ended += number_of(message, "sent")
                 else:
-                    self._ended(connection, connection.dump, number_of(message, "sent"), text_of(message, "error"))
+                    self._end_dump(connection, connection.dump, number_of(message, "sent"), text_of(message, "error"))
                 connection.dump = None
             case "query_closed":
-                self.query_routes.pop(number, None)
+                self.query_routes.pop(conn_id, None)
             case "closed":
-                self._close(number)
+                self._close(conn_id)
 
-    def _close(self, number: int) -> None:
-        connection = self._connections.pop(number)
-        self._unauthenticated.pop(number, None)
-        self._leaving.pop(number, None)
-        self.query_routes.pop(number, None)
+    def _close(self, conn_id: int) -> None:
+        connection = self._connections.pop(conn_id)
+        self._unauthenticated.pop(conn_id, None)
+        self._evicted.pop(conn_id, None)
+        self.query_routes.pop(conn_id, None)
         if connection.dump is not None:
-            self._ended(connection, connection.dump, number_of(connection.progress, "sent"))
+            self._end_dump(connection, connection.dump, number_of(connection.progress, "sent"))
 
-    def _ended(self, connection: _Connection, dump: Message, sent: int, error: str = "") -> None:
+    def _end_dump(self, connection: _Connection, dump: Message, sent: int, error: str = "") -> None:
         self.sent_bytes_ended += sent
-        report = _report(connection, dump, self._left)
-        self.remember(replace(report, sent_bytes=sent, last_seen=time.time(), error=error[: limits.ERROR_TEXT]))
+        report = _build_report(connection, dump, self._disconnected)
+        self.record_disconnected(
+            replace(report, sent_bytes=sent, last_seen=time.time(), error=error[: limits.ERROR_TEXT])
+        )
 
-    def remember(self, report: ReplicaReport) -> None:
+    def record_disconnected(self, report: ReplicaReport) -> None:
         """Record a replica that disconnected or was rejected. Ignore anonymous and non-blocking readers.
 
         If the table is full, drop the oldest record of the address that has the most, so that a client that keeps
@@ -214,41 +218,45 @@ class ConnectionTable:
         """
         if not report.identity or report.once:
             return
-        before = self._left.pop(report.identity, None)
-        if not report.file and before is not None and not report.error:  # nothing was sent this time
+        previous = self._disconnected.pop(report.identity, None)
+        if not report.file and previous is not None and not report.error:  # nothing was sent this time
             report = replace(
                 report,
-                file=before.file,
-                position=before.position,
-                index=before.index,
-                timestamp=before.timestamp,
-                gtid_sent=before.gtid_sent,
+                file=previous.file,
+                position=previous.position,
+                index=previous.index,
+                timestamp=previous.timestamp,
+                gtid_sent=previous.gtid_sent,
             )
-        self._left[report.identity] = replace(report, gtid_sent=report.gtid_sent[:_KEPT_GTIDS])
-        if len(self._left) > _REMEMBERED:
-            del self._left[oldest_of_the_crowd({identity: left.host for identity, left in self._left.items()})]
+        self._disconnected[report.identity] = replace(report, gtid_sent=report.gtid_sent[:_MAX_GTID_TEXT])
+        if len(self._disconnected) > _MAX_DISCONNECTED:
+            del self._disconnected[
+                oldest_of_the_crowd({identity: old.host for identity, old in self._disconnected.items()})
+            ]
 
-    def recall(self, replicas: Iterable[ReplicaReport]) -> None:
+    def merge_disconnected(self, replicas: Iterable[ReplicaReport]) -> None:
         """Merge records from a file or another node, except for replicas that are connected or were seen later."""
         connected = {report.identity for report in self.reports()}
         for report in replicas:
-            known = self._left.get(report.identity)
+            known = self._disconnected.get(report.identity)
             if report.identity not in connected and (known is None or known.last_seen < report.last_seen):
-                self.remember(report)
+                self.record_disconnected(report)
 
     def disconnected(self, *, forgotten: bool = False) -> list[ReplicaReport]:
         """Return the disconnected replicas, most recent last."""
-        connected, since = {report.identity for report in self.reports()}, time.time() - _FORGOTTEN
-        left = (
-            report for report in self._left.values() if report.identity not in connected and report.last_seen > since
+        connected, since = {report.identity for report in self.reports()}, time.time() - _DISCONNECTED_TTL
+        recent = (
+            report
+            for report in self._disconnected.values()
+            if report.identity not in connected and report.last_seen > since
         )
-        return [report for report in left if forgotten or not report.forgotten]
+        return [report for report in recent if forgotten or not report.forgotten]
 
     def forget(self, identity: str) -> bool:
         """Mark a disconnected replica as forgotten. Return False if there is no such replica."""
         known = next((report for report in self.disconnected() if report.identity == identity), None)
         if known is not None:
-            self._left[identity] = replace(known, forgotten=True, last_seen=time.time())
+            self._disconnected[identity] = replace(known, forgotten=True, last_seen=time.time())
         return known is not None
 
     def sent_bytes(self) -> int:
@@ -256,12 +264,12 @@ class ConnectionTable:
         streaming = (conn.progress for conn in self._connections.values() if conn.dump is not None)
         return self.sent_bytes_ended + sum(number_of(progress, "sent") for progress in streaming)
 
-    def same_replica(self, uuid: str, server_id: int, besides: int) -> set[int]:
+    def workers_with_replica(self, uuid: str, server_id: int, except_id: int) -> set[int]:
         """Return the workers that have another dump for this replica, as in `registry.Dump.is_same_replica`."""
         workers: set[int] = set()
         for connection in self._connections.values():
             dump = connection.dump
-            if dump is None or connection.id == besides:
+            if dump is None or connection.id == except_id:
                 continue
             other = text_of(dump, "uuid")
             if (uuid and other == uuid) or (
@@ -273,7 +281,9 @@ class ConnectionTable:
     def reports(self, progress: Sequence[ProgressTable] = ()) -> list[ReplicaReport]:
         """Return all dumps, the oldest connection first. `progress`: the workers' tables, for `current_index`."""
         return [
-            _report(connection, connection.dump, self._left, progress[connection.worker] if progress else None)
+            _build_report(
+                connection, connection.dump, self._disconnected, progress[connection.worker] if progress else None
+            )
             for connection in self._connections.values()
             if connection.dump is not None
         ]
@@ -296,14 +306,14 @@ class ConnectionTable:
         ]
 
 
-def _report(
+def _build_report(
     connection: _Connection,
     dump: Message,
     disconnected: Mapping[str, ReplicaReport],
     table: ProgressTable | None = None,
 ) -> ReplicaReport:
     progress = connection.progress
-    before = disconnected.get(identity_of(text_of(dump, "uuid"), number_of(dump, "server_id")))
+    previous = disconnected.get(identity_of(text_of(dump, "uuid"), number_of(dump, "server_id")))
     started, slot = dump.get("started"), dump.get("slot")
     return ReplicaReport(
         connection_id=connection.id,
@@ -329,7 +339,7 @@ def _report(
         once=bool(dump.get("once")),
         by_gtid=bool(dump.get("by_gtid", True)),
         started=float(started) if isinstance(started, int | float) else connection.since,
-        sent_before=0 if before is None else before.sent_before + before.sent_bytes,
+        sent_before=0 if previous is None else previous.sent_before + previous.sent_bytes,
         current_index=table[slot] if table is not None and isinstance(slot, int) else 0,
     )
 
@@ -341,8 +351,8 @@ def replica_to_json(replica: ConnectedReplica) -> Json:
 def replica_from_json(value: Json) -> ConnectedReplica | None:
     """Decode the result of `replica_to_json`; None if it is malformed."""
     match value:
-        case [int(number), int(server_id), str(host), int(port), str(uuid)]:
-            return ConnectedReplica(number, server_id, host, port, uuid)
+        case [int(conn_id), int(server_id), str(host), int(port), str(uuid)]:
+            return ConnectedReplica(conn_id, server_id, host, port, uuid)
     return None
 
 
@@ -362,6 +372,6 @@ def process_to_json(process: Process) -> Json:
 def process_from_json(value: Json) -> Process | None:
     """Decode the result of `process_to_json`; None if it is malformed."""
     match value:
-        case [int(number), str(user), str(host), str() | None as database, str(command), int(seconds), str(state), _]:
-            return Process(number, user, host, database, command, seconds, state, None)
+        case [int(conn_id), str(user), str(host), str() | None as database, str(command), int(seconds), str(state), _]:
+            return Process(conn_id, user, host, database, command, seconds, state, None)
     return None

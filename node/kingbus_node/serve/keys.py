@@ -35,12 +35,12 @@ def ensure_keys(directory: Path, *, certificate: bool) -> None:
     The CA's key is discarded. ca.pem stays while the server certificate is usable, because replicas may have a copy.
     """
     directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-    if not _usable(directory, RsaPair):
+    if not _is_usable(directory, RsaPair):
         _write(directory / PRIVATE_KEY, _private_pem(rsa.generate_private_key(65537, _BITS)), secret=True)
     public, pem = directory / PUBLIC_KEY, RsaPair(directory).public_pem
     if not public.exists() or public.read_bytes() != pem:
         _write(public, pem, secret=False)
-    if certificate and not _usable(directory, _check_certificate):
+    if certificate and not _is_usable(directory, _check_certificate):
         from kingbus_node.util.pki import issue_self_signed  # slow to import, and needed on the first start only
 
         ca_key, server_key = rsa.generate_private_key(65537, _BITS), rsa.generate_private_key(65537, _BITS)
@@ -50,7 +50,7 @@ def ensure_keys(directory: Path, *, certificate: bool) -> None:
         _write(directory / SERVER_KEY, _private_pem(server_key), secret=True)
 
 
-def _usable(directory: Path, read: Callable[[Path], object]) -> bool:
+def _is_usable(directory: Path, read: Callable[[Path], object]) -> bool:
     try:
         read(directory)
     except FileNotFoundError:
@@ -106,14 +106,14 @@ def _private_pem(key: rsa.RSAPrivateKey) -> bytes:
 
 def _write(path: Path, data: bytes, *, secret: bool) -> None:
     """Write a file atomically, creating it with its final permissions."""
-    made = path.with_name(path.name + ".new")
-    made.unlink(missing_ok=True)
-    fd = os.open(made, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600 if secret else 0o644)
+    temporary = path.with_name(path.name + ".new")
+    temporary.unlink(missing_ok=True)
+    fd = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600 if secret else 0o644)
     with os.fdopen(fd, "wb") as file:
         file.write(data)
         file.flush()
         os.fsync(file.fileno())
-    made.replace(path)
+    temporary.replace(path)
 
 
 class RsaPair:

@@ -15,54 +15,54 @@ from typing import Final
 from kingbus_node.wire import limits
 from kingbus_node.wire.errors import ErrorCode, fatal
 
-_TURN: Final = threading.Lock()
+_PARSE_LOCK: Final = threading.Lock()
 
 
-def in_turn(size: int) -> AbstractContextManager[object]:
+def parse_lock(size: int) -> AbstractContextManager[object]:
     """Return a lock if `size` bytes is a long text, because parsing briefly needs many times that much memory.
 
     The lock costs no throughput, since the GIL serializes parsing anyway. Never block while holding it.
     """
-    return _TURN if size > limits.SHORT else nullcontext()
+    return _PARSE_LOCK if size > limits.SHORT else nullcontext()
 
 
-class Memory:
-    """The memory used by all connections of a process, limited to `most` bytes. Thread-safe."""
+class MemoryBudget:
+    """The memory used by all connections of a process, limited to `limit` bytes. Thread-safe."""
 
-    def __init__(self, most: int = limits.HELD_TOGETHER) -> None:
-        self._most = most
-        self._held = 0
+    def __init__(self, limit: int = limits.HELD_TOGETHER) -> None:
+        self._limit = limit
+        self._used = 0
         self._lock = threading.Lock()
 
     @property
-    def held(self) -> int:
-        return self._held
+    def used(self) -> int:
+        return self._used
 
-    def change(self, before: int, now: int) -> None:
-        """Change a connection's usage from `before` to `now` bytes. Growth beyond the limit raises MalformedError."""
+    def change(self, before: int, after: int) -> None:
+        """Change a connection's usage from `before` to `after` bytes. Growth beyond the limit raises MalformedError."""
         with self._lock:
-            held = self._held - before + now
-            if now > before and held > self._most:
-                text = f"Too many connections: the {self._most >> 20} MiB memory limit of a serve process is reached"
+            used = self._used - before + after
+            if after > before and used > self._limit:
+                text = f"Too many connections: the {self._limit >> 20} MiB memory limit of a serve process is reached"
                 raise fatal(ErrorCode.CON_COUNT, text)
-            self._held = held
+            self._used = used
 
 
-class Share:
-    """The memory used by one connection, for its thread only. `kept` bytes stay allocated between commands."""
+class ConnectionMemory:
+    """The memory used by one connection, for its thread only. `retained` bytes stay allocated between commands."""
 
-    def __init__(self, memory: Memory) -> None:
-        self._memory = memory
+    def __init__(self, budget: MemoryBudget) -> None:
+        self._budget = budget
         self._counted = 0
-        self.kept = 0
+        self.retained = 0
 
-    def hold(self, passing: int = 0) -> None:
-        """Set the usage to `kept` plus `passing` bytes. At the limit, raise MalformedError and change nothing."""
-        counted = max(0, self.kept + passing - limits.HELD_FREELY)
+    def set_usage(self, transient: int = 0) -> None:
+        """Set the usage to `retained` plus `transient` bytes. At the limit, raise MalformedError and change nothing."""
+        counted = max(0, self.retained + transient - limits.HELD_FREELY)
         if counted != self._counted:
-            self._memory.change(self._counted, counted)
+            self._budget.change(self._counted, counted)
             self._counted = counted
 
     def close(self) -> None:
-        self.kept = 0
-        self.hold()
+        self.retained = 0
+        self.set_usage()

@@ -26,11 +26,11 @@ from typing import Final, Protocol
 
 logger = logging.getLogger(__name__)
 
-_STEPS: Final = 12
-_LONGEST_STEP: Final = 0.25
+_RENEWALS_PER_LEASE: Final = 12
+_MAX_INTERVAL: Final = 0.25
 
 
-class Contact(Protocol):
+class QuorumContact(Protocol):
     """The part of `cluster.cluster.Cluster` that the lease needs."""
 
     @property
@@ -50,7 +50,7 @@ class Contact(Protocol):
         """The last committed entry that this node has heard of."""
 
 
-class Lease(Protocol):
+class LeaseStore(Protocol):
     """The part of `store.log.Log` that the lease needs."""
 
     def publish_contact(self, nanoseconds: int) -> None:
@@ -60,29 +60,29 @@ class Lease(Protocol):
 class ReadLease:
     """A thread that renews the read lease several times per lease period. Start and stop it once.
 
-    :param isolation: the length of the lease in seconds
-    :param clock: the clock of `Contact.contact`
-    :param barred: returns why this node may not serve even with quorum contact, or None; polled
+    :param duration: the length of the lease in seconds
+    :param clock: the clock of `QuorumContact.contact`
+    :param blocked_reason: returns why this node may not serve even with quorum contact, or None; polled
     """
 
     def __init__(
         self,
-        consensus: Contact,
-        lease: Lease,
-        isolation: float,
+        consensus: QuorumContact,
+        store: LeaseStore,
+        duration: float,
         clock: Callable[[], float] = time.monotonic,
         *,
-        barred: Callable[[], str | None] = lambda: None,
+        blocked_reason: Callable[[], str | None] = lambda: None,
     ) -> None:
-        self._barred = barred
+        self._blocked_reason = blocked_reason
         self._consensus = consensus
-        self._lease = lease
-        self._isolation = isolation
+        self._store = store
+        self._duration = duration
         self._clock = clock
-        self._step = min(_LONGEST_STEP, isolation / _STEPS)
-        self._marks: deque[tuple[float, int]] = deque()  # (contact time, known commit index at that time)
+        self._interval = min(_MAX_INTERVAL, duration / _RENEWALS_PER_LEASE)
+        self._contacts: deque[tuple[float, int]] = deque()  # (contact time, known commit index at that time)
         self._caught_up_at = -math.inf
-        self._open = False
+        self._serving = False
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name="fence", daemon=True)
 
@@ -95,19 +95,19 @@ class ReadLease:
         if self._thread.is_alive():
             self._thread.join()
 
-    def reason(self) -> str | None:
+    def unready_reason(self) -> str | None:
         """Return why this node may not serve, as a status message, or None if it may."""
-        barred = self._barred()
-        if barred is not None:
-            return barred
+        blocked = self._blocked_reason()
+        if blocked is not None:
+            return blocked
         age = self._clock() - self._caught_up_at
-        if age <= self._isolation:
+        if age <= self._duration:
             return None
         if age == math.inf or not self._caught_up_at:  # 0 is the host's boot time, long before the node started
-            return "this node has not caught up with a quorum yet" + self._behind()
-        return f"this node was last caught up with a quorum {age:.1f} s ago" + self._behind()
+            return "this node has not caught up with a quorum yet" + self._lag_suffix()
+        return f"this node was last caught up with a quorum {age:.1f} s ago" + self._lag_suffix()
 
-    def _behind(self) -> str:
+    def _lag_suffix(self) -> str:
         waiting = self._consensus.waiting_for
         if waiting is not None:
             return f": {waiting}"
@@ -115,25 +115,25 @@ class ReadLease:
         return f": it is {missing} entries behind" if missing > 0 else ""
 
     def _run(self) -> None:
-        while not self._stopping.wait(self._step):
+        while not self._stopping.wait(self._interval):
             self.renew()
 
     def renew(self) -> None:
         """Renew the lease if this node has caught up as of a newer contact. The thread calls this periodically."""
         consensus = self._consensus
-        marks = self._marks
-        marks.append((consensus.contact, consensus.known_commit_index))  # the index must be read after the contact
-        committed, caught_up_at, oldest = consensus.commit_index, self._caught_up_at, self._clock() - self._isolation
-        while marks and (marks[0][1] <= committed or marks[0][0] < oldest):
-            contact, known = marks.popleft()
+        contacts = self._contacts
+        contacts.append((consensus.contact, consensus.known_commit_index))  # the index must be read after the contact
+        committed, caught_up_at, oldest = consensus.commit_index, self._caught_up_at, self._clock() - self._duration
+        while contacts and (contacts[0][1] <= committed or contacts[0][0] < oldest):
+            contact, known = contacts.popleft()
             if known <= committed:
                 caught_up_at = max(caught_up_at, contact)
-        if caught_up_at > self._caught_up_at and self._barred() is None:
+        if caught_up_at > self._caught_up_at and self._blocked_reason() is None:
             self._caught_up_at = caught_up_at
-            self._lease.publish_contact(int(caught_up_at * 1e9))
-        reason = self.reason()
-        if (reason is None) != self._open:
-            self._open = reason is None
+            self._store.publish_contact(int(caught_up_at * 1e9))
+        reason = self.unready_reason()
+        if (reason is None) != self._serving:
+            self._serving = reason is None
             if reason is None:
                 logger.info("caught up with a quorum: serving replicas")
             else:

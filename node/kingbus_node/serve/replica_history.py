@@ -21,9 +21,9 @@ from kingbus_node.util.adapters import adapter
 logger = logging.getLogger(__name__)
 
 _POLL_INTERVAL: Final = 1.0  # seconds; a new replica is saved at the next poll
-_WRITE: Final = 10
+_POLLS_PER_SAVE: Final = 10
 _POLLS_PER_SYNC: Final = 30
-_LAST_SECONDS: Final = 5.0
+_STOP_TIMEOUT: Final = 5.0
 _Reports = list[ReplicaReport]
 
 
@@ -36,79 +36,81 @@ class Replicas(Protocol):
     def disconnected(self, *, forgotten: bool) -> list[ReplicaReport]:
         """Return the disconnected replicas."""
 
-    def remember(self, replicas: Iterable[ReplicaReport], /) -> None:
+    def merge_disconnected(self, replicas: Iterable[ReplicaReport], /) -> None:
         """Merge records from the file or from another node."""
 
 
-class RememberedFile:
+class ReplicaHistory:
     """The file of known replicas. A separate thread writes it from `start` to `stop`, because the disk may hang."""
 
-    def __init__(self, path: Path, replicas: Replicas, others: Callable[[], Iterable[object]] = tuple) -> None:
-        """`others` returns the result of `shared` from each of the other nodes."""
+    def __init__(self, path: Path, replicas: Replicas, peer_exports: Callable[[], Iterable[object]] = tuple) -> None:
+        """`peer_exports` returns the result of `export` from each of the other nodes."""
         self._path = path
         self._replicas = replicas
-        self._others = others
-        self._written = b""
+        self._peer_exports = peer_exports
+        self._saved = b""
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name="remembered-replicas", daemon=True)
 
     def start(self) -> None:
         try:
             known = adapter(_Reports).validate_json(self._path.read_bytes())
-        except (OSError, ValueError) as problem:
-            logger.debug("cannot load the list of known replicas: %s", problem)
+        except (OSError, ValueError) as exc:
+            logger.debug("cannot load the list of known replicas: %s", exc)
         else:
-            self._take_in(known, 0.0)
+            self._merge(known, 0.0)
         self._thread.start()
 
     def stop(self) -> None:
         """Save once more and stop. Call this after the supervisor has stopped, when all replicas have disconnected."""
         self._stopping.set()
         if self._thread.ident is not None:
-            self._thread.join(_LAST_SECONDS)
+            self._thread.join(_STOP_TIMEOUT)
 
-    def shared(self) -> list[object]:
+    def export(self) -> list[object]:
         """Return this node's current time and all known replicas, for another node to merge."""
-        return [time.time(), adapter(_Reports).dump_python(self._known(), mode="json")]
+        return [time.time(), adapter(_Reports).dump_python(self._all_replicas(), mode="json")]
 
     def _run(self) -> None:
         polls, known = 0, set[str]()
         while not self._stopping.wait(_POLL_INTERVAL):
             polls += 1
             connected = {report.identity for report in self._replicas.replicas()}
-            if polls % _WRITE == 0 or not connected <= known:
-                self._write()
+            if polls % _POLLS_PER_SAVE == 0 or not connected <= known:
+                self._save()
             known = connected
             if polls % _POLLS_PER_SYNC == 0:
                 self.sync_from_peers()
-        self._write()
+        self._save()
 
     def sync_from_peers(self) -> None:
         """Fetch and merge the other nodes' lists now. Thread-safe."""
-        for exported in self._others():
+        for exported in self._peer_exports():
             try:
                 match exported:
                     case [int() | float() as clock, list(replicas)]:
-                        self._take_in(adapter(_Reports).validate_python(replicas), time.time() - clock)
-            except ValueError as problem:  # the node may run another release
-                logger.debug("cannot parse another node's list of replicas: %s", problem)
+                        self._merge(adapter(_Reports).validate_python(replicas), time.time() - clock)
+            except ValueError as exc:  # the node may run another release
+                logger.debug("cannot parse another node's list of replicas: %s", exc)
 
-    def _take_in(self, known: Iterable[ReplicaReport], behind: float) -> None:
-        """Merge records, adding `behind` seconds to convert their times to this node's clock."""
+    def _merge(self, known: Iterable[ReplicaReport], clock_offset: float) -> None:
+        """Merge records, adding `clock_offset` seconds to convert their times to this node's clock."""
         now = time.time()
-        self._replicas.remember(replace(report, last_seen=min(report.last_seen + behind, now)) for report in known)
+        self._replicas.merge_disconnected(
+            replace(report, last_seen=min(report.last_seen + clock_offset, now)) for report in known
+        )
 
-    def _known(self) -> list[ReplicaReport]:
+    def _all_replicas(self) -> list[ReplicaReport]:
         now = time.time()
         return self._replicas.disconnected(forgotten=True) + [
             replace(report, last_seen=now) for report in self._replicas.replicas()
         ]
 
-    def _write(self) -> None:
+    def _save(self) -> None:
         try:
-            data = adapter(_Reports).dump_json(self._known())
-            if data != self._written:
+            data = adapter(_Reports).dump_json(self._all_replicas())
+            if data != self._saved:
                 write_file(self._path, data)
-                self._written = data
-        except (OSError, ValueError) as problem:
-            logger.debug("cannot save the list of known replicas: %s", problem)
+                self._saved = data
+        except (OSError, ValueError) as exc:
+            logger.debug("cannot save the list of known replicas: %s", exc)

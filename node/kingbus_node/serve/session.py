@@ -17,13 +17,13 @@ from typing import TYPE_CHECKING, Final
 
 from kingbus_node.serve.channel import Channel, DisconnectedError, PeerTimeoutError
 from kingbus_node.serve.keys import RsaPair
-from kingbus_node.serve.login_throttle import Attempts, Complaints
-from kingbus_node.serve.memory import Memory, Share
+from kingbus_node.serve.login_throttle import LoginThrottle, RateLimitedLogger
+from kingbus_node.serve.memory import ConnectionMemory, MemoryBudget
 from kingbus_node.serve.session_state import ConnectionInfo
 from kingbus_node.serve.sql.executor import SqlResult, SqlSession
 from kingbus_node.serve.sql.lexer import Dialect
 from kingbus_node.serve.sql.privileges import Privilege, check
-from kingbus_node.serve.sql.view import Neighbours, Process, ServerView
+from kingbus_node.serve.sql.view import NodeServices, Process, ServerView
 from kingbus_node.serve.tls import ServerContext
 from kingbus_node.serve.users import User, Users
 from kingbus_node.store.errors import StoreError
@@ -70,12 +70,12 @@ _MYSQL_CHARSET: Final = 255  # utf8mb4_0900_ai_ci, as MySQL 9.7's greeting has i
 _MARIADB_CHARSET: Final = 8  # latin1_swedish_ci, as in MariaDB's greeting; its clients then name their own
 _QUERY_ATTRIBUTES_SINCE: Final = 80023
 _RESULT_CHUNK: Final = 64 * 1024
-_LONGEST_PIECE: Final = limits.DUMP_COMMAND + 64 * 1024  # a compressed packet: one command plus framing
+_MAX_COMPRESSED_FRAME: Final = limits.DUMP_COMMAND + 64 * 1024  # a compressed packet: one command plus framing
 # Measured memory use, in bytes per byte:
 _COMMAND_FACTOR: Final = 4  # of a command: the packet, its arguments and their parsed form
 _RESULT_FACTOR: Final = 3  # of a result: the values, the row and the packets
-_SET_FACTOR: Final = 12  # of a dump's GTID set: the set and the filter's state
-_COLUMN: Final = 512  # bytes per column, regardless of its content
+_GTID_SET_FACTOR: Final = 12  # of a dump's GTID set: the set and the filter's state
+_COLUMN_BYTES: Final = 512  # bytes per column, regardless of its content
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,11 +88,11 @@ class Timeouts:
 
 
 @dataclass(frozen=True, slots=True)
-class Shared:
+class WorkerContext:
     """The state that all connections of a worker share.
 
     tls: returns the context for a new connection, or None if TLS is not offered.
-    unready: returns why replicas cannot be served, if so. They then get ER_SERVER_SHUTDOWN and retry.
+    unready_reason: returns why replicas cannot be served, if so. They then get ER_SERVER_SHUTDOWN and retry.
     dump: streams until the connection should close. Raises `MySQLError` to refuse.
     """
 
@@ -101,15 +101,15 @@ class Shared:
     rsa: RsaPair
     tls: Callable[[], ServerContext | None]
     require_tls: bool
-    neighbours: Neighbours
-    unready: Callable[[], str | None]
+    node: NodeServices
+    unready_reason: Callable[[], str | None]
     dump: Callable[[DumpRequest, ConnectionInfo, Channel], None]
     timeouts: Timeouts
     on_login: Callable[[ConnectionInfo, str | None], None]
     pass_through: Callable[[SqlSession, Channel], PassThrough] | None = None
-    attempts: Attempts = field(default_factory=Attempts)
-    complaints: Complaints = field(default_factory=Complaints)
-    memory: Memory = field(default_factory=Memory)
+    throttle: LoginThrottle = field(default_factory=LoginThrottle)
+    limited_log: RateLimitedLogger = field(default_factory=RateLimitedLogger)
+    memory: MemoryBudget = field(default_factory=MemoryBudget)
 
 
 class _QuitError(Exception):
@@ -119,19 +119,19 @@ class _QuitError(Exception):
 class Session:
     """A client connection. `run` is for its own thread; `process`, `interrupt` and `abort` are thread-safe."""
 
-    def __init__(self, sock: socket.socket, peer: tuple[str, int], connection_id: int, server: Shared) -> None:
+    def __init__(self, sock: socket.socket, peer: tuple[str, int], connection_id: int, server: WorkerContext) -> None:
         self.info = ConnectionInfo(connection_id, host=peer[0], port=peer[1])
         self._server = server
-        self._share = Share(server.memory)
-        self._channel = Channel(sock, timeout=server.timeouts.connect, hold=self._share.hold)
-        self._sql = SqlSession(self.info, server.view, server.neighbours)
-        self._agreed = Capability(0)
+        self._memory = ConnectionMemory(server.memory)
+        self._channel = Channel(sock, timeout=server.timeouts.connect, on_buffered=self._memory.set_usage)
+        self._sql = SqlSession(self.info, server.view, server.node)
+        self._capabilities = Capability(0)
         self._charset = _MYSQL_CHARSET
         self._command = "Connect"
-        self._info: str | None = None
+        self._statement: str | None = None
         self._since = time.monotonic()
         self._scramble = b""
-        self._greeted = False
+        self._handshake_done = False
         self._pass_through: PassThrough | None = None
 
     # -- for other threads
@@ -146,7 +146,7 @@ class Session:
             self._command,
             int(time.monotonic() - self._since),
             _DUMP_STATE[self._server.view.mariadb] if self.info.dumping else "",
-            self._info,
+            self._statement,
         )
 
     def interrupt(self) -> None:
@@ -164,20 +164,20 @@ class Session:
         error_sent = False
         try:
             self._connect()
-            self._commands()
+            self._command_loop()
         except _QuitError:
             pass
-        except DisconnectedError as gone:
-            logger.debug("connection %d from %s ended: %s", self.info.connection_id, self._peer, gone)
-        except PeerTimeoutError as stalled:
-            self._complain(logging.INFO, "connection %d from %s: %s", stalled)
+        except DisconnectedError as disconnect:
+            logger.debug("connection %d from %s ended: %s", self.info.connection_id, self._peer, disconnect)
+        except PeerTimeoutError as timeout:
+            self._log_error(logging.INFO, "connection %d from %s: %s", timeout)
             error_sent = self._send_error(self._timeout_error())
-        except MySQLError as problem:
-            level = logging.INFO if isinstance(problem, MalformedError) or not self.info.dumping else logging.WARNING
-            if problem.code == ErrorCode.ACCESS_DENIED:
-                level = logging.DEBUG  # `_failed` has already logged or rate-limited it
-            self._complain(level, "connection %d from %s refused: %s", problem)
-            error_sent = self._send_error(problem)
+        except MySQLError as exc:
+            level = logging.INFO if isinstance(exc, MalformedError) or not self.info.dumping else logging.WARNING
+            if exc.code == ErrorCode.ACCESS_DENIED:
+                level = logging.DEBUG  # `_record_failure` has already logged or rate-limited it
+            self._log_error(level, "connection %d from %s refused: %s", exc)
+            error_sent = self._send_error(exc)
         except Exception:
             # A bug in the node. Log it, but do not let it affect the other connections of the process.
             logger.exception("connection %d from %s failed", self.info.connection_id, self._peer)
@@ -187,15 +187,15 @@ class Session:
                 self._channel.close_after_error()
             else:
                 self._channel.close()
-            self._share.close()
-            self._leave_source()
+            self._memory.close()
+            self._close_pass_through()
 
-    def _complain(self, level: int, text: str, problem: Exception) -> None:
-        values = self.info.connection_id, self._peer, problem
+    def _log_error(self, level: int, text: str, exc: Exception) -> None:
+        values = self.info.connection_id, self._peer, exc
         if self.info.user or level == logging.DEBUG:
             logger.log(level, text, *values)
         else:
-            self._server.complaints.log(self.info.host, level, text, *values)
+            self._server.limited_log.log(self.info.host, level, text, *values)
 
     @property
     def _peer(self) -> str:
@@ -212,11 +212,11 @@ class Session:
             )
         return error(ErrorCode.NET_READ_INTERRUPTED, "Got timeout reading communication packets")
 
-    def _send_error(self, problem: MySQLError) -> bool:
+    def _send_error(self, exc: MySQLError) -> bool:
         """Send a final error packet. Return False if the client is gone."""
         self._channel.set_deadline(self._server.timeouts.connect)
         try:
-            self._channel.send_packet(err_packet(problem, sqlstate=self._greeted))
+            self._channel.send_packet(err_packet(exc, sqlstate=self._handshake_done))
         except (DisconnectedError, PeerTimeoutError):
             return False
         return True
@@ -225,7 +225,7 @@ class Session:
 
     def _connect(self) -> None:
         self._channel.set_deadline(self._server.timeouts.connect)
-        if (reason := self._server.unready()) is not None:
+        if (reason := self._server.unready_reason()) is not None:
             raise error(ErrorCode.SERVER_SHUTDOWN, f"Server shutdown in progress ({reason})")
         view = self._server.view
         self._charset = _MARIADB_CHARSET if view.mariadb else _MYSQL_CHARSET
@@ -252,8 +252,8 @@ class Session:
             response = self._receive_response(offered & ~Capability.SSL)
             if isinstance(response, TlsRequest):
                 raise bad_handshake()
-        self._greeted = True
-        self._agreed = response.capabilities & offered
+        self._handshake_done = True
+        self._capabilities = response.capabilities & offered
         self._charset = (response.charset & 0xFF) or self._charset
         self._record_client_version(response.attributes)
         if self._server.require_tls and not self.info.tls:
@@ -261,34 +261,34 @@ class Session:
                 ErrorCode.SECURE_TRANSPORT_REQUIRED,
                 "Connections using insecure transport are prohibited while --require_secure_transport=ON.",
             )
-        compression = self._agreed_compression(response)
+        compression = self._choose_compression(response)
         self.info.compression = "" if compression is None else str(compression.algorithm)
         self.info.compression_level = 0 if compression is None else compression.level
         account = self._server.users.find(response.user)
-        login = self._login(account or self._decoy(response.user), plugin)
+        login = self._new_login(account or self._decoy(response.user), plugin)
         self._authenticate(login, login.begin(response.plugin, response.auth_data), response.user, account)
         self._channel.set_deadline(None)
         if response.database is not None:
             self._sql.use(response.database)
         self._server.on_login(self.info, self._sql.database)
-        self._join_source(account)
+        self._open_pass_through(account)
         proof = login.vouch(context.fingerprint) if view.mariadb and self.info.tls and context is not None else b""
         self._channel.send_packet(ok_packet(status=self._status, info=proof))
         if compression is not None:
             self._channel.start_compression(compression)
 
-    def _join_source(self, account: User | None) -> None:
+    def _open_pass_through(self, account: User | None) -> None:
         """Start query pass-through if the user has it."""
         if account is not None and account.query_as is not None and self._server.pass_through is not None:
             self._pass_through = self._server.pass_through(self._sql, self._channel)
-            self._pass_through.connect(account.query_as, self._agreed, self._charset, self._sql.database)
+            self._pass_through.connect(account.query_as, self._capabilities, self._charset, self._sql.database)
 
     def check_source_connection(self) -> None:
         """See `PassThrough.release_if_closed`. For any thread."""
         if (pass_through := self._pass_through) is not None:
             pass_through.release_if_closed()
 
-    def _leave_source(self) -> None:
+    def _close_pass_through(self) -> None:
         pass_through, self._pass_through = self._pass_through, None
         if pass_through is not None:
             pass_through.close()
@@ -296,16 +296,16 @@ class Session:
     def _record_client_version(self, attributes: dict[str, str]) -> None:
         self.info.client_version = attributes.get("_client_version", "")[: limits.KEPT_TEXT]
 
-    def _agreed_compression(self, response: HandshakeResponse) -> Compression | None:
+    def _choose_compression(self, response: HandshakeResponse) -> Compression | None:
         """Choose the compression that both sides support, or None. Like MySQL, prefer zlib to zstd."""
-        if self._agreed & Capability.COMPRESS:
-            return Compression(Algorithm.ZLIB, limit=_LONGEST_PIECE)
-        if self._agreed & Capability.ZSTD_COMPRESSION:
+        if self._capabilities & Capability.COMPRESS:
+            return Compression(Algorithm.ZLIB, limit=_MAX_COMPRESSED_FRAME)
+        if self._capabilities & Capability.ZSTD_COMPRESSION:
             if response.zstd_level not in ZSTD_LEVELS:
                 raise error(
                     ErrorCode.WRONG_COMPRESSION_LEVEL_CLIENT, "Invalid zstd compression level for algorithm 'zstd'."
                 )
-            return Compression(Algorithm.ZSTD, response.zstd_level, limit=_LONGEST_PIECE)
+            return Compression(Algorithm.ZSTD, response.zstd_level, limit=_MAX_COMPRESSED_FRAME)
         if UNCOMPRESSED not in self._server.view.compression_algorithms:
             raise error(
                 ErrorCode.WRONG_COMPRESSION_ALGORITHM_CLIENT, f"Invalid compression algorithm '{UNCOMPRESSED}'."
@@ -320,7 +320,7 @@ class Session:
         cluster = self._server.view.clusters.partition(",")[0]
         return self._server.users.decoy(user, cluster.encode())
 
-    def _login(self, account: Account, greeting_plugin: Plugin) -> Login:
+    def _new_login(self, account: Account, greeting_plugin: Plugin) -> Login:
         return Login(
             account,
             scramble=self._scramble,
@@ -333,13 +333,13 @@ class Session:
     def _authenticate(self, login: Login, step: Step, user: str, account: User | None) -> None:
         """Run the authentication exchange. Return only if the client is authenticated and allowed to connect."""
         # Limit the name in logs and errors: before login it is untrusted and may be long.
-        named = user[: limits.KEPT_TEXT]
+        short_name = user[: limits.KEPT_TEXT]
         hint = "" if account is None else account.hint
         waited: float | None = None
         try:
             while True:
                 if login.doubted and waited is None:
-                    waited = self._server.attempts.delay(self.info.host)
+                    waited = self._server.throttle.next_delay(self.info.host)
                     self._channel.pause(waited)  # this response also reveals a wrong password: see below
                 self._channel.send_packets(step.packets)
                 if step.outcome is not Outcome.CONTINUE:
@@ -348,32 +348,32 @@ class Session:
         except (DisconnectedError, PeerTimeoutError, MalformedError):
             if login.doubted:  # the client can already tell that the password was wrong, so count the failure
                 reason = "; ".join(filter(None, ("the client did not finish the login", hint)))
-                self._failed(access_denied(named, self.info.host, using_password=True), reason)
+                self._record_failure(access_denied(short_name, self.info.host, using_password=True), reason)
             raise
         unencrypted = account is not None and account.require_tls and not self.info.tls
         if step.outcome is Outcome.ACCEPTED and account is not None and not unencrypted:
             self.info.user = user
             self.info.privileges = account.privileges
             self.info.require_tls = account.require_tls
-            self._server.attempts.succeeded(self.info.host)
+            self._server.throttle.record_success(self.info.host)
             return
         if step.outcome is Outcome.UNSUPPORTED:
             raise error(
                 ErrorCode.NOT_SUPPORTED_AUTH_MODE,
                 "Client does not support authentication protocol requested by server; consider upgrading MySQL client",
             )
-        refusal = access_denied(named, self.info.host, using_password=login.using_password)
-        delay = self._failed(refusal, "this user must use TLS" if unencrypted else hint)
+        denied = access_denied(short_name, self.info.host, using_password=login.using_password)
+        delay = self._record_failure(denied, "this user must use TLS" if unencrypted else hint)
         # Delay the response to slow down password guessing. Only this connection's thread waits.
         self._channel.pause(max(0.0, delay - (waited or 0.0)))
-        raise refusal
+        raise denied
 
-    def _failed(self, refusal: MySQLError, reason: str) -> float:
+    def _record_failure(self, denied: MySQLError, reason: str) -> float:
         """Count a failed login and log it, subject to a rate limit. Return the seconds to delay the response."""
-        penalty = self._server.attempts.failed(self.info.host)
+        penalty = self._server.throttle.record_failure(self.info.host)
         if penalty.log:
-            because = f": {reason}" if reason else ""
-            logger.warning("connection %d: %s%s%s", self.info.connection_id, refusal.message, because, penalty.more)
+            detail = f": {reason}" if reason else ""
+            logger.warning("connection %d: %s%s%s", self.info.connection_id, denied.message, detail, penalty.log_suffix)
         return penalty.delay
 
     # -- commands
@@ -384,35 +384,35 @@ class Session:
             return self._pass_through.status
         return ServerStatus.AUTOCOMMIT if self._sql.autocommit else 0
 
-    def _commands(self) -> None:
+    def _command_loop(self) -> None:
         while True:
-            self._now("Sleep")
+            self._set_command("Sleep")
             idle = self._sql.variables.read("wait_timeout")
             self._channel.set_timeout(min(float(idle), self._server.timeouts.idle) if isinstance(idle, int) else None)
-            payload = self._channel.recv_packet(self._begins, new_command=True)
+            payload = self._channel.recv_packet(self._on_command_start, new_command=True)
             self._channel.set_timeout(self._server.timeouts.write)
             self._channel.set_write_timeout(self.info.write_timeout)
             self.info.interrupted = False
             try:
-                self._share.hold(_COMMAND_FACTOR * len(payload))
-                self._carry_out(payload)
+                self._memory.set_usage(_COMMAND_FACTOR * len(payload))
+                self._dispatch(payload)
             except MalformedError:
                 raise
-            except MySQLError as problem:
+            except MySQLError as exc:
                 if self.info.dumping:
                     raise
-                self._channel.send_packet(err_packet(problem))
-            except StoreError as problem:
+                self._channel.send_packet(err_packet(exc))
+            except StoreError as exc:
                 if self.info.dumping:
                     raise
                 # A file was purged while being listed, or the log is corrupt. Only this statement fails.
-                logger.warning("connection %d: %s", self.info.connection_id, problem)
-                self._channel.send_packet(err_packet(error(ErrorCode.UNKNOWN_ERROR, str(problem))))
+                logger.warning("connection %d: %s", self.info.connection_id, exc)
+                self._channel.send_packet(err_packet(error(ErrorCode.UNKNOWN_ERROR, str(exc))))
             del payload  # it may be large, and the connection may now be idle for a long time
-            self._share.kept = self._sql.kept
-            self._share.hold()
+            self._memory.retained = self._sql.retained_bytes
+            self._memory.set_usage()
 
-    def _begins(self, command: int) -> int:
+    def _on_command_start(self, command: int) -> int:
         """Switch from the idle timeout to the read timeout as a command arrives. Return its maximum size."""
         self._channel.set_timeout(self.info.read_timeout or self._server.timeouts.write)
         match command:
@@ -429,14 +429,14 @@ class Session:
             case _:
                 return limits.COMMAND
 
-    def _now(self, command: str, info: str | None = None) -> None:
-        self._command, self._info, self._since = command, info, time.monotonic()
+    def _set_command(self, command: str, statement: str | None = None) -> None:
+        self._command, self._statement, self._since = command, statement, time.monotonic()
 
-    def _carry_out(self, payload: bytes) -> None:
+    def _dispatch(self, payload: bytes) -> None:
         if not payload:
             raise unknown_command()
         if self._pass_through is not None:
-            self._now("Query", self._statement_of(payload))
+            self._set_command("Query", self._statement_of(payload))
             if self._pass_through.handle(payload):
                 return
         arguments = payload[1:]
@@ -444,25 +444,25 @@ class Session:
             case Command.QUERY:
                 self._query(arguments)
             case Command.PING:
-                self._ok()
+                self._send_ok()
             case Command.DEBUG:
                 self._channel.send_packet(eof_packet(status=self._status))
             case Command.QUIT:
                 raise _QuitError
             case Command.INIT_DB:
                 self._sql.use(arguments.decode("utf-8", "replace"), command=True)
-                self._ok()
+                self._send_ok()
             case Command.STATISTICS:
                 self._channel.send_packet(self._statistics())
             case Command.PROCESS_KILL:
                 self._sql.kill(parse_process_kill(arguments))
-                self._ok()
+                self._send_ok()
             case Command.SET_OPTION:
                 parse_set_option(arguments)
                 self._channel.send_packet(eof_packet(status=self._status))
             case Command.RESET_CONNECTION:
                 self._reset()
-                self._ok()
+                self._send_ok()
             case Command.CHANGE_USER:
                 self._change_user(arguments)
             case Command.REGISTER_SLAVE:
@@ -470,7 +470,7 @@ class Session:
                 if Privilege.REPLICATION_SLAVE not in self.info.privileges:  # real servers send error 1045 here
                     raise access_denied(self.info.user, "%", using_password=True)
                 self.info.registration = registration
-                self._ok()
+                self._send_ok()
             case Command.BINLOG_DUMP:
                 self._dump(parse_binlog_dump(arguments))
             case Command.BINLOG_DUMP_GTID:
@@ -482,10 +482,10 @@ class Session:
         """Return the start of a command's statement, for SHOW PROCESSLIST."""
         if payload[0] != Command.QUERY:
             return None
-        statement = parse_query(payload[1:], attributes=bool(self._agreed & Capability.QUERY_ATTRIBUTES))
+        statement = parse_query(payload[1:], attributes=bool(self._capabilities & Capability.QUERY_ATTRIBUTES))
         return statement[:1024].decode("utf-8", "replace")
 
-    def _ok(self) -> None:
+    def _send_ok(self) -> None:
         self._channel.send_packet(ok_packet(status=self._status))
 
     def _reset(self) -> None:
@@ -493,25 +493,25 @@ class Session:
         self.info.registration = None
 
     def _query(self, arguments: bytes) -> None:
-        statement = parse_query(arguments, attributes=bool(self._agreed & Capability.QUERY_ATTRIBUTES))
-        self._now("Query", statement[:1024].decode("utf-8", "replace"))
+        statement = parse_query(arguments, attributes=bool(self._capabilities & Capability.QUERY_ATTRIBUTES))
+        self._set_command("Query", statement[:1024].decode("utf-8", "replace"))
         if len(statement) > limits.STATEMENT:  # only a statement for the source may be longer
             raise too_large()
         try:
             result = self._sql.execute(statement)
-        except MySQLError as problem:
-            if self._pass_through is None or isinstance(problem, MalformedError):
+        except MySQLError as exc:
+            if self._pass_through is None or isinstance(exc, MalformedError):
                 raise
-            raise self._pass_through.explain(problem) from None
-        self._share.kept = self._sql.kept
-        self._share.hold(_COMMAND_FACTOR * len(arguments) + _held_for(result))
-        self._send(result)
+            raise self._pass_through.explain(exc) from None
+        self._memory.retained = self._sql.retained_bytes
+        self._memory.set_usage(_COMMAND_FACTOR * len(arguments) + _result_memory(result))
+        self._send_result(result)
 
-    def _send(self, result: SqlResult) -> None:
+    def _send_result(self, result: SqlResult) -> None:
         if isinstance(result, Ok):
             self._channel.send_packet(ok_packet(status=self._status, warnings=result.warnings, info=result.info))
             return
-        packets = result_set_packets(result, self._agreed, charset=self._charset, status=self._status)
+        packets = result_set_packets(result, self._capabilities, charset=self._charset, status=self._status)
         self._send_in_chunks(packets)
 
     def _send_in_chunks(self, packets: Iterable[bytes]) -> None:
@@ -527,18 +527,18 @@ class Session:
 
     def _statistics(self) -> bytes:
         """Return the response to COM_STATISTICS, which mysqladmin status prints."""
-        threads = len(self._server.neighbours.processes())
+        threads = len(self._server.node.processes())
         return f"Uptime: {self._server.view.uptime()}  Threads: {threads}  Questions: 0".encode()
 
     def _change_user(self, arguments: bytes) -> None:
-        request = parse_change_user(arguments, self._agreed)
-        self._leave_source()
+        request = parse_change_user(arguments, self._capabilities)
+        self._close_pass_through()
         self._channel.set_deadline(self._server.timeouts.connect)
         plugin = Plugin.NATIVE if self._server.view.mariadb else Plugin.CACHING_SHA2
         if request.plugin is not None and not self._server.view.mariadb:  # MariaDB clients reuse the first scramble
             self._scramble = _new_scramble()
         account = self._server.users.find(request.user)
-        login = self._login(account or self._decoy(request.user), plugin)
+        login = self._new_login(account or self._decoy(request.user), plugin)
         step = login.begin(request.plugin, request.auth_data, switch=request.plugin is not None)
         try:
             self._authenticate(login, step, request.user, account)
@@ -546,22 +546,22 @@ class Session:
             if request.database is not None:
                 self._sql.use(request.database)
             self._charset = request.charset or self._charset
-            self._join_source(account)
-        except MySQLError as problem:
+            self._open_pass_through(account)
+        except MySQLError as exc:
             # MySQL closes the connection if it refuses the new user or database.
-            raise MalformedError(problem.code, problem.sqlstate, problem.message) from problem
+            raise MalformedError(exc.code, exc.sqlstate, exc.message) from exc
         self._channel.set_deadline(None)
         self._reset()
         if request.attributes:
             self._record_client_version(request.attributes)
         self._server.on_login(self.info, self._sql.database)
-        self._ok()
+        self._send_ok()
 
     def _dump(self, request: DumpRequest) -> None:
         check(self.info.privileges, "DUMP", mariadb=self._server.view.mariadb)
-        self._now("Binlog Dump GTID" if request.gtid_set else "Binlog Dump")
-        self._share.hold(_SET_FACTOR * len(request.gtid_set))
-        self._leave_source()
+        self._set_command("Binlog Dump GTID" if request.gtid_set else "Binlog Dump")
+        self._memory.set_usage(_GTID_SET_FACTOR * len(request.gtid_set))
+        self._close_pass_through()
         self.info.dumping = True
         self._server.dump(request, self.info, self._channel)
         raise _QuitError
@@ -573,12 +573,12 @@ _DUMP_STATE: Final = {
 }
 
 
-def _held_for(result: SqlResult) -> int:
+def _result_memory(result: SqlResult) -> int:
     """Return the memory that a result holds until it is sent. Lazily generated rows count as 0."""
     if isinstance(result, Ok) or not isinstance(result.rows, list):
         return 0
     values = sum(len(value) for row in result.rows for value in row if value is not None)
-    return _RESULT_FACTOR * values + _COLUMN * len(result.columns)
+    return _RESULT_FACTOR * values + _COLUMN_BYTES * len(result.columns)
 
 
 def _new_scramble() -> bytes:

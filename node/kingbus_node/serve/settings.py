@@ -18,9 +18,9 @@ class ServeOptions:
     version: the server version in the handshake; "auto" for the source's.
     tls_*: the configured certificate; without one, MySQL replicas are offered a generated one from keys_dir.
     max_connections: the total for all worker processes.
-    isolation: seconds without quorum contact after which serving stops; None if contact is not tracked.
-    archived: the directory for binlogs fetched from the archive; None without an archive.
-    ends: see `DumpSettings`.
+    read_lease: seconds without quorum contact after which serving stops; None if contact is not tracked.
+    archive_cache: the directory for binlogs fetched from the archive; None without an archive.
+    finite: see `DumpSettings`.
     """
 
     log_dir: Path
@@ -41,9 +41,9 @@ class ServeOptions:
     connect_timeout: float = 10.0
     idle_timeout: float = 28800.0
     write_timeout: float = 60.0
-    isolation: float | None = None
-    archived: Path | None = None
-    ends: bool = False
+    read_lease: float | None = None
+    archive_cache: Path | None = None
+    finite: bool = False
     log_level: Literal["debug", "info", "warning", "error"] = "info"
     log_format: Literal["text", "json"] = "text"
 

@@ -50,19 +50,19 @@ from kingbus_node.wire.resultset import err_packet
 logger = logging.getLogger(__name__)
 
 _BACKLOG: Final = 1024
-_ACCEPTS_AT_ONCE: Final = 64
+_ACCEPT_BATCH: Final = 64
 _ACCEPT_PAUSE: Final = 1.0
-_LACKING: Final = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM))
+_RESOURCE_ERRNOS: Final = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM))
 _BLOCKING: Final = ("purge", "source", "level", "untold", "mend", "fetch")  # requests that wait, often for another node
 _MAX_QUEUED: Final = 10_000
-_FIRST_RESTART: Final = 0.1
-_SLOWEST_RESTART: Final = 10.0
+_MIN_BACKOFF: Final = 0.1
+_MAX_BACKOFF: Final = 10.0
 _HEALTHY_SECONDS: Final = 30.0
 _CHECK_INTERVAL: Final = 1.0
 _SUSPECT_MISSES: Final = 3  # missed heartbeats after which other workers get the new connections
 _KILL_MISSES: Final = 20
 _STARTUP_MISSES: Final = 300  # the limit until a worker is ready: imports are slow when CPU is scarce
-_BURIAL_SECONDS: Final = 1.0
+_REAP_SECONDS: Final = 1.0
 _FIRST_IDS: Final = range(100_000_000, 1_000_000_000)
 """Connection ids start at a random place. A tool that reconnects to a shared address sends KILL for its old id, which
 must not be that of another connection on another node, or after a restart.
@@ -104,7 +104,7 @@ class Supervisor:
         purge: runs PURGE BINARY LOGS TO a file or BEFORE a Unix time. It may block; its errors go to the client.
         ask_source: sends a query of `replica_ahead.SourceQueries`, which is "level" or "untold".
         wait_repaired: see `cluster.repair.Repairer.wait_repaired`.
-        fetch: downloads an entry's binlogs to `ServeOptions.archived` within a timeout, or raises LaterError.
+        fetch: downloads an entry's binlogs to `ServeOptions.archive_cache` within a timeout, or raises LaterError.
         query_route: see `route.current_route`.
         """
         self._options = options
@@ -122,12 +122,12 @@ class Supervisor:
         self._table = ConnectionTable(random.choice(_FIRST_IDS))
         self._send_latency = LatencyHistogram()
         self._lock = threading.Lock()
-        self._poke = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        self._call_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._calls: deque[Callable[[], object]] = deque()
         self._accepting = False
-        self._accept_again = 0.0
+        self._next_accept = 0.0
         self._next_check = 0.0
-        self._stopping: float | None = None
+        self._stop_deadline: float | None = None
         self._killed = False
         self._thread = threading.Thread(target=self._run, name="serve-supervisor", daemon=True)
         self._wake_fds: tuple[int, ...] = ()
@@ -150,9 +150,9 @@ class Supervisor:
         for slot in range(options.workers):
             fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
             progress = ProgressTable.create(2 * options.max_connections)
-            self._workers.append(_Worker(slot, fd, Backoff(_FIRST_RESTART, _SLOWEST_RESTART), progress))
+            self._workers.append(_Worker(slot, fd, Backoff(_MIN_BACKOFF, _MAX_BACKOFF), progress))
         self._wake_fds = tuple(worker.wake_fd for worker in self._workers)
-        self._selector.register(self._poke, selectors.EVENT_READ, None)
+        self._selector.register(self._call_fd, selectors.EVENT_READ, None)
         self._thread.start()
         logger.info("listening for replicas on %s:%d", *self.address)
 
@@ -183,10 +183,10 @@ class Supervisor:
         with self._lock:
             return self._table.disconnected(forgotten=forgotten)
 
-    def remember(self, replicas: Iterable[ReplicaReport]) -> None:
+    def merge_disconnected(self, replicas: Iterable[ReplicaReport]) -> None:
         """Merge records of replicas from before a restart or from another node."""
         with self._lock:
-            self._table.recall(replicas)
+            self._table.merge_disconnected(replicas)
 
     def forget(self, identity: str) -> bool:
         """Mark a disconnected replica as forgotten. Return False if there is no such replica."""
@@ -201,10 +201,10 @@ class Supervisor:
         with self._lock:
             return len(self._table.query_routes)
 
-    def refusals(self) -> dict[int, int]:
+    def dump_errors(self) -> dict[int, int]:
         """Return the number of dumps that ended with an error, by error number."""
         with self._lock:
-            return dict(self._table.refusals)
+            return dict(self._table.dump_errors)
 
     def sent_bytes(self) -> int:
         """Return the bytes sent by all dumps, including those that have ended."""
@@ -237,9 +237,9 @@ class Supervisor:
             return
 
         def begin() -> None:
-            if self._stopping is None:
-                self._stopping = time.monotonic() + timeout
-                self._pause()
+            if self._stop_deadline is None:
+                self._stop_deadline = time.monotonic() + timeout
+                self._pause_accepting()
                 for worker in self._workers:
                     worker.restart_at = float("inf")
                     if worker.control is not None:
@@ -252,14 +252,14 @@ class Supervisor:
             self._listener.close()
         with self._wake_lock:
             fds, self._wake_fds = self._wake_fds, ()
-        for fd in (*fds, self._poke, *(worker.progress.fd for worker in self._workers)):
+        for fd in (*fds, self._call_fd, *(worker.progress.fd for worker in self._workers)):
             os.close(fd)
 
     def _call_soon(self, call: Callable[[], object]) -> None:
         """Run a function on the supervisor's thread."""
         self._calls.append(call)
         with contextlib.suppress(BlockingIOError):
-            os.eventfd_write(self._poke, 1)
+            os.eventfd_write(self._call_fd, 1)
 
     # -- the thread
 
@@ -276,16 +276,16 @@ class Supervisor:
     def _supervise(self) -> None:
         while True:
             self._start_due()
-            self._resume()
+            self._update_accepting()
             for key, events in self._selector.select(self._timeout()):
                 if key.fileobj is self._listener:
                     self._accept()
                 elif key.data is None:
-                    self._obey()
+                    self._run_calls()
                 else:
-                    self._attend(key.data, events)
+                    self._handle_io(key.data, events)
             self._check_workers()
-            if self._stopping is not None and self._stopped(self._stopping):
+            if self._stop_deadline is not None and self._stopped(self._stop_deadline):
                 return
 
     def _check_workers(self) -> None:
@@ -305,18 +305,18 @@ class Supervisor:
             raise UnavailableError("this server has no source")
         return self._query_route()
 
-    def _admit_query(self, number: int) -> Message:
+    def _admit_query(self, conn_id: int) -> Message:
         """Give a connection the route to the source, if the limit allows."""
         try:
             route = self._route()
-        except UnavailableError as problem:
-            return {"problem": str(problem)}
+        except UnavailableError as exc:
+            return {"problem": str(exc)}
         limit = self._options.max_query_connections
         with self._lock:
             if len(self._table.query_routes) >= limit:
                 return {"problem": f"this node has reached serve.max_query_connections ({limit})"}
-            if self._table.worker_of(number) is not None:
-                self._table.query_routes[number] = route.destination
+            if self._table.worker_of(conn_id) is not None:
+                self._table.query_routes[conn_id] = route.destination
         return route.to_message()
 
     def _end_misrouted_queries(self) -> None:
@@ -327,25 +327,25 @@ class Supervisor:
             return
         try:
             destination, reason = self._route().destination, "the source has changed"
-        except UnavailableError as problem:
-            destination, reason = None, str(problem)
-        for number in (number for number, known in routes.items() if known != destination):
-            logger.info("closing pass-through connection %d: %s", number, reason)
+        except UnavailableError as exc:
+            destination, reason = None, str(exc)
+        for conn_id in (conn_id for conn_id, known in routes.items() if known != destination):
+            logger.info("closing pass-through connection %d: %s", conn_id, reason)
             with self._lock:
-                self._table.query_routes.pop(number, None)
-            self._kill_connection(number, None)
+                self._table.query_routes.pop(conn_id, None)
+            self._kill_connection(conn_id, None)
 
     def _timeout(self) -> float:
         now = time.monotonic()
         times = [self._next_check, *(worker.restart_at for worker in self._workers if worker.process is None)]
-        if self._stopping is not None:
-            times.append(self._stopping if not self._killed else now + 0.05)
-        elif self._accept_again > now:
-            times.append(self._accept_again)
+        if self._stop_deadline is not None:
+            times.append(self._stop_deadline if not self._killed else now + 0.05)
+        elif self._next_accept > now:
+            times.append(self._next_accept)
         return max(0.0, min(times) - now)
 
-    def _obey(self) -> None:
-        os.eventfd_read(self._poke)
+    def _run_calls(self) -> None:
+        os.eventfd_read(self._call_fd)
         while self._calls:
             self._calls.popleft()()
 
@@ -361,29 +361,29 @@ class Supervisor:
 
     # -- accepting
 
-    def _resume(self) -> None:
+    def _update_accepting(self) -> None:
         """Accept only while a worker is ready and resources are available. Otherwise clients wait in the backlog."""
-        wanted = self._stopping is None and any(worker.ready for worker in self._workers)
-        wanted = wanted and time.monotonic() >= self._accept_again
+        wanted = self._stop_deadline is None and any(worker.ready for worker in self._workers)
+        wanted = wanted and time.monotonic() >= self._next_accept
         if wanted and not self._accepting and self._listener is not None:
             self._selector.register(self._listener, selectors.EVENT_READ, None)
             self._accepting = True
         elif not wanted:
-            self._pause()
+            self._pause_accepting()
 
-    def _pause(self) -> None:
+    def _pause_accepting(self) -> None:
         if self._accepting and self._listener is not None:
             self._selector.unregister(self._listener)
             self._accepting = False
-        if self._stopping is not None and self._listener is not None:
+        if self._stop_deadline is not None and self._listener is not None:
             self._listener.close()
 
     def _accept(self) -> None:
         listener = self._listener
-        for _ in range(_ACCEPTS_AT_ONCE):
+        for _ in range(_ACCEPT_BATCH):
             if self._is_full():
                 for worker in self._workers:  # first process pending logins and disconnects
-                    self._attend(worker, selectors.EVENT_READ)
+                    self._handle_io(worker, selectors.EVENT_READ)
             ready = [worker for worker in self._workers if worker.ready]
             ready = [worker for worker in ready if worker.missed < _SUSPECT_MISSES] or ready
             if listener is None or not ready or not self._accepting:
@@ -392,22 +392,22 @@ class Supervisor:
                 sock, peer = listener.accept()
             except BlockingIOError:
                 return
-            except OSError as problem:
+            except OSError as exc:
                 # Out of descriptors, or the client is gone already; the next one is not affected.
-                logger.warning("cannot accept a connection: %s", problem)
-                if problem.errno in _LACKING:  # the client stays in the backlog, so an immediate retry would spin
-                    self._accept_again = time.monotonic() + _ACCEPT_PAUSE
-                    self._pause()
+                logger.warning("cannot accept a connection: %s", exc)
+                if exc.errno in _RESOURCE_ERRNOS:  # the client stays in the backlog, so an immediate retry would spin
+                    self._next_accept = time.monotonic() + _ACCEPT_PAUSE
+                    self._pause_accepting()
                 return
             host, port = str(peer[0]), int(peer[1])
             if self._is_full() and not self._evict_unauthenticated(host):
-                self._refuse(sock)
+                self._reject(sock)
                 continue
             sock.setblocking(True)
             with self._lock:
                 slot = self._table.least_loaded(worker.slot for worker in ready)
-                number = self._table.open(slot, host, port)
-            self._send(self._workers[slot], {"op": "accept", "id": number, "host": host, "port": port}, sock)
+                conn_id = self._table.open(slot, host, port)
+            self._send(self._workers[slot], {"op": "accept", "id": conn_id, "host": host, "port": port}, sock)
 
     def _is_full(self) -> bool:
         return len(self._table) >= self._options.max_connections
@@ -421,18 +421,18 @@ class Supervisor:
         self._kill_connection(evicted, "")
         return True
 
-    def _refuse(self, sock: socket.socket) -> None:
-        pieces, _ = frame(err_packet(too_many_connections(), sqlstate=False), 0)
+    def _reject(self, sock: socket.socket) -> None:
+        buffers, _ = frame(err_packet(too_many_connections(), sqlstate=False), 0)
         with contextlib.suppress(OSError):  # the client may have disconnected already
             sock.setblocking(False)
-            sock.send(b"".join(pieces))
+            sock.send(b"".join(buffers))
         sock.close()
 
     # -- workers
 
     def _start_due(self) -> None:
         for worker in self._workers:
-            if worker.process is None and worker.restart_at <= time.monotonic() and self._stopping is None:
+            if worker.process is None and worker.restart_at <= time.monotonic() and self._stop_deadline is None:
                 self._spawn(worker)
 
     def _spawn(self, worker: _Worker) -> None:
@@ -454,8 +454,8 @@ class Supervisor:
                         stdin=subprocess.PIPE,
                         pass_fds=(child.fileno(), worker.wake_fd, worker.progress.fd),
                     )
-            except OSError as problem:
-                logger.error("cannot start a serve process: %s", problem)
+            except OSError as exc:
+                logger.error("cannot start a serve process: %s", exc)
                 worker.restart_at = time.monotonic() + worker.backoff.next()
                 return
             undo.pop_all()
@@ -469,21 +469,21 @@ class Supervisor:
         self._selector.register(worker.control, selectors.EVENT_READ, worker)
         logger.debug("serve process %d started in slot %d", process.pid, worker.slot)
 
-    def _attend(self, worker: _Worker, events: int) -> None:
+    def _handle_io(self, worker: _Worker, events: int) -> None:
         control = worker.control
         if control is None:
             return
         try:
             if events & selectors.EVENT_WRITE:
                 control.flush()
-                self._watch(worker)
+                self._update_selector(worker)
             if events & selectors.EVENT_READ:
                 while (received := control.receive()) is not None:
-                    self._take(worker, received[0])
+                    self._handle_message(worker, received[0])
         except ControlClosedError:
             self._reap(worker)
 
-    def _take(self, worker: _Worker, message: Message) -> None:
+    def _handle_message(self, worker: _Worker, message: Message) -> None:
         worker.missed = 0
         match text_of(message, "op"):
             case "alive":
@@ -493,7 +493,7 @@ class Supervisor:
             case "ready":
                 worker.ready = True
                 self._send(worker, {"op": "serving"})
-                if self._stopping is not None:
+                if self._stop_deadline is not None:
                     self._send(worker, {"op": "stop"})
             case "ask":
                 kind = text_of(message, "what")
@@ -501,21 +501,21 @@ class Supervisor:
                     arguments = (worker, kind, message)
                     try:
                         threading.Thread(target=self._handle_blocking, args=arguments, name=kind, daemon=True).start()
-                    except RuntimeError as problem:  # thread limit: fail the request, not the node
-                        logger.warning("cannot handle a client's request (%s): %s", kind, problem)
-                        self._send(worker, {"op": "answer", "n": number_of(message, "n"), "problem": str(problem)})
+                    except RuntimeError as exc:  # thread limit: fail the request, not the node
+                        logger.warning("cannot handle a client's request (%s): %s", kind, exc)
+                        self._send(worker, {"op": "answer", "n": number_of(message, "n"), "problem": str(exc)})
                     return
                 self._send(
                     worker, {"op": "answer", "n": number_of(message, "n"), **self._handle_request(kind, message)}
                 )
             case "dump":
                 uuid, server_id = text_of(message, "uuid"), number_of(message, "server_id")
-                number = number_of(message, "id")
+                conn_id = number_of(message, "id")
                 with self._lock:
                     self._table.apply_message(worker.slot, message)
-                    others = self._table.same_replica(uuid, server_id, number)
+                    others = self._table.workers_with_replica(uuid, server_id, conn_id)
                 for slot in others - {worker.slot}:  # the worker has already evicted its own duplicates
-                    evict: Message = {"op": "evict", "uuid": uuid, "server_id": server_id, "besides": number}
+                    evict: Message = {"op": "evict", "uuid": uuid, "server_id": server_id, "besides": conn_id}
                     self._send(self._workers[slot], evict)
             case _:
                 with self._lock:
@@ -527,7 +527,7 @@ class Supervisor:
             if self._wake_fds:
                 self._call_soon(lambda: self._send(worker, {"op": "answer", "n": number_of(message, "n"), **response}))
 
-    def _purge_for(self, message: Message) -> Message:
+    def _handle_purge(self, message: Message) -> Message:
         to, before = message.get("to"), message.get("before")
         if self._purge is None:
             return {"problem": "this server does not support PURGE BINARY LOGS"}
@@ -537,17 +537,17 @@ class Supervisor:
             )
         except UnknownLogError:
             return {"unknown": True}
-        except (StoreError, ConsensusError, OSError) as problem:
-            logger.warning("cannot purge binary logs: %s", problem)
-            return {"problem": str(problem)}
+        except (StoreError, ConsensusError, OSError) as exc:
+            logger.warning("cannot purge binary logs: %s", exc)
+            return {"problem": str(exc)}
         return {} if outcome is None else {"done": [outcome.oldest, outcome.purged, outcome.held, outcome.readers]}
 
-    def _source_for(self) -> Message:
+    def _handle_source_status(self) -> Message:
         try:
             return {"status": dict(self._source_status()) if self._source_status is not None else {}}
-        except (StoreError, ConsensusError, OSError) as problem:
-            logger.warning("cannot get the source's status for SHOW REPLICA STATUS: %s", problem)
-            return {"problem": str(problem)}
+        except (StoreError, ConsensusError, OSError) as exc:
+            logger.warning("cannot get the source's status for SHOW REPLICA STATUS: %s", exc)
+            return {"problem": str(exc)}
 
     def _handle_request(self, kind: str, message: Message) -> Message:
         match kind:
@@ -564,14 +564,14 @@ class Supervisor:
                 with self._lock:
                     return {"rows": [process_to_json(process) for process in self._table.processes()]}
             case "kill":
-                number, query_only = number_of(message, "id"), bool(message.get("query"))
-                return {"end": self._kill_connection(number, owner_in(message), query_only=query_only)}
+                conn_id, query_only = number_of(message, "id"), bool(message.get("query"))
+                return {"end": self._kill_connection(conn_id, owner_in(message), query_only=query_only)}
             case "query":
                 return self._admit_query(number_of(message, "id"))
             case "purge":
-                return self._purge_for(message)
+                return self._handle_purge(message)
             case "source":
-                return self._source_for()
+                return self._handle_source_status()
             case "level" | "untold":
                 seconds = message.get("within")
                 if self._ask_source is None or not isinstance(seconds, int | float):
@@ -580,45 +580,45 @@ class Supervisor:
             case "mend":
                 return {"mended": self._wait_repaired(number_of(message, "entry"), _timeout_of(message))}
             case "fetch":
-                return self._fetch_for(message)
+                return self._handle_fetch(message)
             case _:
                 return {}
 
-    def _fetch_for(self, message: Message) -> Message:
+    def _handle_fetch(self, message: Message) -> Message:
         try:
             self._fetch(number_of(message, "entry"), _timeout_of(message))
-        except StoreError as problem:
-            return {"later": str(problem)}
+        except StoreError as exc:
+            return {"later": str(exc)}
         return {}
 
-    def _kill_connection(self, number: int, owner: str | None, *, query_only: bool = False) -> KillOutcome:
+    def _kill_connection(self, conn_id: int, owner: str | None, *, query_only: bool = False) -> KillOutcome:
         with self._lock:
-            slot = self._table.worker_of(number)
-            user = self._table.user_of(number)
+            slot = self._table.worker_of(conn_id)
+            user = self._table.user_of(conn_id)
         if slot is None:
             return KillOutcome.UNKNOWN
         if owner not in (None, user):
             return KillOutcome.DENIED
-        self._send(self._workers[slot], {"op": "kill", "id": number, "owner": owner, "query": query_only})
+        self._send(self._workers[slot], {"op": "kill", "id": conn_id, "owner": owner, "query": query_only})
         return KillOutcome.ENDED
 
-    def _send(self, worker: _Worker, message: Message, passed: socket.socket | None = None) -> None:
+    def _send(self, worker: _Worker, message: Message, sock: socket.socket | None = None) -> None:
         control = worker.control
         if control is None:
-            if passed is not None:
-                passed.close()
+            if sock is not None:
+                sock.close()
             return
         try:
-            control.send(message, passed)
+            control.send(message, sock)
         except ControlClosedError:
             self._reap(worker)
             return
         if control.queued > _MAX_QUEUED and worker.process is not None:
             logger.error("serve process %d is not reading its control socket; killing it", worker.process.pid)
             worker.process.kill()
-        self._watch(worker)
+        self._update_selector(worker)
 
-    def _watch(self, worker: _Worker) -> None:
+    def _update_selector(self, worker: _Worker) -> None:
         """Poll for writability only while messages are queued."""
         if worker.control is not None:
             events = selectors.EVENT_READ | (selectors.EVENT_WRITE if worker.control.queued else 0)
@@ -632,22 +632,22 @@ class Supervisor:
         self._selector.unregister(control)
         control.close()
         try:
-            code: int | None = process.wait(_BURIAL_SECONDS)
+            code: int | None = process.wait(_REAP_SECONDS)
         except subprocess.TimeoutExpired:
             process.kill()
-            code = _buried(process)
+            code = _wait_killed(process)
         worker.process = worker.control = None
         worker.ready = False
         with self._lock:
-            self._table.worker_gone(worker.slot)
-        if self._stopping is not None:
+            self._table.remove_worker(worker.slot)
+        if self._stop_deadline is not None:
             worker.restart_at = float("inf")
             return
         if time.monotonic() - worker.started >= _HEALTHY_SECONDS:
             worker.backoff.reset()
         wait = worker.backoff.next()
         worker.restart_at = time.monotonic() + wait
-        logger.error("serve process %d exited (%s); restarting it in %.1f s", process.pid, _ending(code), wait)
+        logger.error("serve process %d exited (%s); restarting it in %.1f s", process.pid, _describe_exit(code), wait)
 
 
 def _timeout_of(message: Message) -> float:
@@ -655,17 +655,17 @@ def _timeout_of(message: Message) -> float:
     return seconds if isinstance(seconds, int | float) else 0.0
 
 
-def _buried(process: subprocess.Popen[bytes]) -> int | None:
+def _wait_killed(process: subprocess.Popen[bytes]) -> int | None:
     """Return a killed process's exit code. If it is stuck in disk I/O, return None and reap it in the background."""
     try:
-        return process.wait(_BURIAL_SECONDS)
+        return process.wait(_REAP_SECONDS)
     except subprocess.TimeoutExpired:
         with contextlib.suppress(RuntimeError):  # thread limit: it stays a zombie until this process exits
             threading.Thread(target=process.wait, name="burial", daemon=True).start()
         return None
 
 
-def _ending(code: int | None) -> str:
+def _describe_exit(code: int | None) -> str:
     if code is None:
         return "killed, but stuck in disk I/O"
     return f"signal {-code}" if code < 0 else f"exit code {code}"

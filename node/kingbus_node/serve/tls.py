@@ -19,7 +19,7 @@ logger = logging.getLogger(__name__)
 _CHECK_SECONDS: Final = 1.0
 
 
-_OWN: Final = re.compile(rb"-----BEGIN (?:X509 )?CERTIFICATE-----([^-]+)-----END ")
+_LEAF: Final = re.compile(rb"-----BEGIN (?:X509 )?CERTIFICATE-----([^-]+)-----END ")
 """The first certificate in a file. Any that follow are its issuers."""
 
 
@@ -51,17 +51,17 @@ class TlsContext:
         certificate, key = self._files[:2]
         try:
             pem.load_certificate(context, certificate, key)
-            if (own := _OWN.search(pem.read_pem(certificate))) is not None:
-                context.fingerprint = hashlib.sha256(base64.b64decode(own[1])).digest()
-        except (OSError, ValueError) as problem:
+            if (leaf := _LEAF.search(pem.read_pem(certificate))) is not None:
+                context.fingerprint = hashlib.sha256(base64.b64decode(leaf[1])).digest()
+        except (OSError, ValueError) as error:
             raise TlsError(
-                f"{certificate} and {key}: expected a certificate and its private key in PEM: {problem}"
-            ) from problem
+                f"{certificate} and {key}: expected a certificate and its private key in PEM: {error}"
+            ) from error
         if len(self._files) == 3:
             try:
                 pem.load_ca(context, self._files[2])
-            except (OSError, ValueError) as problem:
-                raise TlsError(f"{self._files[2]}: expected CA certificates in PEM: {problem}") from problem
+            except (OSError, ValueError) as error:
+                raise TlsError(f"{self._files[2]}: expected CA certificates in PEM: {error}") from error
             context.verify_mode = ssl.CERT_OPTIONAL
         return context
 

@@ -53,8 +53,8 @@ _KEYS: Final = frozenset(
 )
 _LIST: Final = "users.yaml"
 """The file in a users directory that holds a YAML list instead of a password."""
-_PROOFS: Final = ("password", "password_file", "auth_string")
-_BOTH: Final = (Plugin.CACHING_SHA2, Plugin.NATIVE)
+_CREDENTIAL_KEYS: Final = ("password", "password_file", "auth_string")
+_ALL_PLUGINS: Final = (Plugin.CACHING_SHA2, Plugin.NATIVE)
 
 _Content = TypeVar("_Content", str, bytes)
 
@@ -181,7 +181,7 @@ def _load_list(path: Path, missing: list[_NoPasswordError] | None = None) -> tup
             if missing is None:
                 raise
             missing.append(problem)
-            account, extra = User(problem.user, _BOTH), _password_files(item, path.parent)
+            account, extra = User(problem.user, _ALL_PLUGINS), _password_files(item, path.parent)
         if account.empty and not document.is_quoted(number, "password"):  # `password: |` with nothing below it
             raise UsersError(f'{where("password")} ({account.user}): is empty. Write the password, or "" for none')
         if account.user in accounts:
@@ -197,19 +197,19 @@ def _load_directory(directory: Path) -> tuple[dict[str, User], tuple[Path, ...]]
     except OSError as problem:
         raise UsersError(f"{directory}: cannot be read: {problem.strerror}") from problem
     listed: dict[str, User] = {}
-    apart: list[Path] = []
+    excluded: list[Path] = []
     missing: list[_NoPasswordError] = []
     if (directory / _LIST) in files:
-        listed, apart = _load_list(directory / _LIST, missing)
-        apart.append(directory / _LIST)
+        listed, excluded = _load_list(directory / _LIST, missing)
+        excluded.append(directory / _LIST)
     accounts = {
         file.name: _with_password(str(file), file.name, _read_password(file, file.name), None)
         for file in files
-        if file not in apart and file.name not in listed
+        if file not in excluded and file.name not in listed
     }
     for error in missing:  # warn only on success: an invalid directory is reloaded every second
         logger.warning("%s; user %s cannot log in until the file exists", error, error.user)
-    return accounts | listed, (directory, *files, *apart)
+    return accounts | listed, (directory, *files, *excluded)
 
 
 def _kind(value: object) -> str:
@@ -231,21 +231,21 @@ def _account(where: Callable[[str], str], item: object, directory: Path) -> tupl
         raise UsersError(
             f"{where('user')}: expected a name of 1 to {_MAX_USER_CHARACTERS} characters, found {_kind(user)}"
         )
-    given = [name for name in _PROOFS if item.get(name) is not None]
+    given = [name for name in _CREDENTIAL_KEYS if item.get(name) is not None]
     if len(given) != 1:
         found = " and ".join(given) or "none"
-        raise UsersError(f"{where('')} ({user}): expected one of {', '.join(_PROOFS)}, found {found}")
-    kind, proof = given[0], item[given[0]]
-    if not isinstance(proof, str):
-        raise UsersError(f"{where(kind)} ({user}): expected a string (put it in quotes), found {_kind(proof)}")
+        raise UsersError(f"{where('')} ({user}): expected one of {', '.join(_CREDENTIAL_KEYS)}, found {found}")
+    kind, credential = given[0], item[given[0]]
+    if not isinstance(credential, str):
+        raise UsersError(f"{where(kind)} ({user}): expected a string (put it in quotes), found {_kind(credential)}")
     # A key whose items are commented out is null. It must not count as absent, which allows everything.
     plugins = _plugins(where("plugins"), user, item["plugins"]) if "plugins" in item else None
-    account = _proven(where(kind), user, kind, proof, plugins, directory)
+    account = _with_credential(where(kind), user, kind, credential, plugins, directory)
     if plugins is not None and plugins != account.plugins:
         raise UsersError(f"{where('plugins')} ({user}): this auth_string is for {account.plugins[0]} only")
     if "privileges" in item:
         account.privileges = _privileges(where("privileges"), user, item["privileges"])
-    account.require_tls = _truth(where("require_tls"), user, item.get("require_tls", False))
+    account.require_tls = _boolean(where("require_tls"), user, item.get("require_tls", False))
     if "query_as" in item:
         account.query_as = _query_account(f"{where('query_as')} ({user})", user, item["query_as"], directory)
     return account, _password_files(item, directory)
@@ -270,12 +270,14 @@ def _query_account(where: str, user: str, given: object, directory: Path) -> Que
     return QueryAccount(given["user"], _password_file(directory / given["password_file"], user))
 
 
-def _proven(where: str, user: str, kind: str, proof: str, plugins: tuple[Plugin, ...] | None, directory: Path) -> User:
+def _with_credential(
+    where: str, user: str, kind: str, credential: str, plugins: tuple[Plugin, ...] | None, directory: Path
+) -> User:
     if kind == "auth_string":
-        return _stored(where, user, proof)
+        return _with_auth_string(where, user, credential)
     if kind == "password":
-        return _with_password(where, user, proof.encode("utf-8"), plugins)
-    return _with_password(where, user, _password_file(directory / proof, user), plugins)
+        return _with_password(where, user, credential.encode("utf-8"), plugins)
+    return _with_password(where, user, _password_file(directory / credential, user), plugins)
 
 
 def _password_file(file: Path, user: str) -> bytes:
@@ -299,7 +301,7 @@ def _privileges(where: str, user: str, given: object) -> Privileges:
         raise UsersError(f"{where} ({user}): unknown privilege {str(unknown)!r}: expected {names} or ALL") from None
 
 
-def _truth(where: str, user: str, given: object) -> bool:
+def _boolean(where: str, user: str, given: object) -> bool:
     if not isinstance(given, bool):
         raise UsersError(f"{where} ({user}): expected true or false, found {_kind(given)}")
     return given
@@ -320,7 +322,7 @@ def _with_password(where: str, user: str, password: bytes, plugins: tuple[Plugin
     hint = password_hint(password)
     return User(
         user,
-        plugins or _BOTH,
+        plugins or _ALL_PLUGINS,
         native=native_hash(password) if password else None,
         sha2=sha2_digest(password) if password else None,
         empty=not password,
@@ -328,7 +330,7 @@ def _with_password(where: str, user: str, password: bytes, plugins: tuple[Plugin
     )
 
 
-def _stored(where: str, user: str, text: str) -> User:
+def _with_auth_string(where: str, user: str, text: str) -> User:
     problem = UsersError(
         f"{where} ({user}): expected * and 40 hexadecimal digits (mysql_native_password) or $A$005$ and 63 "
         "bytes (caching_sha2_password), either literally or as 0x and hexadecimal digits"
@@ -358,7 +360,7 @@ def _decoys(accounts: Collection[Account]) -> list[Account]:
         (account.plugins, 0 if account.sha2_stored is None else account.sha2_stored.rounds): account
         for account in newer or accounts
     }
-    return [kinds[kind].decoy() for kind in sorted(kinds)] or [Account("", _BOTH).decoy()]
+    return [kinds[kind].decoy() for kind in sorted(kinds)] or [Account("", _ALL_PLUGINS).decoy()]
 
 
 class Users:
@@ -387,9 +389,9 @@ class Users:
 
     def decoy(self, user: str, key: bytes) -> Account:
         """Return an `Account.decoy` for an unknown user. Its kind is pseudorandom, but fixed for a name and `key`."""
-        chance = int.from_bytes(hmac.digest(key, user.encode("utf-8", "backslashreplace"), "sha256"))
+        digest = int.from_bytes(hmac.digest(key, user.encode("utf-8", "backslashreplace"), "sha256"))
         with self._lock:
-            return self._decoys[chance % len(self._decoys)]
+            return self._decoys[digest % len(self._decoys)]
 
     def _refresh(self) -> None:
         """Read the files again if one has changed; at most once a second."""

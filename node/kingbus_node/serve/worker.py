@@ -31,12 +31,12 @@ from typing import TYPE_CHECKING, Final
 
 from kingbus_node.serve.channel import Channel
 from kingbus_node.serve.connections import process_from_json, replica_from_json
-from kingbus_node.serve.dump.refusals import not_fetched
+from kingbus_node.serve.dump.refusals import archive_unavailable
 from kingbus_node.serve.dump.registry import Dump, Registry, StopReason
 from kingbus_node.serve.dump.stream import DumpSettings, run_dump
 from kingbus_node.serve.keys import RsaPair
 from kingbus_node.serve.progress_table import ProgressTable, private_cell
-from kingbus_node.serve.session import Session, Shared, Timeouts
+from kingbus_node.serve.session import Session, Timeouts, WorkerContext
 from kingbus_node.serve.session_state import ConnectionInfo
 from kingbus_node.serve.settings import ServeOptions, WorkerSettings
 from kingbus_node.serve.sql.executor import SqlSession
@@ -68,7 +68,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 _REPORT_SECONDS: Final = 1.0
-_ALIVE_SECONDS: Final = 1.0
+_HEARTBEAT_SECONDS: Final = 1.0
 _REQUEST_SECONDS: Final = 10.0
 _PURGE_SECONDS: Final = 40.0
 _REPAIR_SECONDS: Final = 5.0  # how long a reader waits for a corrupt part of the log to be repaired from another node
@@ -81,16 +81,16 @@ _MAX_GTID_REPORT: Final = 32 * 1024
 _STACK_BYTES: Final = 1 << 20
 
 # By connection: file, position, index, acknowledgements, index of the reported GTID set.
-_Places = dict[int, tuple[str, int, int, int, int]]
+_Positions = dict[int, tuple[str, int, int, int, int]]
 
 
 def _dump_settings(options: ServeOptions) -> DumpSettings:
     """Add the lease duration to the dump's timeout, since a serving node is never behind for longer than that."""
-    settings = DumpSettings(server_id=options.server_id, ends=options.ends)
+    settings = DumpSettings(server_id=options.server_id, finite=options.finite)
     return (
         settings
-        if options.isolation is None
-        else replace(settings, late_timeout=options.isolation + settings.late_timeout)
+        if options.read_lease is None
+        else replace(settings, late_timeout=options.read_lease + settings.late_timeout)
     )
 
 
@@ -104,8 +104,8 @@ class Worker:
         self._progress = None if settings.progress_fd is None else ProgressTable(settings.progress_fd)
         self._progress_slots: dict[int, int] = {}  # by connection
         self._send_lock = threading.Lock()
-        elsewhere = None if options.archived is None else _Archived(options.archived, self)
-        self._reader = LogReader(options.log_dir, on_corruption=self._repair, elsewhere=elsewhere)
+        fetcher = None if options.archive_cache is None else _ArchiveFetcher(options.archive_cache, self)
+        self._reader = LogReader(options.log_dir, on_corruption=self._repair, elsewhere=fetcher)
         self._view = LogView(
             self._reader,
             server_id=options.server_id,
@@ -117,28 +117,30 @@ class Worker:
             started=settings.started,
         )
         self._dump_settings = _dump_settings(options)
-        self._isolation = options.isolation
-        self._poll_ms = _POLL_MS if options.isolation is None else max(10, min(_POLL_MS, int(options.isolation * 200)))
-        self._isolated = False
+        self._read_lease = options.read_lease
+        self._poll_ms = (
+            _POLL_MS if options.read_lease is None else max(10, min(_POLL_MS, int(options.read_lease * 200)))
+        )
+        self._lease_expired = False
         self._tls = tls_context(options)
-        self._registry = Registry(on_add=self._dump_begins, on_remove=self._dump_ends)
+        self._registry = Registry(on_add=self._on_dump_start, on_remove=self._on_dump_end)
         self._sessions: dict[int, Session] = {}
         self._sessions_lock = threading.Lock()
         self._unserved: deque[int] = deque()  # connections that could not be started; sent with the next report
         self._not_serving: str | None = "starting"
-        self._stopping: float | None = None
+        self._stop_deadline: float | None = None
         self._requests = PendingRequests(self._try_send)
-        self._server = Shared(
+        self._server = WorkerContext(
             view=self._view,
             users=Users(options.users_file),
             rsa=RsaPair(options.keys_dir),
             tls=self._tls.get,
             require_tls=options.tls_require,
-            neighbours=_Neighbours(self),
-            unready=self._unready,
+            node=_NodeServices(self),
+            unready_reason=self._unready_reason,
             dump=self._dump,
             timeouts=Timeouts(options.connect_timeout, options.idle_timeout, options.write_timeout),
-            on_login=self._logged_in,
+            on_login=self._on_login,
             pass_through=self._pass_through,
         )
 
@@ -151,44 +153,44 @@ class Worker:
         poll = select.poll()
         poll.register(self._control.fileno(), select.POLLIN)
         poll.register(self._wake_fd, select.POLLIN)
-        threading.Thread(target=self._report_always, name="reports", daemon=True).start()
+        threading.Thread(target=self._report_loop, name="reports", daemon=True).start()
         try:
             self._send({"op": "ready"})
             last_heartbeat = time.monotonic()
             while True:
-                for fd, _ in poll.poll(self._poll_timeout() if self._stopping is None else _DRAIN_STEP_MS):
+                for fd, _ in poll.poll(self._poll_timeout() if self._stop_deadline is None else _DRAIN_STEP_MS):
                     if fd == self._wake_fd:
                         os.eventfd_read(fd)
                         self._registry.wake_all()
                     else:
-                        self._listen()
-                if time.monotonic() >= last_heartbeat + _ALIVE_SECONDS:
+                        self._handle_message()
+                if time.monotonic() >= last_heartbeat + _HEARTBEAT_SECONDS:
                     self._send({"op": "alive"})
                     self._reader.let_go()
                     last_heartbeat = time.monotonic()
-                self._watch_contact()
-                if self._stopping is not None and self._drained(self._stopping):
+                self._enforce_lease()
+                if self._stop_deadline is not None and self._drained(self._stop_deadline):
                     return 0
-        except ControlClosedError as gone:
-            logger.warning("the core process is gone; this serve process is exiting: %s", gone)
+        except ControlClosedError as exc:
+            logger.warning("the core process is gone; this serve process is exiting: %s", exc)
             return 1
 
-    def _listen(self) -> None:
+    def _handle_message(self) -> None:
         received = self._control.receive()
         if received is None:
             return
-        message, passed = received
+        message, sock = received
         match text_of(message, "op"):
             case "accept":
-                self._accept(number_of(message, "id"), text_of(message, "host"), number_of(message, "port"), passed)
+                self._accept(number_of(message, "id"), text_of(message, "host"), number_of(message, "port"), sock)
             case "evict":
-                besides = number_of(message, "besides")
+                except_id = number_of(message, "besides")
                 uuid, server_id = text_of(message, "uuid"), number_of(message, "server_id")
                 for dump in self._registry.dumps():
-                    if dump.id != besides and dump.is_same_replica(uuid or None, server_id):
+                    if dump.id != except_id and dump.is_same_replica(uuid or None, server_id):
                         dump.request_stop(StopReason.DUPLICATE)
             case "kill":
-                self.kill_own(number_of(message, "id"), owner_in(message), query_only=bool(message.get("query")))
+                self.kill_local(number_of(message, "id"), owner_in(message), query_only=bool(message.get("query")))
             case "serving":
                 self._not_serving = None
             case "answer":
@@ -200,39 +202,39 @@ class Worker:
 
     def _stop(self) -> None:
         """Start shutting down: ask the dumps to end. `_drained` closes all other connections."""
-        if self._stopping is None:
-            self._stopping = time.monotonic() + _DRAIN_SECONDS
+        if self._stop_deadline is None:
+            self._stop_deadline = time.monotonic() + _DRAIN_SECONDS
             self._not_serving = "stopping"
             self._registry.stop_all(StopReason.SHUTDOWN, closing=True)
 
     def _drained(self, deadline: float) -> bool:
         with self._sessions_lock:
             sessions = list(self._sessions.values())
-        late = time.monotonic() >= deadline
+        expired = time.monotonic() >= deadline
         for session in sessions:
-            if late or not session.info.dumping:
+            if expired or not session.info.dumping:
                 session.abort()
-        return not sessions or late
+        return not sessions or expired
 
     # -- connections
 
-    def _accept(self, number: int, host: str, port: int, sock: socket.socket | None) -> None:
+    def _accept(self, conn_id: int, host: str, port: int, sock: socket.socket | None) -> None:
         """Start a connection's thread, or close it if resources run out. `sock` is None if no descriptor was free."""
         try:
             if sock is None:
                 raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
-            session = Session(sock, (host, port), number, self._server)
+            session = Session(sock, (host, port), conn_id, self._server)
             with self._sessions_lock:
-                self._sessions[number] = session
-            threading.Thread(target=self._serve, args=(session,), name=f"connection-{number}", daemon=True).start()
-        except (OSError, RuntimeError, MemoryError) as problem:  # RuntimeError: no thread can be started
+                self._sessions[conn_id] = session
+            threading.Thread(target=self._serve, args=(session,), name=f"connection-{conn_id}", daemon=True).start()
+        except (OSError, RuntimeError, MemoryError) as exc:  # RuntimeError: no thread can be started
             text = "connection %d from %s:%d cannot be served: %s"
-            self._server.complaints.log(host, logging.WARNING, text, number, host, port, problem)
+            self._server.limited_log.log(host, logging.WARNING, text, conn_id, host, port, exc)
             with self._sessions_lock:
-                self._sessions.pop(number, None)
+                self._sessions.pop(conn_id, None)
             if sock is not None:
                 sock.close()
-            self._unserved.append(number)  # sending may block on the core, and the main thread must not
+            self._unserved.append(conn_id)  # sending may block on the core, and the main thread must not
 
     def _serve(self, session: Session) -> None:
         try:
@@ -242,59 +244,59 @@ class Worker:
                 self._sessions.pop(session.info.connection_id, None)
             self._try_send({"op": "closed", "id": session.info.connection_id})
 
-    def _unready(self) -> str | None:
-        return self._not_serving or self._out_of_contact() or self._view.missing()
+    def _unready_reason(self) -> str | None:
+        return self._not_serving or self._lease_error() or self._view.unready_reason()
 
-    def _out_of_contact(self) -> str | None:
+    def _lease_error(self) -> str | None:
         """Return the reason for not serving if the read lease has expired, otherwise None."""
-        return None if self._lease() >= 0 else "this node has lost contact with the quorum"
+        return None if self._lease_remaining() >= 0 else "this node has lost contact with the quorum"
 
-    def _lease(self) -> float:
+    def _lease_remaining(self) -> float:
         """Return the seconds left on the read lease; negative once it has expired."""
-        if self._isolation is None:
+        if self._read_lease is None:
             return math.inf
         contact = self._reader.quorum_contact
-        return contact / 1e9 + self._isolation - time.monotonic() if contact else -math.inf
+        return contact / 1e9 + self._read_lease - time.monotonic() if contact else -math.inf
 
     def _poll_timeout(self) -> int:
         """Return the poll timeout in milliseconds, short enough to wake up when the lease expires."""
-        remaining = self._lease()
+        remaining = self._lease_remaining()
         return self._poll_ms if remaining < 0 else int(min(self._poll_ms, remaining * 1000 + 1))
 
-    def _watch_contact(self) -> None:
+    def _enforce_lease(self) -> None:
         """Stop all dumps while the lease is expired. Repeating this catches dumps that were just starting."""
-        reason = self._out_of_contact()
-        if (reason is not None) != self._isolated:
-            self._isolated = reason is not None
+        reason = self._lease_error()
+        if (reason is not None) != self._lease_expired:
+            self._lease_expired = reason is not None
             logger.debug("stopped serving: %s", reason) if reason else logger.debug("serving again")
         if reason is not None:
             self._registry.stop_all(StopReason.NOT_SERVING)
 
-    def _logged_in(self, info: ConnectionInfo, database: str | None) -> None:
+    def _on_login(self, info: ConnectionInfo, database: str | None) -> None:
         self._try_send({"op": "login", "id": info.connection_id, "user": info.user, "database": database})
 
     def _pass_through(self, sql: SqlSession, channel: Channel) -> PassThrough:
         from kingbus_node.serve.passthrough.session import PassThrough, Services  # slow to import, and often unused
 
-        number = sql.info.connection_id
+        conn_id = sql.info.connection_id
         services = Services(
             self._reader,
             self._view,
-            admit=lambda: self.request("query", id=number),
-            release=lambda: self._try_send({"op": "query_closed", "id": number}),
+            admit=lambda: self.request("query", id=conn_id),
+            release=lambda: self._try_send({"op": "query_closed", "id": conn_id}),
         )
         return PassThrough(sql, channel, services)
 
-    def kill_own(self, number: int, owner: str | None, *, query_only: bool) -> KillOutcome:
-        """End a connection of this process, or its statement; see `view.Neighbours.kill`."""
+    def kill_local(self, conn_id: int, owner: str | None, *, query_only: bool) -> KillOutcome:
+        """End a connection of this process, or its statement; see `view.NodeServices.kill`."""
         with self._sessions_lock:
-            session = self._sessions.get(number)
+            session = self._sessions.get(conn_id)
         if session is None:
             return KillOutcome.UNKNOWN
         if owner not in (None, session.info.user):
             return KillOutcome.DENIED
         for dump in self._registry.dumps():
-            if dump.id == number:
+            if dump.id == conn_id:
                 dump.request_stop(StopReason.INTERRUPTED if query_only else StopReason.KILLED)
         if query_only:
             session.interrupt()
@@ -302,7 +304,7 @@ class Worker:
             session.abort()
         return KillOutcome.ENDED
 
-    def own_processes(self) -> dict[int, Process]:
+    def local_processes(self) -> dict[int, Process]:
         """Return the process list rows of this worker, by connection id."""
         with self._sessions_lock:
             sessions = list(self._sessions.values())
@@ -313,13 +315,16 @@ class Worker:
     def _dump(self, request: DumpRequest, info: ConnectionInfo, channel: Channel) -> None:
         code, reason = 0, ""
         try:
-            if self._not_serving is not None or self._out_of_contact() is not None:
+            if self._not_serving is not None or self._lease_error() is not None:
                 raise shutting_down()
             run_dump(request, info, channel, self._reader, self._dump_settings, self._registry, self)
-        except MySQLError as refusal:
-            code = refusal.code
-            passes = (shutting_down().message, not_fetched().message)  # these concern the node, not the replica
-            reason = "" if refusal.message in passes else refusal.message
+        except MySQLError as exc:
+            code = exc.code
+            node_errors = (
+                shutting_down().message,
+                archive_unavailable().message,
+            )  # these concern the node, not the replica
+            reason = "" if exc.message in node_errors else exc.message
             raise
         finally:
             ended: Message = {"op": "undump", "id": info.connection_id, "code": code, "error": reason}
@@ -346,7 +351,7 @@ class Worker:
             return False
         return response.get("mended") is True
 
-    def _dump_begins(self, dump: Dump) -> None:
+    def _on_dump_start(self, dump: Dump) -> None:
         info, registration = dump.info, dump.info.registration
         slot = None
         if self._progress is not None and (slot := self._progress.allocate()) is not None:
@@ -369,22 +374,22 @@ class Worker:
             }
         )
 
-    def _dump_ends(self, dump: Dump) -> None:
+    def _on_dump_end(self, dump: Dump) -> None:
         """Send a dump's final position, from its own thread. Only the report thread may compute its GTID set."""
-        self._try_send(_progress(dump))
+        self._try_send(_progress_message(dump))
         if self._progress is not None and (slot := self._progress_slots.pop(dump.id, None)) is not None:
             dump.index_cell = private_cell(dump.index)
             self._progress.release(slot)
 
-    def _report_always(self) -> None:
+    def _report_loop(self) -> None:
         """Report progress forever, in a separate thread: reading GTID sets from the log must not delay wake-ups."""
-        known: _Places = {}
+        reported: _Positions = {}
         while True:
             time.sleep(_REPORT_SECONDS)
-            known = self._report(known)
+            reported = self._report(reported)
 
-    def _report(self, known: _Places) -> _Places:
-        """Send the core the progress of dumps that have moved since `known`, and return the new positions."""
+    def _report(self, reported: _Positions) -> _Positions:
+        """Send the core the progress of dumps that have moved since `reported`, and return the new positions."""
         while self._unserved:
             self._try_send({"op": "closed", "id": self._unserved.popleft()})
         # Reload even without logins, so that an invalid edit falls back to the last valid users, not older ones.
@@ -401,30 +406,30 @@ class Worker:
         with contextlib.suppress(StoreError, OSError):  # `gtid_sent` meets the same error for each dump
             state = self._reader.state()
         with self._registry.reported.pin(state):
-            return self._report_dumps(dumps, known, state)
+            return self._report_dumps(dumps, reported, state)
 
     def _report_latency(self) -> None:
         latency = self._registry.live.take_latency()
         if any(latency.counts):
             self._try_send({"op": "latency", **latency.to_message()})
 
-    def _report_dumps(self, dumps: Sequence[Dump], known: _Places, state: LogState | None) -> _Places:
+    def _report_dumps(self, dumps: Sequence[Dump], reported: _Positions, state: LogState | None) -> _Positions:
         end = self._reader.visible_index if state is None else state.index
         self._registry.live.advance()  # every dump in the shared loop is now at `end` or past it
-        current: _Places = {}
+        current: _Positions = {}
         failure: Exception | None = None
         for dump in dumps:
             index = dump.index
-            where = current[dump.id] = (dump.file, dump.position, index, dump.acknowledged.count, min(index, end))
-            if known.get(dump.id) == where:
+            position = current[dump.id] = (dump.file, dump.position, index, dump.acknowledged.count, min(index, end))
+            if reported.get(dump.id) == position:
                 continue
             gtid_sent = ""
             try:
                 gtid_sent = dump.gtid_sent()[:_MAX_GTID_REPORT]
-            except Exception as problem:  # noqa: BLE001 - this and the other dumps' positions must still be reported
-                failure = problem
+            except Exception as exc:  # noqa: BLE001 - this and the other dumps' positions must still be reported
+                failure = exc
                 del current[dump.id]  # retry at the next report
-            self._try_send({**_progress(dump), "gtid_sent": gtid_sent})
+            self._try_send({**_progress_message(dump), "gtid_sent": gtid_sent})
         if failure is not None:
             logger.warning("cannot compute a replica's GTID set for the status; will retry", exc_info=failure)
         return current
@@ -443,20 +448,22 @@ class Worker:
             logger.debug("the core process is gone: message %s not sent", message.get("op"))
 
     def request(
-        self, kind: str, timeout: float = _REQUEST_SECONDS, *, late: str = "try again", **more: Json
+        self, kind: str, timeout: float = _REQUEST_SECONDS, *, advice: str = "try again", **fields: Json
     ) -> Message:
         """Send a request to the core and return its response.
 
-        :param late: advice to add to the timeout error
+        :param advice: advice to add to the timeout error
         :raises MySQLError: on timeout, which must not be mistaken for an empty result
         """
-        response = self._requests.request(kind, timeout, **more)
+        response = self._requests.request(kind, timeout, **fields)
         if response is None:
-            raise error(ErrorCode.UNKNOWN_ERROR, f"The node's core process did not answer within {timeout:g} s: {late}")
+            raise error(
+                ErrorCode.UNKNOWN_ERROR, f"The node's core process did not answer within {timeout:g} s: {advice}"
+            )
         return response
 
 
-def _progress(dump: Dump) -> Message:
+def _progress_message(dump: Dump) -> Message:
     return {
         "op": "progress",
         "id": dump.id,
@@ -472,7 +479,7 @@ def _progress(dump: Dump) -> Message:
     }
 
 
-class _Archived:
+class _ArchiveFetcher:
     """An `Elsewhere` that asks the core to fetch binlogs from the archive."""
 
     def __init__(self, directory: Path, worker: Worker) -> None:
@@ -488,8 +495,8 @@ class _Archived:
             raise LaterError(text)
 
 
-class _Neighbours:
-    """A `view.Neighbours` that combines this worker's connections with the core's table of all others."""
+class _NodeServices:
+    """A `view.NodeServices` that combines this worker's connections with the core's table of all others."""
 
     def __init__(self, worker: Worker) -> None:
         self._worker = worker
@@ -500,25 +507,25 @@ class _Neighbours:
         return [replica for replica in found if replica is not None]
 
     def processes(self) -> Sequence[Process]:
-        local = self._worker.own_processes()
+        local = self._worker.local_processes()
         rows = self._worker.request("processes").get("rows")
         for row in rows if isinstance(rows, list) else []:
             process = process_from_json(row)
             if process is not None:
                 local.setdefault(process.connection_id, process)
-        return [local[number] for number in sorted(local)]
+        return [local[conn_id] for conn_id in sorted(local)]
 
     def kill(self, connection_id: int, owner: str | None, *, query_only: bool) -> KillOutcome:
-        outcome = self._worker.kill_own(connection_id, owner, query_only=query_only)
+        outcome = self._worker.kill_local(connection_id, owner, query_only=query_only)
         if outcome is KillOutcome.UNKNOWN:
-            late = "the connection may still be ended"
-            response = self._worker.request("kill", late=late, id=connection_id, owner=owner, query=query_only)
+            advice = "the connection may still be ended"
+            response = self._worker.request("kill", advice=advice, id=connection_id, owner=owner, query=query_only)
             outcome = KillOutcome(text_of(response, "end"))
         return outcome
 
     def purge(self, to_file: str | None, before: float | None) -> PurgeOutcome | None:
-        late = "the purge continues, but has not been committed yet"
-        response = self._worker.request("purge", _PURGE_SECONDS, late=late, to=to_file, before=before)
+        advice = "the purge continues, but has not been committed yet"
+        response = self._worker.request("purge", _PURGE_SECONDS, advice=advice, to=to_file, before=before)
         if response.get("unknown"):
             raise error(ErrorCode.UNKNOWN_TARGET_BINLOG, "Target log not found in binlog index")
         if problem := text_of(response, "problem"):

@@ -289,14 +289,14 @@ class _Client(Connection):
             data += piece
         return bytes(data)
 
-    def _read_some(self, most: int) -> bytes:
+    def _read_some(self, limit: int) -> bytes:
         sock, reader = self._sock, self._rfile
         if sock is None or reader is None:
             return b""
         try:
             self._current_timeout = None  # invalidate PyMySQL's cached timeout
             sock.settimeout(max(0.001, self._deadline - time.monotonic()))
-            return reader.read1(most)
+            return reader.read1(limit)
         except OSError as error:
             self._force_close()  # type: ignore[attr-defined]
             raise pymysql.err.OperationalError(

@@ -253,7 +253,7 @@ class Cursor:
         data, side = self._buffer.data, self._side.data
         sides = list(map(side.__getitem__, map(slice, side_ends, side_ends[1:])))
         payloads = list(map(data.__getitem__, map(slice, ends, ends[1:])))
-        vectors = [part for both in zip(sides, payloads, strict=True) for part in both]
+        vectors = [part for pair in zip(sides, payloads, strict=True) for part in pair]
         _scatter(segment, vectors, int(run[0]["offset"]), total)
         words = self._side[: side_ends[-1]].view("<u4")
         sums = _sums(segment, run, side_bounds[:-1] >> 2, words)
@@ -298,11 +298,11 @@ class Cursor:
         start = big.position
         end = min(start + max_bytes, big.length)
         first = int(np.searchsorted(big.offsets, start))
-        behind = int(np.searchsorted(big.offsets, end))  # packets first … behind - 1 begin in this piece
-        whole = end == big.length or (behind < len(big.offsets) and int(big.offsets[behind]) == end)
-        if not whole and behind > first and int(big.offsets[behind - 1]) > start:
-            behind -= 1  # the last packet does not fit, so it begins the next piece
-            end = int(big.offsets[behind])
+        stop = int(np.searchsorted(big.offsets, end))  # packets first … behind - 1 begin in this piece
+        whole = end == big.length or (stop < len(big.offsets) and int(big.offsets[stop]) == end)
+        if not whole and stop > first and int(big.offsets[stop - 1]) > start:
+            stop -= 1  # the last packet does not fit, so it begins the next piece
+            end = int(big.offsets[stop])
         data = self._part(segment, big, start, end)
         big.position = end
         complete = end == big.length
@@ -310,11 +310,11 @@ class Cursor:
             self._big = None
             self._advance(1)
         bounds = np.array([0, end - start], np.int64)
-        packets = big.offsets[first:behind] - start
+        packets = big.offsets[first:stop] - start
         # Subtract the framing before this piece: a header per packet, and a 0x00 before each event.
-        around = PACKET_HEADER * first + int(np.count_nonzero(~big.continuation[:first]))
-        position = int(big.record[0]["start_pos"]) + start - around
-        return Block(data, big.record, bounds, packets, big.continuation[first:behind], start, position, complete)
+        framing = PACKET_HEADER * first + int(np.count_nonzero(~big.continuation[:first]))
+        position = int(big.record[0]["start_pos"]) + start - framing
+        return Block(data, big.record, bounds, packets, big.continuation[first:stop], start, position, complete)
 
     def _part(self, segment: Segment, big: _Big, start: int, end: int) -> memoryview:
         """Return ``payload[start:end]``, verified by reading out to the nearest running checksums."""

@@ -202,8 +202,8 @@ class LogReader:
         oldest = state.first_index if self.has_remote_entries else self._file(state, state.oldest_file).start_index
         # Every file that starts before this segment is accepted; those inside it are tested one by one.
         segment = self._last_segment_where(accepts, oldest, state.index) or self._segments.find(oldest)
-        begin, behind = max(segment.first_index, oldest), self._segments.behind(segment)
-        end = state.index if behind is None else min(behind - 1, state.index)
+        begin, stop = max(segment.first_index, oldest), self._segments.behind(segment)
+        end = state.index if stop is None else min(stop - 1, state.index)
         folded = self._segments.state_at(begin - 1)
         best = folded.file_id
         for located, segment in self._segments.entries(begin, end):
@@ -225,8 +225,8 @@ class LogReader:
         segment = self._last_segment_where(lambda executed: not holds(executed), oldest, state.index)
         if segment is None:
             return None
-        folded, behind = segment.state_before(), self._segments.behind(segment)
-        end = state.index if behind is None else min(behind - 1, state.index)
+        folded, stop = segment.state_before(), self._segments.behind(segment)
+        end = state.index if stop is None else min(stop - 1, state.index)
         for located, source in self._segments.entries(segment.first_index, end):
             fold_stored(folded, located, source)
             if located.header.transaction_count and folded.executed is not None and holds(folded.executed):
@@ -302,12 +302,12 @@ class LogReader:
         if position > info.end_pos:
             raise PositionPastEndError(info.name, position, info.end_pos)
         following = None if file_id >= state.file_id else self._file(state, file_id + 1)
-        behind = state.index + 1 if following is None else following.start_index
+        stop = state.index + 1 if following is None else following.start_index
         if position == info.end_pos:
-            return behind, 0
+            return stop, 0
         if position < FIRST_POSITION:
             raise PositionInsideEventError(info.name, position, 0)
-        index = self._entry_at(info.start_index, behind, position)
+        index = self._entry_at(info.start_index, stop, position)
         end = int(self._segments.record(index)[1][0]["end_pos"])
         if position == end:
             return index + 1, 0
@@ -401,9 +401,9 @@ class LogReader:
         count = bisect_left(ids, index, key=lambda file_id: self._file(state, file_id).start_index)
         return self._file(state, ids[count - 1]) if count else None
 
-    def _entry_at(self, first: int, behind: int, position: int) -> int:
+    def _entry_at(self, first: int, stop: int, position: int) -> int:
         """Return the last entry with events in ``range(first, behind)`` that starts at or before `position`."""
-        indexes = range(first, behind)
+        indexes = range(first, stop)
         count = bisect_right(indexes, position, key=lambda at: int(self._segments.record(at)[1][0]["start_pos"]))
         for index in reversed(indexes[:count]):
             record = self._segments.record(index)[1][0]

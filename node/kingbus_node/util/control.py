@@ -70,8 +70,8 @@ class ControlSocket:
                 self._socket.sendmsg([data], ancillary)
             except BlockingIOError:
                 return
-            except OSError as problem:
-                raise ControlClosedError(str(problem)) from problem
+            except OSError as error:
+                raise ControlClosedError(str(error)) from error
             self._queue.popleft()
             if passed is not None:
                 passed.close()
@@ -87,8 +87,8 @@ class ControlSocket:
             )
         except BlockingIOError:
             return None
-        except OSError as problem:
-            raise ControlClosedError(str(problem)) from problem
+        except OSError as error:
+            raise ControlClosedError(str(error)) from error
         if not data:
             raise ControlClosedError("the other process has closed the connection")
         passed: socket.socket | None = None

@@ -79,10 +79,10 @@ class Followed(Generic[_T]):
             return
         try:
             self._made = self._load()
-        except self._failure as problem:
-            if str(problem) != self._last_error:
-                self._log.error("cannot reload %s, keeping the previous one: %s", self._what, problem)
-            self._last_error = str(problem)
+        except self._failure as error:
+            if str(error) != self._last_error:
+                self._log.error("cannot reload %s, keeping the previous one: %s", self._what, error)
+            self._last_error = str(error)
         else:
             self._log.info("reloaded %s from %s", self._what, self._files[0])
             self._stamp, self._last_error = found, ""

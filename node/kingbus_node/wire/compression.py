@@ -74,7 +74,7 @@ class Compression:
         self._data = bytearray()
 
     @property
-    def held(self) -> int:
+    def buffered(self) -> int:
         """The number of received bytes that are not decompressed yet."""
         return len(self._data)
 
@@ -145,8 +145,8 @@ def _decompress(body: bytes, size: int, algorithm: Algorithm) -> bytes:
     machine = zstd.ZstdDecompressor(None, _ZSTD_OPTIONS) if algorithm is Algorithm.ZSTD else zlib.decompressobj()
     try:
         data = machine.decompress(body, size)
-    except (zlib.error, zstd.ZstdError) as problem:
-        raise malformed(f"a compressed packet cannot be decompressed: {problem}") from problem
+    except (zlib.error, zstd.ZstdError) as exc:
+        raise malformed(f"a compressed packet cannot be decompressed: {exc}") from exc
     if len(data) != size or not machine.eof or machine.unused_data:
         raise malformed(f"a compressed packet does not decompress to its declared size of {size} bytes")
     return data

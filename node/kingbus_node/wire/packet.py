@@ -59,7 +59,7 @@ class PacketAssembler:
         return self._expected - len(self._body)
 
     @property
-    def held(self) -> int:
+    def buffered(self) -> int:
         return len(self._body)
 
     def feed(self, data: bytes) -> bytes | None:

@@ -82,8 +82,8 @@ def _random_subset(random: Random, everything: GtidSet, purged: GtidSet) -> Gtid
 def mysql_by_gtid(random: Random, everything: GtidSet, purged: GtidSet, positions: Places) -> Request:
     """Return a COM_BINLOG_DUMP_GTID, sometimes with a file and position. `everything` is the executed set."""
     name, position = _position(random, positions) if random.random() < 0.2 else ("", 4)
-    held = _random_subset(random, everything, purged)
-    command = gtid_command(held.encode(), random.choice([1, 3, 5, 7]), name, position)
+    gtids = _random_subset(random, everything, purged)
+    command = gtid_command(gtids.encode(), random.choice([1, 3, 5, 7]), name, position)
     return Request(command, _checksum(random) or {"source_binlog_checksum": b"CRC32"})
 
 

@@ -41,8 +41,8 @@ def switched(chain: Chain, replica: Server) -> Chain:
 def reset_binlogs(source: Server) -> None:
     """Restart the binlog numbering at 1, keeping the GTID state."""
     if source.flavor is Flavor.MYSQL:
-        held = executed(source)
-        source.sql("RESET BINARY LOGS AND GTIDS", f"SET GLOBAL gtid_purged = '{held}'")
+        gtids = executed(source)
+        source.sql("RESET BINARY LOGS AND GTIDS", f"SET GLOBAL gtid_purged = '{gtids}'")
     else:
         state = text(source.value("SELECT @@gtid_binlog_state"))
         source.sql("RESET MASTER", f"SET GLOBAL gtid_binlog_state = '{state}'")

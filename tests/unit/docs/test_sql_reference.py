@@ -118,7 +118,7 @@ def test_sql_page_is_current():
         examples="\n".join(f"| `{'`, `'.join(group)}` | {note} |" for group, note in EXAMPLES.items()),
         read_only=listed(statements._READ_ONLY),
         administration=listed(statements._ADMINISTRATION),
-        functions=listed(f"{name}()" for name in (*expressions._FUNCTIONS, *expressions._FUNCTIONS_OF_VALUES)),
+        functions=listed(f"{name}()" for name in (*expressions._FUNCTIONS, *expressions._FUNCTIONS_WITH_ARGS)),
         interval=variable_refresh.INTERVAL,
         net=variable_tables.MAX_NET_TIMEOUT,
         wait=variable_tables.MAX_WAIT_TIMEOUT,

@@ -39,7 +39,7 @@ class Node:
         if contact is not None:
             self.contact = contact
         self.fence.renew()
-        return self.fence.reason() is None
+        return self.fence.unready_reason() is None
 
 
 @pytest.fixture
@@ -49,7 +49,7 @@ def node() -> Node:
 
 def test_nothing_is_served_before_there_was_contact(node: Node) -> None:
     assert not node.serves(at=100.0)
-    reason = node.fence.reason()
+    reason = node.fence.unready_reason()
     assert reason == "this node has not caught up with a quorum yet: nobody answers"
     assert node.leases == []
 
@@ -59,7 +59,7 @@ def test_the_time_counts_from_the_last_contact_however_late_it_is_noticed(node: 
     assert node.leases == [100_000_000_000]
     assert node.serves(at=102.9)
     assert not node.serves(at=103.1)
-    assert "3.1 s ago: nobody answers" in (node.fence.reason() or "")
+    assert "3.1 s ago: nobody answers" in (node.fence.unready_reason() or "")
     assert node.leases == [100_000_000_000], "looking prolongs nothing"
     assert node.serves(at=104.0, contact=103.5)
 
@@ -73,7 +73,7 @@ def test_a_leader_that_is_lost_takes_nothing_of_the_time_away(node: Node) -> Non
 def test_a_node_that_is_far_behind_is_not_served_from_although_it_is_in_touch(node: Node) -> None:
     node.known_commit_index = 100
     assert not node.serves(at=100.0, contact=100.0)
-    assert "it is 95 entries behind" in (node.fence.reason() or "")
+    assert "it is 95 entries behind" in (node.fence.unready_reason() or "")
     assert node.leases == []
     node.commit_index = 100
     assert node.serves(at=100.1)
@@ -104,9 +104,9 @@ def test_a_node_that_comes_back_is_not_level_by_what_it_knew_before(node: Node) 
 
 def test_who_is_barred_does_not_serve_from_that_moment_on(node: Node) -> None:
     why: list[str] = []
-    node.fence = ReadLease(node, node, ISOLATION, lambda: node.now, barred=lambda: why[0] if why else None)
+    node.fence = ReadLease(node, node, ISOLATION, lambda: node.now, blocked_reason=lambda: why[0] if why else None)
     assert node.serves(at=100.0, contact=100.0)
     why.append("this disk is of another cluster")
     leases = list(node.leases)
     assert not node.serves(at=101.0, contact=101.0)
-    assert (node.fence.reason(), node.leases) == (why[0], leases)
+    assert (node.fence.unready_reason(), node.leases) == (why[0], leases)

@@ -326,7 +326,7 @@ def test_volumes_that_were_never_of_this_cluster_are_not_thrown_away_with_its_ow
     world.settle()
     members = {name(ordinal): Member(True, 90 + ordinal) for ordinal in range(3)}
     world.rafts.clusters.append(Raft("last-year", members, 0, index=500, term=7))
-    world.claims[3] = Claim("by-hand", "50Gi", Disk(90, "last-year", 500, 7), created=0, kept=True)
+    world.claims[3] = Claim("by-hand", "50Gi", Disk(90, "last-year", 500, 7), created=0, retained=True)
     world.settle()
     world.change(replicas=5)
     for _ in range(12):

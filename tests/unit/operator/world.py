@@ -101,7 +101,7 @@ class Claim:
     size: str
     incarnation: Disk
     created: int
-    kept: bool = False
+    retained: bool = False
     """Its volume is older than the claim."""
     lost: bool = False
     unwanted: bool = False
@@ -174,7 +174,7 @@ class World:
             owned=claim.owned,
             terminating=claim.terminating,
             removed=claim.removed,
-            young=claim.created >= self.created and not claim.kept,
+            young=claim.created >= self.created and not claim.retained,
             cluster=claim.cluster,
             chosen=claim.chosen,
             expandable=True,
@@ -293,7 +293,7 @@ class World:
                 ordinal = _ordinal(own)
                 old = self.claims[ordinal]
                 assert old.uid == claim_uid
-                assert old.incarnation.cluster == self.written or not (old.incarnation.cluster or old.kept), (
+                assert old.incarnation.cluster == self.written or not (old.incarnation.cluster or old.retained), (
                     "it is somebody else's"
                 )
                 assert all(name(ordinal) not in raft.members for raft in self._own())
@@ -454,7 +454,7 @@ class World:
 
     def keep_volume(self, ordinal: int, disk: Disk) -> None:
         """Bind a PersistentVolume with existing data to the claim, which may be new."""
-        self.claims[ordinal].incarnation, self.claims[ordinal].kept = disk, True
+        self.claims[ordinal].incarnation, self.claims[ordinal].retained = disk, True
 
     def served(self) -> set[str]:
         """Return the clusters whose data replicas get at ``<name>-replicas``."""

@@ -110,7 +110,7 @@ class Served:
         self._look()
 
     def _look(self) -> None:
-        self.closed += self.fence.reason() is not None
+        self.closed += self.fence.unready_reason() is not None
         self.fence.renew()
         self.world.after(0.25, self._look)
 

@@ -102,19 +102,19 @@ class Importer:
         offsets: list[int],
         packets: np.ndarray[tuple[int], np.dtype[np.uint32]],
         first: int,
-        behind: int,
+        stop: int,
         flags: int,
         delta: bytes,
     ) -> None:
-        start, end = offsets[first], offsets[behind]
+        start, end = offsets[first], offsets[stop]
         place = packets & np.uint32(CONTINUATION - 1)
         mine = packets[(place >= start) & (place < end)] - np.uint32(start)
-        length = sum(map(len, events[first:behind]))
+        length = sum(map(len, events[first:stop]))
         source = self._names if flags & Flag.FILE_START else None
-        (timestamp,) = struct.unpack_from("<I", events[behind - 1])
+        (timestamp,) = struct.unpack_from("<I", events[stop - 1])
         entry = Entry(
             Kind.DATA, flags, self._file_id, timestamp, self._position, self._position + length,
-            Meta(delta, source), mine, buffer[start:end], behind - first, int(bool(delta)),
+            Meta(delta, source), mine, buffer[start:end], stop - first, int(bool(delta)),
         )  # fmt: skip
         self._position += length
         append(self._log, [entry], 1)

@@ -18,7 +18,7 @@ from unit.serve.fakes import FakeNeighbours, FakeView
 
 from kingbus_node.serve.channel import Channel
 from kingbus_node.serve.keys import SERVER_CERTIFICATE, SERVER_KEY, RsaPair, ensure_keys
-from kingbus_node.serve.session import Session, Shared, Timeouts
+from kingbus_node.serve.session import Session, Timeouts, WorkerContext
 from kingbus_node.serve.session_state import ConnectionInfo
 from kingbus_node.serve.tls import TlsContext
 from kingbus_node.serve.users import Users
@@ -79,14 +79,14 @@ class TestServer:
         self.logins: list[str] = []
         self.sessions: list[Session] = []
         self.threads: list[threading.Thread] = []
-        self._server = Shared(
+        self._server = WorkerContext(
             view=self.view,
             users=Users(keys.directory / "users.yaml"),
             rsa=keys.rsa,
             tls=keys.tls.get if tls else lambda: None,
             require_tls=require_tls,
-            neighbours=self.neighbours,
-            unready=lambda: unready,
+            node=self.neighbours,
+            unready_reason=lambda: unready,
             dump=dump or self._record_dump,
             timeouts=timeouts or PATIENT,
             on_login=lambda state, _: self.logins.append(state.user),
@@ -209,8 +209,8 @@ class Client(_Connection):
         try:
             while True:
                 self.receive()
-        except pymysql.MySQLError as problem:
-            code, text = problem.args
+        except pymysql.MySQLError as error:
+            code, text = error.args
             return code, text
 
     @property

@@ -72,7 +72,7 @@ class FakeView:
 
 @dataclass
 class FakeNeighbours:
-    """A fake `view.Neighbours`.
+    """A fake `view.NodeServices`.
 
     `owners`: the user of each connection that can be killed.
     `killed`, `interrupted`: the ids given to KILL CONNECTION and to KILL QUERY.

@@ -6,7 +6,7 @@ from support.binlogs.make import UUID, Maker
 from unit.serve.dumps import SERVER_ID, Served, placed
 
 from kingbus_node.binlog.constants import EventType
-from kingbus_node.serve.dump.artificial import Artificial
+from kingbus_node.serve.dump.artificial import ArtificialEvents
 
 MAKER = Maker()
 
@@ -49,10 +49,10 @@ class Growing:
         return made
 
     def heartbeat(self, version: int = 1) -> bytes:
-        return Artificial(SERVER_ID, version, True, self.name).heartbeat(self.position)
+        return ArtificialEvents(SERVER_ID, version, True, self.name).heartbeat(self.position)
 
     def rotate(self) -> bytes:
-        return Artificial(SERVER_ID, 1, True, self.name).rotate(4)
+        return ArtificialEvents(SERVER_ID, 1, True, self.name).rotate(4)
 
 
 def uuid(first: int, last: int) -> str:

@@ -18,7 +18,7 @@ from kingbus_node.binlog.constants import EventType
 from kingbus_node.binlog.event import Gtid, MariadbGtidEvent
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
-from kingbus_node.serve.dump.artificial import Artificial
+from kingbus_node.serve.dump.artificial import ArtificialEvents
 
 _T = EventType
 
@@ -61,7 +61,7 @@ def mysql_start(files: Sequence[File], held: GtidSet) -> int:
 
 def mysql_stream(files: Sequence[File], held: GtidSet, *, name: str = "", heartbeat_version: int = 1) -> list[bytes]:
     """Return the events of a non-blocking COM_BINLOG_DUMP_GTID."""
-    artificial = Artificial(SERVER_ID, heartbeat_version, True)
+    artificial = ArtificialEvents(SERVER_ID, heartbeat_version, True)
     number = [file.name for file in files].index(name) if name else mysql_start(files, held)
     gtids = [gtid for event in files[number].events if (gtid := _gtid(event)) is not None]
     clears_created = not name and bool(gtids) and held >= gtids[0]
@@ -177,7 +177,7 @@ class MariadbDump:
     def _stream(self) -> list[bytes]:
         self._check()
         number = self._find()
-        artificial = Artificial(SERVER_ID, 1, True)
+        artificial = ArtificialEvents(SERVER_ID, 1, True)
         out: list[bytes] = []
         passed = MariadbState()
         skip = "no"

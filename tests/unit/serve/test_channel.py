@@ -161,17 +161,17 @@ def received(channel: Channel) -> bytes:
     ends = time.monotonic() + 60
     with contextlib.suppress(DisconnectedError):
         while time.monotonic() < ends:
-            for part in channel.received():
+            for part in channel.recv_pending():
                 data += part
     return data
 
 
 def test_input_is_taken_without_waiting_until_the_peer_closes() -> None:
     with connected() as (channel, peer):
-        assert list(channel.received()) == []
+        assert list(channel.recv_pending()) == []
         peer.sendall(b"whatever")
         select.select([channel], [], [], 60)  # loopback may deliver a moment after it has taken the data
-        assert list(channel.received()) == [b"whatever"]
+        assert list(channel.recv_pending()) == [b"whatever"]
         peer.sendall(b"more")
         peer.shutdown(socket.SHUT_WR)
         assert received(channel) == b"more"
@@ -318,7 +318,7 @@ def test_short_write_of_send_nowait_is_finished_by_send_rest(
         while channel.send_nowait(bytearray(blocks[-1])):
             blocks.append(os.urandom(50_000))
         channel.set_blocking(True)
-        sender = threading.Thread(target=channel.send_rest)
+        sender = threading.Thread(target=channel.flush)
         sender.start()
         if compress:
             twin = Compression()

@@ -89,26 +89,26 @@ def test_a_dump_is_reported_with_its_progress() -> None:
     assert (report.file, report.position, report.index, report.sent_bytes) == ("binlog.000002", 99, 5, 10)
     table.apply_message(1, {"op": "undump", "id": number, "code": 1236, "sent": 12})
     assert table.reports() == []
-    assert table.refusals == {1236: 1}
+    assert table.dump_errors == {1236: 1}
     assert table.sent_bytes_ended == 12
 
 
 def test_the_same_replica_is_found_in_other_workers() -> None:
     table = ConnectionTable()
     first, second = dumping(table, 0, uuid="u"), dumping(table, 1, uuid="u")
-    assert table.same_replica("u", 0, second) == {0}
-    assert table.same_replica("u", 0, first) == {1}
+    assert table.workers_with_replica("u", 0, second) == {0}
+    assert table.workers_with_replica("u", 0, first) == {1}
     third = dumping(table, 0, server_id=5)
-    assert table.same_replica("", 5, 0) == {0}
-    assert table.same_replica("", 5, third) == set()
-    assert table.same_replica("", 0, 0) == set()
+    assert table.workers_with_replica("", 5, 0) == {0}
+    assert table.workers_with_replica("", 5, third) == set()
+    assert table.workers_with_replica("", 0, 0) == set()
 
 
 def test_a_worker_that_is_gone_takes_its_connections_with_it() -> None:
     table = ConnectionTable()
     gone, stays = dumping(table, 0), dumping(table, 1)
     table.apply_message(0, {"op": "progress", "id": gone, "sent": 50})
-    table.worker_gone(0)
+    table.remove_worker(0)
     assert [report.connection_id for report in table.reports()] == [stays]
     assert table.sent_bytes_ended == 50
     assert table.worker_of(gone) is None
@@ -221,7 +221,7 @@ def test_what_a_replica_was_sent_is_not_forgotten_when_it_comes_back_elsewhere()
     table = ConnectionTable()
     first = dumping(table, 0, uuid="u", server_id=7)
     progress(table, 0, first, 1000)
-    table.worker_gone(0)
+    table.remove_worker(0)
     assert table.reports() == []
     progress(table, 1, dumping(table, 1, uuid="u", server_id=7), 10)
     (report,) = table.reports()
@@ -247,7 +247,7 @@ def test_only_so_many_replicas_that_are_gone_are_remembered() -> None:
         table.apply_message(0, {"op": "closed", "id": number})
     assert len(table.disconnected()) == 1000
     assert table.sent_bytes() == 1101
-    assert table.refusals == {1236: 1101}
+    assert table.dump_errors == {1236: 1101}
 
 
 def leave(table: ConnectionTable, number: int, error: str = "") -> None:
@@ -279,15 +279,15 @@ def test_what_others_tell_of_replicas_counts_only_if_it_is_newer() -> None:
     leave(other, dumping(other, 0, uuid="u", server_id=7))
     (told,) = other.disconnected()
     here = dumping(table, 0, uuid="u", server_id=7)
-    table.recall([told])
+    table.merge_disconnected([told])
     assert table.reports()[0].sent_before == 0, "nothing is counted twice"
     leave(table, here)
     assert other.forget("u")
     assert not other.forget("u")
     assert other.disconnected() == []
-    table.recall(other.disconnected(forgotten=True))
+    table.merge_disconnected(other.disconnected(forgotten=True))
     assert table.disconnected() == [], "it is forgotten everywhere"
-    table.recall([told])
+    table.merge_disconnected([told])
     assert table.disconnected() == []
     leave(table, dumping(table, 0, uuid="u", server_id=7))
     assert [left.identity for left in table.disconnected()] == ["u"], "it has come back"

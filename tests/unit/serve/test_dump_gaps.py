@@ -12,7 +12,7 @@ from unit.serve.dumps import SERVER_ID, Served, at, beyond, placed
 from kingbus_node.binlog.build import fix_format_description, rotate_event
 from kingbus_node.binlog.constants import EventType, Flavor
 from kingbus_node.binlog.gtid import format_uuid
-from kingbus_node.serve.dump.artificial import Artificial
+from kingbus_node.serve.dump.artificial import ArtificialEvents
 
 MAKER = Maker()
 FILE = "binlog.000001"
@@ -20,7 +20,7 @@ GAP = 1000
 
 
 def rotate(position: int, file: str = FILE) -> bytes:
-    return Artificial(SERVER_ID, 1, True, file).rotate(position)
+    return ArtificialEvents(SERVER_ID, 1, True, file).rotate(position)
 
 
 def transactions(first: int, count: int) -> list[bytes]:

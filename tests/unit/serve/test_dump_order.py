@@ -14,7 +14,7 @@ from unit.serve.dumps import CAPABLE, CRC32, NONE, SERVER_ID, Served, at, beyond
 
 from kingbus_node.binlog.checksum import with_checksum
 from kingbus_node.binlog.constants import EventType, Flavor
-from kingbus_node.serve.dump.artificial import Artificial
+from kingbus_node.serve.dump.artificial import ArtificialEvents
 from kingbus_node.wire.commands import DumpFlag
 
 _T = EventType
@@ -23,7 +23,7 @@ EOF = b"\xfe\0\0\x02\0"
 
 def rotate(file: str, position: int = 4, *, checksum: bool = True) -> bytes:
     """The artificial event that names a file."""
-    return Artificial(SERVER_ID, 1, checksum, file).rotate(position)
+    return ArtificialEvents(SERVER_ID, 1, checksum, file).rotate(position)
 
 
 @pytest.fixture
@@ -36,7 +36,7 @@ def mysql(tmp_path: Path) -> Iterator[Served]:
 
 
 def test_invented_events_are_those_that_were_captured() -> None:
-    mysql = Artificial(1, 2, True, "binlog.000001")
+    mysql = ArtificialEvents(1, 2, True, "binlog.000001")
     assert mysql.rotate(4).hex() == (
         "0000000004010000002c000000000000002000040000000000000062696e6c6f672e303030303031e9d2ca6e"
     )
@@ -46,7 +46,7 @@ def test_invented_events_are_those_that_were_captured() -> None:
     )
     mysql.checksum, mysql.file = False, "binlog.000001"
     assert mysql.rotate(4).hex() == "00000000040100000028000000000000002000040000000000000062696e6c6f672e303030303031"
-    mariadb = Artificial(11, 1, True, "binlog.000002")
+    mariadb = ArtificialEvents(11, 1, True, "binlog.000002")
     assert mariadb.heartbeat(609).hex() == "000000001b0b0000002400000061020000000062696e6c6f672e303030303032244ce075"
 
 

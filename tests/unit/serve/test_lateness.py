@@ -6,7 +6,7 @@ import pytest
 
 from kingbus_node.serve.dump import replica_ahead as dump_replica_ahead
 from kingbus_node.serve.dump.refusals import replica_ahead
-from kingbus_node.serve.dump.replica_ahead import Lateness
+from kingbus_node.serve.dump.replica_ahead import ReplicaAheadPolicy
 from kingbus_node.serve.dump.start import MaybeLateError
 from kingbus_node.wire.errors import MySQLError
 
@@ -46,29 +46,29 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
 
 
 def test_a_log_that_is_all_there_is_refuses_when_the_time_is_up(clock: Clock) -> None:
-    waiting = Lateness(3.0, None)
-    assert waiting.wait(LATE, 7) == 3.0
+    waiting = ReplicaAheadPolicy(3.0, None)
+    assert waiting.next_delay(LATE, 7) == 3.0
     clock.now += 3
     with pytest.raises(MySQLError, match="Replica has more GTIDs"):
-        waiting.wait(LATE, 7)
+        waiting.next_delay(LATE, 7)
 
 
 def test_it_is_refused_when_the_log_has_come_to_where_the_source_was(clock: Clock) -> None:
-    waiting = Lateness(3.0, Source(9))
-    step = waiting.wait(LATE, 7)
+    waiting = ReplicaAheadPolicy(3.0, Source(9))
+    step = waiting.next_delay(LATE, 7)
     assert step is not None
     assert 0 < step < 1, "most of what is late comes at once: nobody is asked about that"
     clock.now += step
-    assert waiting.wait(LATE, 7) == 0, "look again: what was asked for may have come with the answer"
-    assert waiting.wait(LATE, 8) == 3.0 - step, "this node has not got there itself"
+    assert waiting.next_delay(LATE, 7) == 0, "look again: what was asked for may have come with the answer"
+    assert waiting.next_delay(LATE, 8) == 3.0 - step, "this node has not got there itself"
     with pytest.raises(MySQLError, match="Replica has more GTIDs"):
-        waiting.wait(LATE, 9)
+        waiting.next_delay(LATE, 9)
 
 
 def test_while_nobody_knows_it_is_told_to_come_again(clock: Clock) -> None:
     source = Source(None)
-    waiting = Lateness(3.0, source)
-    while (step := waiting.wait(LATE, 7)) is not None:
+    waiting = ReplicaAheadPolicy(3.0, source)
+    while (step := waiting.next_delay(LATE, 7)) is not None:
         clock.now += step
     assert clock.now == 103.0
     assert source.asked == 3, "the source may be connected again meanwhile"

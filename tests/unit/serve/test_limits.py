@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from unit.serve.sql_client import Connection
 
-from kingbus_node.serve.memory import Memory, Share
+from kingbus_node.serve.memory import ConnectionMemory, MemoryBudget
 from kingbus_node.wire import limits
 from kingbus_node.wire.errors import MalformedError
 
@@ -72,17 +72,17 @@ def test_kill_query_ends_a_statement_wherever_it_is(session: Connection, stateme
 
 
 def test_who_holds_little_is_never_refused_for_what_others_hold() -> None:
-    memory = Memory(1 << 20)
-    greedy, modest = Share(memory), Share(memory)
-    greedy.kept = (1 << 20) + limits.HELD_FREELY
-    greedy.hold()
-    assert memory.held == 1 << 20
-    modest.hold(limits.HELD_FREELY)
+    memory = MemoryBudget(1 << 20)
+    greedy, modest = ConnectionMemory(memory), ConnectionMemory(memory)
+    greedy.retained = (1 << 20) + limits.HELD_FREELY
+    greedy.set_usage()
+    assert memory.used == 1 << 20
+    modest.set_usage(limits.HELD_FREELY)
     with pytest.raises(MalformedError, match="Too many connections: the 1 MiB memory limit") as refused:
-        modest.hold(limits.HELD_FREELY + 1)
+        modest.set_usage(limits.HELD_FREELY + 1)
     assert refused.value.code == 1040
-    assert memory.held == 1 << 20
+    assert memory.used == 1 << 20
     greedy.close()
-    modest.hold(limits.HELD_FREELY + 1)
+    modest.set_usage(limits.HELD_FREELY + 1)
     modest.close()
-    assert memory.held == 0
+    assert memory.used == 0

@@ -69,10 +69,10 @@ def test_a_view_is_what_sql_wants(logs: Logs) -> None:
 
 
 def test_what_is_missing_before_replicas_can_be_served_is_told(logs: Logs) -> None:
-    assert logs.view(Flavor.MYSQL).missing() is None
-    assert logs.view(Flavor.MYSQL, facts={}).missing() == "no source has been reached yet"
-    assert logs.view(Flavor.MYSQL, facts={"source": SOURCE}).missing() == "the cluster has no server_uuid yet"
-    assert logs.view(Flavor.MARIADB, facts={"source": SOURCE}).missing() is None
+    assert logs.view(Flavor.MYSQL).unready_reason() is None
+    assert logs.view(Flavor.MYSQL, facts={}).unready_reason() == "no source has been reached yet"
+    assert logs.view(Flavor.MYSQL, facts={"source": SOURCE}).unready_reason() == "the cluster has no server_uuid yet"
+    assert logs.view(Flavor.MARIADB, facts={"source": SOURCE}).unready_reason() is None
     assert logs.view(Flavor.MARIADB, facts={}).version.startswith("10.")
 
 

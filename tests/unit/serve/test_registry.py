@@ -127,7 +127,7 @@ def test_a_killed_dump_is_cut_even_while_it_sends(dumps: Dumps) -> None:
     dump.request_stop(StopReason.KILLED)
     assert dump.stop is StopReason.SHUTDOWN  # the first reason counts, the connection is cut all the same
     with pytest.raises(DisconnectedError):
-        list(dump.channel.received())
+        list(dump.channel.recv_pending())
 
 
 def test_a_closing_registry_stops_those_who_come_late(dumps: Dumps) -> None:

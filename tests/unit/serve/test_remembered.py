@@ -13,7 +13,7 @@ import pytest
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.serve import replica_history
 from kingbus_node.serve.connections import ReplicaReport
-from kingbus_node.serve.replica_history import RememberedFile
+from kingbus_node.serve.replica_history import ReplicaHistory
 
 REPLICA = ReplicaReport(
     7, 2, "\x00\ufffd\u202e\"'", "10.0.0.1", 5000, "repl", "9.7", True, "", 0, "b.1", 99, 5, 0, "u:1-5", 10, 1.5
@@ -34,13 +34,13 @@ class Supervisor:
         assert forgotten
         return self.left
 
-    def remember(self, replicas: Iterable[ReplicaReport]) -> None:
+    def merge_disconnected(self, replicas: Iterable[ReplicaReport]) -> None:
         self.left += replicas
 
 
 def run(path: Path, supervisor: Supervisor) -> list[ReplicaReport]:
     """A node begins and ends; what it remembered at the beginning."""
-    file = RememberedFile(path, supervisor)
+    file = ReplicaHistory(path, supervisor)
     file.start()
     known = list(supervisor.left)
     file.stop()
@@ -58,14 +58,14 @@ def test_who_was_connected_or_had_left_is_known_after_a_restart(tmp_path: Path) 
 def test_what_one_node_knows_another_one_remembers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its disk may be lost. Clocks differ, and what cannot be read is left out."""
     monkeypatch.setattr(replica_history, "_POLL_INTERVAL", 0.01)
-    first = RememberedFile(tmp_path / "1", Supervisor([REPLICA], [replace(REPLICA, uuid="other", last_seen=5000.0)]))
+    first = ReplicaHistory(tmp_path / "1", Supervisor([REPLICA], [replace(REPLICA, uuid="other", last_seen=5000.0)]))
 
     def told() -> list[object]:
-        clock, replicas = json.loads(json.dumps(first.shared()))
+        clock, replicas = json.loads(json.dumps(first.export()))
         return [None, [1], [1, [{}]], [clock + 1000, replicas]]  # a clock that is ahead by so much
 
     other = Supervisor()
-    second = RememberedFile(tmp_path / "2", other, told)
+    second = ReplicaHistory(tmp_path / "2", other, told)
     second.start()
     wait_until(lambda: other.left, 60, "the other node to be heard", interval=0.01)
     second.stop()

@@ -100,7 +100,7 @@ def test_an_empty_password_works_where_it_is_set(server: TestServer, default_aut
 def test_wrong_passwords_are_logged_once_in_a_while(
     server: TestServer, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(login_throttle, "_LOG_SECONDS", 3600.0)  # no machine is as slow as that
+    monkeypatch.setattr(login_throttle, "_LOG_INTERVAL", 3600.0)  # no machine is as slow as that
     with caplog.at_level(logging.INFO):
         for _ in range(4):
             refusal(lambda: server.connect("repl", "wrong"))
@@ -113,11 +113,11 @@ def test_who_leaves_when_a_password_is_doubted_has_guessed_one(
     keys: Keys, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What caching_sha2_password says to a wrong one is as good as the refusal that would follow."""
-    monkeypatch.setattr(login_throttle, "_STEP", 0.2)
+    monkeypatch.setattr(login_throttle, "_FIRST_DELAY", 0.2)
     took: dict[str, list[float]] = {"repl": [], "nobody": []}
     for user, seconds in took.items():
         with TestServer(keys) as server, caplog.at_level(logging.INFO):
-            for _ in range(login_throttle.FREE + 1):
+            for _ in range(login_throttle.FREE_FAILURES + 1):
                 with server.raw() as client:
                     started = time.monotonic()
                     guess(client, user)
@@ -132,7 +132,7 @@ def test_who_leaves_when_a_password_is_doubted_has_guessed_one(
 def test_what_a_name_is_asked_for_does_not_tell_whether_it_is_somebodys(
     server: TestServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(login_throttle, "FREE", 1000)
+    monkeypatch.setattr(login_throttle, "FREE_FAILURES", 1000)
 
     def asked(user: str) -> bytes:
         with server.raw() as client:
@@ -149,7 +149,7 @@ def test_what_a_name_is_asked_for_does_not_tell_whether_it_is_somebodys(
 def test_who_does_not_log_in_makes_one_line_of_the_log_in_a_while(
     keys: Keys, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, said: bytes
 ) -> None:
-    monkeypatch.setattr(login_throttle, "_LOG_SECONDS", 3600.0)
+    monkeypatch.setattr(login_throttle, "_LOG_INTERVAL", 3600.0)
     with TestServer(keys, timeouts=Timeouts(connect=60 if said else 0.01)) as server:
         with caplog.at_level(logging.INFO):
             for _ in range(4):

@@ -74,7 +74,7 @@ def test_the_same_replica_ends_its_older_dump_in_whichever_worker(node: Node) ->
         assert code == 1236
         assert text.startswith("A replica with the same server_uuid/server_id as this replica has connected")
         older = newer
-    until(lambda: node.supervisor.refusals() == {1236: 3}, "the refusals to be counted")
+    until(lambda: node.supervisor.dump_errors() == {1236: 3}, "the refusals to be counted")
     until(lambda: len(node.replicas()) == 1, "the older ones to be gone")
 
 
@@ -248,13 +248,13 @@ def test_a_core_that_does_not_answer_is_not_taken_for_one_that_knows_of_nothing(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clients = [node.connect() for _ in range(3)]
-    take = Supervisor._take
+    take = Supervisor._handle_message
 
     def deaf(supervisor: Supervisor, worker: object, message: dict[str, object]) -> None:
         if message["op"] != "ask":
             take(supervisor, worker, message)  # type: ignore[arg-type]
 
-    monkeypatch.setattr(Supervisor, "_take", deaf)
+    monkeypatch.setattr(Supervisor, "_handle_message", deaf)
 
     def told(client: Client, statement: str) -> str:
         with pytest.raises(pymysql.MySQLError) as refused:
@@ -268,7 +268,7 @@ def test_a_core_that_does_not_answer_is_not_taken_for_one_that_knows_of_nothing(
     assert found == [
         f'(1105, "{late} {hint}")' for hint in ("try again", "try again", "the connection may still be ended")
     ]
-    monkeypatch.setattr(Supervisor, "_take", take)
+    monkeypatch.setattr(Supervisor, "_handle_message", take)
     assert len(rows(clients[0], "SHOW PROCESSLIST")) == 3
 
 

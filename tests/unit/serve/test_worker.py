@@ -41,7 +41,7 @@ class Core:
     def accept(self, number: int, sock: socket.socket) -> None:
         """Give the worker a connection, and let it take that."""
         self.control.send({"op": "accept", "id": number, "host": "127.0.0.1", "port": 7}, sock)
-        self.worker._listen()
+        self.worker._handle_message()
 
     def told(self) -> Message:
         """What the worker says next."""
@@ -92,7 +92,7 @@ def test_a_connection_that_gets_no_thread_ends_alone(core: Core, monkeypatch: py
         assert not client.recv(1)
     core.worker._report({})
     assert core.told() == {"op": "closed", "id": 5}
-    assert not core.worker.own_processes()
+    assert not core.worker.local_processes()
 
 
 def test_a_log_that_cannot_be_read_is_the_trouble_of_the_connection_that_asks(
@@ -114,13 +114,13 @@ def test_a_log_that_cannot_be_read_is_the_trouble_of_the_connection_that_asks(
 def test_the_end_of_the_lease_is_not_slept_through(core: Core, monkeypatch: pytest.MonkeyPatch) -> None:
     """Promise 9: within the isolation timeout, and not at the next look after it."""
     worker, now = core.worker, time.monotonic()
-    worker._isolation = 3.0
+    worker._read_lease = 3.0
     with monkeypatch.context() as patch:
         patch.setattr(time, "monotonic", lambda: now)
         for age, look in ((0.5, worker._poll_ms), (2.9, 101), (3.1, worker._poll_ms)):
             patch.setattr(LogReader, "quorum_contact", int((now - age) * 1e9))
             assert worker._poll_timeout() == pytest.approx(look, abs=1)
-            assert (worker._out_of_contact() is None) == (age < 3)
+            assert (worker._lease_error() is None) == (age < 3)
 
 
 @contextlib.contextmanager

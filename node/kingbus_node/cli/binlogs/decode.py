@@ -29,7 +29,7 @@ from kingbus_node.binlog.constants import FIRST_POSITION, HEADER_LENGTH, Checksu
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import FormatDescription
 from kingbus_node.cli.output import printable
-from kingbus_node.serve.sql.logevents import describe, name_of
+from kingbus_node.serve.sql.logevents import describe, event_type_name
 from kingbus_node.store.entry import Json
 
 Read = Callable[[int], bytes]
@@ -166,7 +166,7 @@ class _Decoder:
                     info, rows = self._rows(event, info)
             except BinlogError as error:
                 info = f"({error})"
-        return DecodedEvent(end - size, timestamp, name_of(kind), server_id, size, end, flags, info, rows)
+        return DecodedEvent(end - size, timestamp, event_type_name(kind), server_id, size, end, flags, info, rows)
 
     def _read_format(self, kind: int, event: bytes) -> None:
         if kind != EventType.FORMAT_DESCRIPTION:

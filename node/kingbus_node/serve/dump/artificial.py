@@ -14,7 +14,7 @@ from kingbus_node.binlog.mariadb import MariadbState
 
 
 @dataclass(slots=True)
-class Artificial:
+class ArtificialEvents:
     """The builder of one dump's artificial events."""
 
     server_id: int  # the node's own

@@ -66,12 +66,12 @@ class BlockView:
             (self.data[at + byte].astype(np.int64) << 8 * byte for byte in range(4)), np.zeros(len(self), np.int64)
         )
 
-    def unfinished(self, before: int) -> int:
+    def remaining_bytes(self, previous: int) -> int:
         """Return how many bytes of the last event, including packet headers, come after the block.
-        `before` is the result for the previous block.
+        `previous` is the result for the previous block.
         """
         if not len(self.starts):
-            return before - len(self.data)
+            return previous - len(self.data)
         start = int(self.starts[-1])
         payload = 1 + self.size(len(self) - 1)
         return start + payload + PACKET_HEADER * (payload // MAX_PACKET + 1) - len(self.data)
@@ -86,9 +86,9 @@ class BlockView:
         entry = int(np.searchsorted(self.block.bounds, start, side="right")) - 1
         base = int(self.block.bounds[entry])
         position = int(self.block.records[entry]["start_pos"]) if entry else self.block.position
-        before, here = map(int, np.searchsorted(self.packets, (base, start)))
-        around = PACKET_HEADER * (here - before) + row - int(np.searchsorted(self.starts, base))
-        return position + start - base - around + self.size(row)
+        first_packet, packet = map(int, np.searchsorted(self.packets, (base, start)))
+        framing = PACKET_HEADER * (packet - first_packet) + row - int(np.searchsorted(self.starts, base))
+        return position + start - base - framing + self.size(row)
 
     def event(self, row: int) -> bytes:
         """Return event `row`. The result is complete only if `is_whole(row)`."""
@@ -120,23 +120,23 @@ class BlockView:
     def _events(self, rows: Ints) -> Events:
         return Events.gather(self.block.data, self.starts[rows].astype(np.uint32))
 
-    def cut(self, keep: Bools, first: int, behind: int, *, carried: bool) -> tuple[Ints, Ints, Ints]:
-        """Select the events from `first` up to, but excluding, `behind` that `keep` marks.
+    def select(self, keep: Bools, first: int, stop: int, *, carried: bool) -> tuple[Ints, Ints, Ints]:
+        """Select the events from `first` up to, but excluding, `stop` that `keep` marks.
 
         Return the offsets of their packets, and the starts and ends of their byte ranges. If `carried` is set and
         `first` is 0, include the bytes before the first event.
         """
-        kept = np.concatenate(([carried and not first], keep[first:behind]))
-        bounds = np.concatenate(([0], self.starts[first : behind + 1]))
-        if behind == len(self):
+        kept = np.concatenate(([carried and not first], keep[first:stop]))
+        bounds = np.concatenate(([0], self.starts[first : stop + 1]))
+        if stop == len(self):
             bounds = np.append(bounds, len(self.data))
         edge = np.diff(kept.astype(np.int8), prepend=0, append=0)
         starts, ends = bounds[np.flatnonzero(edge == 1)], bounds[np.flatnonzero(edge == -1)]
         if len(self.starts) == len(self.packets):
-            packets = self.starts[first:behind][kept[1:]]
+            packets = self.starts[first:stop][kept[1:]]
         else:
             begin, end = (0 if not first else int(bounds[1])), int(bounds[-1])
-            these = self.packets[np.searchsorted(self.packets, begin) : np.searchsorted(self.packets, end)]
-            packets = these[kept[np.searchsorted(self.starts[first:behind], these, side="right")]]
+            candidates = self.packets[np.searchsorted(self.packets, begin) : np.searchsorted(self.packets, end)]
+            packets = candidates[kept[np.searchsorted(self.starts[first:stop], candidates, side="right")]]
         nonempty = starts < ends
         return packets, starts[nonempty], ends[nonempty]

@@ -13,28 +13,28 @@ from collections import deque
 from collections.abc import Iterator
 from typing import Final
 
-_AT_ONCE: Final = 4
-_LONGEST: Final = 0.1
+_MAX_CONCURRENT: Final = 4
+_SLOT_SECONDS: Final = 0.1
 """Seconds after which a slot expires: a dump that waits for the disk or the archive does not need the GIL."""
 
 
-class Turns:
+class CatchUpLimiter:
     """A limit on concurrent catch-up reads. Thread-safe."""
 
-    def __init__(self, longest: float = _LONGEST) -> None:
-        self._longest = longest
-        self._line = threading.Lock()
-        self._latest: deque[tuple[threading.Event, float]] = deque()  # for each slot: its done event and its expiry
+    def __init__(self, slot_seconds: float = _SLOT_SECONDS) -> None:
+        self._slot_seconds = slot_seconds
+        self._lock = threading.Lock()
+        self._slots: deque[tuple[threading.Event, float]] = deque()  # for each slot: its done event and its expiry
 
     @contextlib.contextmanager
-    def take(self) -> Iterator[None]:
+    def slot(self) -> Iterator[None]:
         """Wait for a slot, which is held until the ``with`` block ends or the slot expires."""
         done = threading.Event()
-        with self._line:
-            if len(self._latest) == _AT_ONCE:
-                other, over = self._latest.popleft()
-                other.wait(over - time.monotonic())
-            self._latest.append((done, time.monotonic() + self._longest))
+        with self._lock:
+            if len(self._slots) == _MAX_CONCURRENT:
+                oldest, expiry = self._slots.popleft()
+                oldest.wait(expiry - time.monotonic())
+            self._slots.append((done, time.monotonic() + self._slot_seconds))
         try:
             yield
         finally:

@@ -15,7 +15,7 @@ from kingbus_node.wire.errors import MySQLError
 
 
 @dataclass(slots=True)
-class Choice:
+class BlockPlan:
     """A filter's plan for one block.
 
     keep: for each event, whether to send it.
@@ -69,11 +69,11 @@ class Filter(Protocol):
     def start_file(self) -> None:
         """Record that the next block begins a binlog file."""
 
-    def plan(self, view: BlockView) -> Choice | None:
+    def plan(self, view: BlockView) -> BlockPlan | None:
         """Return the plan for a block, or None to send it unchanged."""
 
     def at_end(self) -> bytes | None:
         """At the end of the log, return an event that updates the replica's position, if one is needed."""
 
-    def overdue(self) -> bytes | None:
+    def overdue_event(self) -> bytes | None:
         """Return the same event while still skipping, when nothing was sent for a heartbeat period."""

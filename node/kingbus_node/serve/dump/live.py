@@ -115,9 +115,9 @@ class LiveLoop:
         elif entries:
             block = self._deliver(entries, tail.next_index, self._members) if self._members else None
             if block is not None:
-                self._observe(block, tail, first_index)
+                self._record_latency(block, tail, first_index)
             if self._tail is not None:
-                self._remember(entries)
+                self._add_recent(entries)
 
     def _deliver(self, entries: Sequence[TailEntry], next_index: int, members: Iterable[Member]) -> LiveBlock | None:
         """Send the entries that end before `next_index`. Return their block if a member took all of it."""
@@ -139,7 +139,7 @@ class LiveLoop:
             self._drop(dropped)
         return block if len(dropped) < len(members) else None
 
-    def _observe(self, block: LiveBlock, tail: Tail, first_index: int) -> None:
+    def _record_latency(self, block: LiveBlock, tail: Tail, first_index: int) -> None:
         try:
             committed = block.first_commit_time()
         except BinlogError:  # a metric is no reason to fail
@@ -150,7 +150,7 @@ class LiveLoop:
         if seconds is not None:
             self._latency.observe(seconds)
 
-    def _remember(self, entries: Sequence[TailEntry]) -> None:
+    def _add_recent(self, entries: Sequence[TailEntry]) -> None:
         recent = self._recent
         for entry in entries:
             recent.append(entry)
@@ -196,7 +196,7 @@ def _send(block: LiveBlock, next_index: int, members: Iterable[Member]) -> list[
         channel.sequence = packets.renumber(channel.sequence)
         complete = channel.send_nowait(packets.data)
         if packets.requests_ack:
-            channel.restart_pieces()
+            channel.reset_compressed_sequence()
         member.next_index = next_index
         member.position = end_pos
         member.last_sent = now

@@ -54,9 +54,9 @@ class Packets:
                 data[offset + _SEQUENCE_AT] = sequence & 0xFF
                 sequence += 1
         else:
-            array, places = self._vectors
-            array[places] = _SEQUENCES[sequence : sequence + len(places)]
-            sequence += len(places)
+            array, indexes = self._vectors
+            array[indexes] = _SEQUENCES[sequence : sequence + len(indexes)]
+            sequence += len(indexes)
         return 1 if self.requests_ack else sequence & 0xFF
 
 

@@ -29,15 +29,15 @@ from kingbus_node.binlog.constants import EventType
 from kingbus_node.binlog.event import GtidList
 from kingbus_node.binlog.groups import MariadbGroups
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
-from kingbus_node.serve.dump.artificial import Artificial
+from kingbus_node.serve.dump.artificial import ArtificialEvents
 from kingbus_node.serve.dump.blockview import BlockView, Bools, Ints
-from kingbus_node.serve.dump.filters import Choice
+from kingbus_node.serve.dump.filters import BlockPlan
 from kingbus_node.serve.dump.live_block import LiveBlock
 from kingbus_node.serve.dump.old_replicas import MariadbCapability, OldReplica
-from kingbus_node.serve.dump.refusals import IRREPLACEABLE_GTID, come_again, diverged, not_in_binlog, sequence_gap
+from kingbus_node.serve.dump.refusals import IRREPLACEABLE_GTID, diverged, not_in_binlog, retryable, sequence_gap
 from kingbus_node.wire.errors import MySQLError
 
-_OUTSIDE: Final = (
+_UNGROUPED: Final = (
     EventType.ROTATE,
     EventType.STOP,
     EventType.FORMAT_DESCRIPTION,
@@ -53,15 +53,15 @@ class Position:
     """A replica's start or stop position: one GTID per domain."""
 
     gtids: dict[int, MariadbGtid] = field(default_factory=dict)
-    foreign: set[int] = field(default_factory=set)  # the domains that the server does not know
+    unknown_domains: set[int] = field(default_factory=set)  # the domains that the server does not know
 
     @property
     def reached(self) -> bool:
         """Whether nothing is left to skip in any known domain."""
-        return self.foreign.issuperset(self.gtids)
+        return self.unknown_domains.issuperset(self.gtids)
 
 
-def missing(gtid: MariadbGtid, executed: MariadbState) -> MySQLError | None:
+def missing_gtid_error(gtid: MariadbGtid, executed: MariadbState) -> MySQLError | None:
     """Return the error for a replica that starts at `gtid`, or None if `executed` contains that GTID."""
     if executed.has(gtid):
         return None
@@ -70,7 +70,7 @@ def missing(gtid: MariadbGtid, executed: MariadbState) -> MySQLError | None:
 
 
 @dataclass(frozen=True, slots=True, order=True)
-class _Due:
+class _PendingList:
     """A GTID_LIST to insert for a group of the block. Group -1 is the one continued from the previous block."""
 
     group: int
@@ -83,21 +83,21 @@ class _Groups:
 
     view: BlockView
     rows: Ints  # the events that begin a group or belong to none
-    own: Bools  # which of `rows` begin a group
+    is_gtid: Bools  # which of `rows` begin a group
     gtids: MariadbGroups
     skip: Bools  # for each group, whether it is skipped
 
     @classmethod
     def of(cls, view: BlockView, checksum: bool) -> _Groups:
         begins = view.types == EventType.MARIADB_GTID
-        rows = np.flatnonzero(begins | np.isin(view.types, _OUTSIDE))
-        own = begins[rows]
-        gtids = view.mariadb_groups(rows[own], checksum)
-        return cls(view, rows, own, gtids, np.zeros(len(gtids), np.bool_))
+        rows = np.flatnonzero(begins | np.isin(view.types, _UNGROUPED))
+        is_gtid = begins[rows]
+        gtids = view.mariadb_groups(rows[is_gtid], checksum)
+        return cls(view, rows, is_gtid, gtids, np.zeros(len(gtids), np.bool_))
 
     def begin(self, group: int) -> int:
         """Return the row of the group's GTID event."""
-        return int(self.rows[np.flatnonzero(self.own)[group]])
+        return int(self.rows[np.flatnonzero(self.is_gtid)[group]])
 
     def end(self, group: int) -> int | None:
         """Return the row after the group's last event, or None if the group continues in the next block."""
@@ -110,7 +110,7 @@ class _Groups:
         """Return for each event whether it is skipped. `carried`: the group from the previous block is skipped."""
         decided = np.zeros(len(self.rows) + 1, np.bool_)
         decided[0] = carried
-        decided[1:][self.own] = self.skip
+        decided[1:][self.is_gtid] = self.skip
         return np.repeat(decided, np.diff(self.rows, prepend=0, append=len(self.view)))
 
 
@@ -119,7 +119,7 @@ class MariadbFilter:
 
     def __init__(
         self,
-        artificial: Artificial,
+        artificial: ArtificialEvents,
         *,
         annotate: bool,
         start: Position | None = None,
@@ -134,24 +134,26 @@ class MariadbFilter:
         self._artificial = artificial
         self._annotate = annotate
         self._omits_annotations = not annotate and capability >= MariadbCapability.TOLERATE_HOLES
-        self._old = OldReplica(capability) if capability < MariadbCapability.GTID else None
+        self._old_replica = OldReplica(capability) if capability < MariadbCapability.GTID else None
         self._start = start if start is not None else Position()
         self._until = until
-        self._met = until is not None and not until.gtids  # the UNTIL position was reached before anything was sent
+        self._until_at_start = (
+            until is not None and not until.gtids
+        )  # the UNTIL position was reached before anything was sent
         self._strict = strict
         self._executed = executed
         self._passed = MariadbState()  # sent or skipped by this dump; tracked while there is a position to reach
         self._skipping = False  # the previous block ended in a skipped group
-        self._pending: list[_Due] = []  # to insert when that group ends
+        self._pending: list[_PendingList] = []  # to insert when that group ends
         self._end = 0  # where the last block ended
 
     @property
-    def _at_work(self) -> bool:
+    def _active(self) -> bool:
         return bool(self._start.gtids) or self._until is not None or self._skipping or bool(self._pending)
 
     @property
     def done(self) -> bool:
-        return self._annotate and self._old is None and not self._at_work
+        return self._annotate and self._old_replica is None and not self._active
 
     @property
     def clears_created(self) -> bool:
@@ -159,7 +161,7 @@ class MariadbFilter:
 
     @property
     def shareable(self) -> bool:
-        return self._old is None and self._until is None and not self._skipping and not self._pending
+        return self._old_replica is None and self._until is None and not self._skipping and not self._pending
 
     @property
     def omits_annotations(self) -> bool:
@@ -180,70 +182,72 @@ class MariadbFilter:
     def at_end(self) -> bytes | None:
         return None
 
-    def overdue(self) -> bytes | None:
+    def overdue_event(self) -> bytes | None:
         return None
 
-    def plan(self, view: BlockView) -> Choice | None:
+    def plan(self, view: BlockView) -> BlockPlan | None:
         plan = self._plan(view)
-        if self._old is not None:
-            plan.keep &= ~self._old.omitted(view)
-            row = self._old.replace(view, plan.keep, annotate=self._annotate, checksum=self._artificial.checksum)
+        if self._old_replica is not None:
+            plan.keep &= ~self._old_replica.omitted(view)
+            row = self._old_replica.replace(
+                view, plan.keep, annotate=self._annotate, checksum=self._artificial.checksum
+            )
             if row is not None:
                 self._refuse(plan, row, IRREPLACEABLE_GTID)
         return None if plan.sends_all else plan
 
-    def _plan(self, view: BlockView) -> Choice:
+    def _plan(self, view: BlockView) -> BlockPlan:
         keep = view.types != EventType.ANNOTATE_ROWS if self._omits_annotations else np.ones(len(view), np.bool_)
-        if not self._at_work:
-            return Choice(keep, carried=True)
+        if not self._active:
+            return BlockPlan(keep, carried=True)
         groups = _Groups.of(view, self._artificial.checksum)
-        plan = Choice(keep, carried=not self._skipping)
-        due = self._pending
-        due += self._reach_start(groups, plan)
+        plan = BlockPlan(keep, carried=not self._skipping)
+        pending = self._pending
+        pending += self._reach_start(groups, plan)
         if self._until is not None:
-            due += self._reach_until(groups, self._until)
-        self._list(groups, due, plan)
+            pending += self._reach_until(groups, self._until)
+        self._insert_gtid_lists(groups, pending, plan)
         keep &= ~groups.skipped(self._skipping)
         if len(groups.rows):
-            self._skipping = bool(groups.own[-1] and groups.skip[-1])
+            self._skipping = bool(groups.is_gtid[-1] and groups.skip[-1])
         self._skipping = self._skipping and view.ends_in_transaction
         if len(view):
             self._end = view.end_position(len(view) - 1)
         return plan
 
-    def _reach_start(self, groups: _Groups, plan: Choice) -> list[_Due]:
+    def _reach_start(self, groups: _Groups, plan: BlockPlan) -> list[_PendingList]:
         """Skip the groups up to the replica's position. Return the GTID_LISTs to insert where it is reached."""
-        out: list[_Due] = []
+        out: list[_PendingList] = []
         gtids = groups.gtids
         for domain, gtid in list(self._start.gtids.items()):
-            mine = np.flatnonzero(gtids.domain == domain)
-            if not len(mine):
+            in_domain = np.flatnonzero(gtids.domain == domain)
+            if not len(in_domain):
                 continue
-            if domain in self._start.foreign:
-                error = missing(gtid, self._executed())
+            if domain in self._start.unknown_domains:
+                error = missing_gtid_error(gtid, self._executed())
                 if error is not None:
-                    self._refuse(plan, groups.begin(int(mine[0])), come_again(error))
+                    self._refuse(plan, groups.begin(int(in_domain[0])), retryable(error))
                     continue
-                self._start.foreign.discard(domain)
-            at = mine[(gtids.server[mine] == gtid.server) & (gtids.sequence[mine] >= gtid.sequence)]
-            if not len(at):
-                groups.skip[mine] = True
+                self._start.unknown_domains.discard(domain)
+            reached = in_domain[(gtids.server[in_domain] == gtid.server) & (gtids.sequence[in_domain] >= gtid.sequence)]
+            if not len(reached):
+                groups.skip[in_domain] = True
                 continue
-            first = int(at[0])
+            first = int(reached[0])
             exact = int(gtids.sequence[first]) == gtid.sequence
-            groups.skip[mine[mine < first]] = True
+            groups.skip[in_domain[in_domain < first]] = True
             groups.skip[first] = exact
             if self._strict and not exact:
                 self._refuse(plan, groups.begin(first), sequence_gap(gtid))
-            out.append(_Due(first))
+            out.append(_PendingList(first))
             del self._start.gtids[domain]
         return out
 
-    def _refuse(self, plan: Choice, row: int, error: MySQLError | str) -> None:
+    def _refuse(self, plan: BlockPlan, row: int, error: MySQLError | str) -> None:
         if plan.error is None or row < plan.error[0]:
             plan.error = row, error
 
-    def _reach_until(self, groups: _Groups, until: Position) -> list[_Due]:
+    def _reach_until(self, groups: _Groups, until: Position) -> list[_PendingList]:
         """Skip the groups after the UNTIL position. Return the final GTID_LIST once all domains have reached it."""
         view, gtids = groups.view, groups.gtids
         for row in np.flatnonzero(view.types == EventType.GTID_LIST).tolist():
@@ -251,49 +255,49 @@ class MariadbFilter:
         wanted = np.zeros(len(gtids), np.bool_)
         last = -1
         for domain, gtid in list(until.gtids.items()):
-            mine = np.flatnonzero(gtids.domain == domain)
-            at = mine[(gtids.server[mine] == gtid.server) & (gtids.sequence[mine] >= gtid.sequence)]
-            if not len(at):
-                wanted[mine] = True
+            in_domain = np.flatnonzero(gtids.domain == domain)
+            reached = in_domain[(gtids.server[in_domain] == gtid.server) & (gtids.sequence[in_domain] >= gtid.sequence)]
+            if not len(reached):
+                wanted[in_domain] = True
                 continue
-            first = int(at[0])
-            wanted[mine[mine < first]] = True
+            first = int(reached[0])
+            wanted[in_domain[in_domain < first]] = True
             wanted[first] = int(gtids.sequence[first]) == gtid.sequence
             last = max(last, first)
             del until.gtids[domain]
         groups.skip |= ~wanted
-        return [_Due(last, until=True)] if last >= 0 and not until.gtids else []
+        return [_PendingList(last, until=True)] if last >= 0 and not until.gtids else []
 
-    def _list(self, groups: _Groups, due: list[_Due], plan: Choice) -> None:
+    def _insert_gtid_lists(self, groups: _Groups, pending: list[_PendingList], plan: BlockPlan) -> None:
         """Insert the GTID_LIST events. Defer those whose group continues in the next block."""
         self._pending = []
         view = groups.view
-        if self._met and len(view):
+        if self._until_at_start and len(view):
             # The UNTIL position is already reached: send only the start of the file.
             plan.stop = min(2, len(view))
-            plan.inserts.append((plan.stop, self._made(view, plan.stop, until_reached=True)))
+            plan.inserts.append((plan.stop, self._gtid_list(view, plan.stop, until_reached=True)))
             return
         upto = -1
-        for item in sorted(due):
-            self._pass(groups.gtids, upto + 1, item.group + 1)
+        for item in sorted(pending):
+            self._mark_passed(groups.gtids, upto + 1, item.group + 1)
             upto = item.group
             row = groups.end(item.group)
             if not item.until and item.group >= 0 and not groups.skip[item.group]:
                 row = groups.begin(item.group) + 1  # rule 2: the group itself is sent
             if row is None:
-                self._pending.append(_Due(-1, item.until))
+                self._pending.append(_PendingList(-1, item.until))
                 continue
-            plan.inserts.append((row, self._made(view, row, until_reached=item.until)))
+            plan.inserts.append((row, self._gtid_list(view, row, until_reached=item.until)))
             if item.until:
                 plan.stop = row
-        self._pass(groups.gtids, upto + 1, len(groups.gtids))
+        self._mark_passed(groups.gtids, upto + 1, len(groups.gtids))
 
-    def _made(self, view: BlockView, row: int, *, until_reached: bool) -> bytes:
+    def _gtid_list(self, view: BlockView, row: int, *, until_reached: bool) -> bytes:
         """Build the GTID_LIST event that goes before event `row`."""
         position = view.end_position(row - 1) if row else self._end
         return self._artificial.gtid_list(self._passed, position, until_reached=until_reached)
 
-    def _pass(self, gtids: MariadbGroups, first: int, behind: int) -> None:
-        """Record the groups from `first` up to, but excluding, `behind` as sent or skipped."""
-        for gtid in gtids.take(np.arange(first, behind)).gtids():
+    def _mark_passed(self, gtids: MariadbGroups, first: int, stop: int) -> None:
+        """Record the groups from `first` up to, but excluding, `stop` as sent or skipped."""
+        for gtid in gtids.take(np.arange(first, stop)).gtids():
             self._passed.update(*gtid)

@@ -26,8 +26,8 @@ from kingbus_node.binlog.constants import FIRST_POSITION, Flavor
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
-from kingbus_node.serve.dump.artificial import Artificial
-from kingbus_node.serve.dump.mariadb_filter import MariadbFilter, Position, missing
+from kingbus_node.serve.dump.artificial import ArtificialEvents
+from kingbus_node.serve.dump.mariadb_filter import MariadbFilter, Position, missing_gtid_error
 from kingbus_node.serve.dump.refusals import duplicate_domain, malformed_gtid_position, state_not_found
 from kingbus_node.serve.dump.start import MaybeLateError, Start
 from kingbus_node.serve.session_state import ConnectionInfo
@@ -37,13 +37,13 @@ from kingbus_node.store.state import KEY_UNLOGGED, accepted_purged
 
 
 def start_by_gtid_position(
-    reader: LogReader, info: ConnectionInfo, artificial: Artificial, connect_state: str, *, annotate: bool
+    reader: LogReader, info: ConnectionInfo, artificial: ArtificialEvents, connect_state: str, *, annotate: bool
 ) -> Start:
     """Return the dump's start and filter. Raises `MySQLError` or `MaybeLateError`."""
     start = parse_position(connect_state)
     until_text = info.text("slave_until_gtid")
     until = None if until_text is None else parse_position(until_text)
-    forgotten = take_for_granted(reader, start)
+    forgotten = assume_forgotten_domains(reader, start)
     check_start(
         start,
         until,
@@ -51,11 +51,11 @@ def start_by_gtid_position(
         forgotten,
         ignore_duplicates=bool(info.number("slave_gtid_ignore_duplicates")),
     )
-    file = reader.newest_file_where(lambda before: holds_all(start, _state(before)))
+    file = reader.newest_file_where(lambda before: has_all_before(start, _state(before)))
     gaps = accepted_purged(Flavor.MARIADB, reader.metadata()).values()
     if file is None or not all(_is_past(start, _state(gap).position().values()) for gap in gaps):  # rule 6
         raise state_not_found()
-    forget_reached(start, until, _state(reader.executed_at_file_start(file.id)))
+    drop_reached_domains(start, until, _state(reader.executed_at_file_start(file.id)))
     filter_ = MariadbFilter(
         artificial,
         annotate=annotate,
@@ -86,7 +86,7 @@ def parse_position(text: str) -> Position:
     return position
 
 
-def take_for_granted(reader: LogReader, start: Position) -> set[MariadbGtid]:
+def assume_forgotten_domains(reader: LogReader, start: Position) -> set[MariadbGtid]:
     """Apply rule 5 to `start`. Return the last GTIDs of the domains that the source has forgotten."""
     unlogged = reader.metadata().get(KEY_UNLOGGED)
     forgotten = {}
@@ -97,8 +97,8 @@ def take_for_granted(reader: LogReader, start: Position) -> set[MariadbGtid]:
                 forgotten[gtid.domain] = gtid, position, file
     for domain, (gtid, position, file) in forgotten.items():
         if domain not in start.gtids:
-            place = MariadbState.parse(position) if position else _state(_executed_before(reader, file))
-            passed = [g for g in place.position().values() if g.domain not in forgotten]
+            point = MariadbState.parse(position) if position else _state(_executed_before(reader, file))
+            passed = [g for g in point.position().values() if g.domain not in forgotten]
             # A replica exactly at that point may have missed the domain's last transaction: resend, do not skip.
             if _is_past(start, passed) and any(start.gtids.get(g.domain) != g for g in passed):
                 start.gtids[domain] = gtid
@@ -112,10 +112,10 @@ def _executed_before(reader: LogReader, file_id: int) -> ExecutedSet | None:
         return reader.purged()
 
 
-def _is_past(start: Position, place: Iterable[MariadbGtid]) -> bool:
-    """Return whether `start` has reached all of `place`. Sequence numbers rise per domain, across servers."""
-    ends = ((start.gtids.get(last.domain), last) for last in place)
-    return all(mine is not None and mine.sequence >= last.sequence for mine, last in ends)
+def _is_past(start: Position, point: Iterable[MariadbGtid]) -> bool:
+    """Return whether `start` has reached all of `point`. Sequence numbers rise per domain, across servers."""
+    ends = ((start.gtids.get(last.domain), last) for last in point)
+    return all(replica is not None and replica.sequence >= last.sequence for replica, last in ends)
 
 
 def check_start(
@@ -126,14 +126,14 @@ def check_start(
     *,
     ignore_duplicates: bool,
 ) -> None:
-    """Apply rule 1 and the second half of rule 4. `forgotten`: the result of `take_for_granted`."""
+    """Apply rule 1 and the second half of rule 4. `forgotten`: the result of `assume_forgotten_domains`."""
     for gtid in list(start.gtids.values()):
-        error = missing(gtid, executed)
+        error = missing_gtid_error(gtid, executed)
         if error is None:
             continue
         newest = executed.newest(gtid.domain)
         if newest is None or newest in forgotten:
-            start.foreign.add(gtid.domain)
+            start.unknown_domains.add(gtid.domain)
         elif newest.sequence < gtid.sequence and ignore_duplicates:
             continue
         elif not _ends_before(gtid, until, executed):
@@ -151,20 +151,21 @@ def _ends_before(gtid: MariadbGtid, until: Position | None, executed: MariadbSta
     return True
 
 
-def holds_all(start: Position, before: MariadbState) -> bool:
+def has_all_before(start: Position, before: MariadbState) -> bool:
     """Return whether a replica at `start` has everything that was executed `before` a file (rule 2)."""
     for gtid in before:
-        mine = start.gtids.get(gtid.domain)
-        if mine is None:
+        replica = start.gtids.get(gtid.domain)
+        if replica is None:
             return False
-        if mine.server == gtid.server and (
-            mine.sequence < gtid.sequence or (mine.sequence == gtid.sequence and gtid != before.newest(gtid.domain))
+        if replica.server == gtid.server and (
+            replica.sequence < gtid.sequence
+            or (replica.sequence == gtid.sequence and gtid != before.newest(gtid.domain))
         ):
             return False
     return True
 
 
-def forget_reached(start: Position, until: Position | None, before: MariadbState) -> None:
+def drop_reached_domains(start: Position, until: Position | None, before: MariadbState) -> None:
     """Apply rule 3 and the first half of rule 4."""
     for gtid in before:
         if start.gtids.get(gtid.domain) == gtid:

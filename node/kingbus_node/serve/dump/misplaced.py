@@ -17,7 +17,7 @@ from kingbus_node.store.cursor import Cursor
 from kingbus_node.store.reader import LogReader
 from kingbus_node.wire.errors import MySQLError
 
-_LONGEST: Final = 1 << 30
+_MAX_EVENT_SIZE: Final = 1 << 30
 """Longer events count as corrupt (the dump thread's max_allowed_packet)."""
 _BLOCK: Final = 1 << 20
 
@@ -35,7 +35,7 @@ def misplaced_position(
     if len(header) < HEADER_LENGTH:
         at.last = position if mariadb else file.end_pos
         return truncated_event(at)
-    if length > _LONGEST:
+    if length > _MAX_EVENT_SIZE:
         return oversized_event(at)
     if length > HEADER_LENGTH and position + length > file.end_pos:
         if not mariadb:
@@ -50,7 +50,7 @@ def _bytes_at(reader: LogReader, file: FileInfo, event_start: int, position: int
     out = bytearray()
     skip = position - event_start
     try:
-        for chunk in _unpacked(cursor, file.id):
+        for chunk in _file_chunks(cursor, file.id):
             out += chunk[skip : skip + HEADER_LENGTH - len(out)]
             skip = max(0, skip - len(chunk))
             if len(out) == HEADER_LENGTH:
@@ -60,7 +60,7 @@ def _bytes_at(reader: LogReader, file: FileInfo, event_start: int, position: int
     return bytes(out)
 
 
-def _unpacked(cursor: Cursor, file_id: int) -> Iterator[memoryview]:
+def _file_chunks(cursor: Cursor, file_id: int) -> Iterator[memoryview]:
     """Yield the bytes of a binlog file: its packets' payloads without headers and status bytes."""
     remaining = 0
     continued = False
@@ -75,7 +75,7 @@ def _unpacked(cursor: Cursor, file_id: int) -> Iterator[memoryview]:
                 continued = remaining == MAX_PACKET
                 at += status
                 remaining -= status
-            taken = min(remaining, len(data) - at)
-            yield data[at : at + taken]
-            at += taken
-            remaining -= taken
+            count = min(remaining, len(data) - at)
+            yield data[at : at + count]
+            at += count
+            remaining -= count

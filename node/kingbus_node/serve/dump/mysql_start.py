@@ -34,16 +34,16 @@ from kingbus_node.binlog.constants import ChecksumAlgorithm, EventType, Flavor
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import FormatDescription
 from kingbus_node.binlog.gtid import GtidSet, parse_uuid
-from kingbus_node.serve.dump.artificial import Artificial
+from kingbus_node.serve.dump.artificial import ArtificialEvents
 from kingbus_node.serve.dump.blockview import BlockView
 from kingbus_node.serve.dump.mysql_filter import MysqlFilter
 from kingbus_node.serve.dump.refusals import (
-    behind_the_end,
-    given_up,
-    has_written,
+    discarded_transactions,
     malformed_gtid_set,
+    past_restore_target,
     purged,
     replica_ahead,
+    same_identity_as_source,
 )
 from kingbus_node.serve.dump.start import MaybeLateError, Start, check_position, find_file
 from kingbus_node.serve.session_state import ConnectionInfo
@@ -56,21 +56,21 @@ _BLOCK = 65536
 KEY_WRITERS = "writers"  # only in a restore's log: `writers` of the whole archive, even past the restore target
 
 
-def start_by_gtid_set(reader: LogReader, request: DumpRequest, artificial: Artificial) -> Start:
+def start_by_gtid_set(reader: LogReader, request: DumpRequest, artificial: ArtificialEvents) -> Start:
     """Return the dump's start and filter. Raises `MySQLError` or `MaybeLateError`."""
-    held = decode_set(request.gtid_set)
+    replica_gtids = decode_set(request.gtid_set)
     if request.file:
         file = find_file(reader, request.file)
         clears_created = False
     else:
-        check_given_up(reader, held)
-        check_ahead(reader, held)
-        file = find_start(reader, held)
+        check_discarded(reader, replica_gtids)
+        check_ahead(reader, replica_gtids)
+        file = find_start(reader, replica_gtids)
         first = first_gtid(reader, file)
-        clears_created = bool(first) and held >= first
+        clears_created = bool(first) and replica_gtids >= first
     check_position(Flavor.MYSQL, file, request.file, request.position)
     before = reader.executed_at_file_start(file.id)
-    ahead = held - before if isinstance(before, GtidSet) else held
+    ahead = replica_gtids - before if isinstance(before, GtidSet) else replica_gtids
     return Start(file, request.position, MysqlFilter(ahead, artificial, clears_created=clears_created))
 
 
@@ -81,14 +81,14 @@ def decode_set(data: bytes) -> GtidSet:
         raise malformed_gtid_set() from None
 
 
-def check_given_up(reader: LogReader, held: GtidSet) -> None:
+def check_discarded(reader: LogReader, replica_gtids: GtidSet) -> None:
     """Refuse a replica that has discarded transactions (rule 7)."""
     state = reader.state()
-    before = state.metadata.get(KEY_DISCARDED)
-    if isinstance(before, str) and isinstance(state.executed, GtidSet):
-        wrong = held & (GtidSet.parse(before) - state.executed)
-        if wrong:
-            raise given_up(wrong)
+    discarded = state.metadata.get(KEY_DISCARDED)
+    if isinstance(discarded, str) and isinstance(state.executed, GtidSet):
+        overlap = replica_gtids & (GtidSet.parse(discarded) - state.executed)
+        if overlap:
+            raise discarded_transactions(overlap)
 
 
 def writers(state: LogState) -> set[str]:
@@ -100,51 +100,51 @@ def writers(state: LogState) -> set[str]:
     return found | {str(source["server_uuid"])} if isinstance(source, dict) and source.get("server_uuid") else found
 
 
-def check_fits(request: DumpRequest, info: ConnectionInfo, state: LogState) -> None:
+def check_restore_target(request: DumpRequest, info: ConnectionInfo, state: LogState) -> None:
     """Refuse to restore a server that has a source's server_uuid, or has transactions past the restore target."""
     known = writers(state)
     if info.replica_uuid in known:
-        raise has_written(info.replica_uuid)
+        raise same_identity_as_source(info.replica_uuid)
     if request.kind is DumpKind.GTID and isinstance(state.executed, GtidSet):
-        held = decode_set(request.gtid_set)
+        replica_gtids = decode_set(request.gtid_set)
         extra = GtidSet()
         for uuid in known:
-            extra = extra | (held.only(parse_uuid(uuid)) - state.executed)
+            extra = extra | (replica_gtids.only(parse_uuid(uuid)) - state.executed)
         if extra:
-            raise behind_the_end(str(extra))
+            raise past_restore_target(str(extra))
 
 
-def check_ahead(reader: LogReader, held: GtidSet) -> None:
+def check_ahead(reader: LogReader, replica_gtids: GtidSet) -> None:
     """Raise `MaybeLateError` if the replica is ahead of the log (rule 2)."""
     state = reader.state()
     source = state.metadata.get(KEY_SOURCE)
     uuids = state.metadata.get(KEY_CLUSTER_UUID), source.get("server_uuid") if isinstance(source, dict) else None
     for uuid in uuids:
         if isinstance(uuid, str) and uuid:
-            own = held.only(parse_uuid(uuid))
+            own = replica_gtids.only(parse_uuid(uuid))
             if own and not (isinstance(state.executed, GtidSet) and state.executed >= own):
                 raise MaybeLateError(replica_ahead())
 
 
-def find_start(reader: LogReader, held: GtidSet) -> FileInfo:
+def find_start(reader: LogReader, replica_gtids: GtidSet) -> FileInfo:
     """Return the file to start at (rules 3 and 4)."""
-    gone = unavailable(reader)
-    if not held >= gone:
-        raise purged(held, gone - held)
-    file = reader.newest_file_where(lambda executed: isinstance(executed, GtidSet) and held >= executed)
+    required = unavailable_gtids(reader)
+    if not replica_gtids >= required:
+        raise purged(replica_gtids, required - replica_gtids)
+    file = reader.newest_file_where(lambda executed: isinstance(executed, GtidSet) and replica_gtids >= executed)
     if file is None:
-        raise purged(held, unavailable(reader) - held)  # a purge ran between the two checks
+        raise purged(replica_gtids, unavailable_gtids(reader) - replica_gtids)  # a purge ran between the two checks
     return file
 
 
-def unavailable(reader: LogReader) -> GtidSet:
+def unavailable_gtids(reader: LogReader) -> GtidSet:
     """Return the executed GTIDs that this node cannot send, which a replica must therefore already have."""
     state = reader.state()
-    gone = state.purged if isinstance(state.purged, GtidSet) else GtidSet()
+    required = state.purged if isinstance(state.purged, GtidSet) else GtidSet()
     unlogged = state.metadata.get(KEY_UNLOGGED)
     if isinstance(unlogged, str) and isinstance(state.executed, GtidSet):
-        return gone | (GtidSet.parse(unlogged) - state.executed)
-    return gone
+        return required | (GtidSet.parse(unlogged) - state.executed)
+    return required
 
 
 def first_gtid(reader: LogReader, file: FileInfo) -> GtidSet:

@@ -40,8 +40,8 @@ class MariadbCapability(IntEnum):
 
 
 _QUERY_FIXED: Final = 13  # thread id u32, execution time u32, length of schema u8, error u16, length of variables u16
-_LEAST_QUERY: Final = HEADER_LENGTH + _QUERY_FIXED + 1  # with the zero byte after the empty schema
-_LEAST_USER_VARIABLE: Final = HEADER_LENGTH + 4 + 1 + 1  # length of name, a name of one byte, "is NULL"
+_MIN_QUERY: Final = HEADER_LENGTH + _QUERY_FIXED + 1  # with the zero byte after the empty schema
+_MIN_USER_VARIABLE: Final = HEADER_LENGTH + 4 + 1 + 1  # length of name, a name of one byte, "is NULL"
 _USER_VARIABLE: Final = b"!dummyvar"
 _TIME_ZONE: Final = 5  # code of a status variable: its length u8, its text
 _PLAIN_GTID: Final = HEADER_LENGTH + 19
@@ -94,14 +94,14 @@ class OldReplica:
 def dummy_event(event: bytes, checksum: bool) -> bytes:
     """Return a no-op event of the same size: a comment or, if that does not fit, a user variable."""
     size = len(event) - CHECKSUM_LENGTH * checksum
-    if size <= _LEAST_QUERY:
-        name = _USER_VARIABLE[: size - _LEAST_USER_VARIABLE + 1]
+    if size <= _MIN_QUERY:
+        name = _USER_VARIABLE[: size - _MIN_USER_VARIABLE + 1]
         body = struct.pack("<I", len(name)) + name + b"\1"
-        return _instead(event, EventType.USER_VAR, body.ljust(size - HEADER_LENGTH, b"\0"), checksum)
+        return _substitute(event, EventType.USER_VAR, body.ljust(size - HEADER_LENGTH, b"\0"), checksum)
     comment = f"# Dummy event replacing event type {event[4]} that slave cannot handle.".encode()
-    length = size - _LEAST_QUERY
+    length = size - _MIN_QUERY
     body = bytes(_QUERY_FIXED) + b"\0" + comment[:length].ljust(length)
-    return _instead(event, EventType.QUERY, body, checksum)
+    return _substitute(event, EventType.QUERY, body, checksum)
 
 
 def begin_event(event: bytes, checksum: bool) -> bytes:
@@ -110,10 +110,10 @@ def begin_event(event: bytes, checksum: bool) -> bytes:
     longer = len(event) - CHECKSUM_LENGTH * checksum == _GROUP_COMMIT_GTID
     variables = bytes((_TIME_ZONE, 0)) if longer else b""
     body = bytes(_QUERY_FIXED - 2) + struct.pack("<H", len(variables)) + variables + b"\0BEGIN"
-    return _instead(event, EventType.QUERY, body, checksum)
+    return _substitute(event, EventType.QUERY, body, checksum)
 
 
-def _instead(event: bytes, kind: EventType, body: bytes, checksum: bool) -> bytes:
+def _substitute(event: bytes, kind: EventType, body: bytes, checksum: bool) -> bytes:
     """Return `event` with a different type and a different body of the same size."""
     timestamp, _, server_id, size, log_pos, flags = struct.unpack_from("<IBIIIH", event)
     flags = flags & ~EventFlag.THREAD_SPECIFIC | EventFlag.SUPPRESS_USE

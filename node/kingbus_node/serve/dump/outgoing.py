@@ -20,8 +20,8 @@ Bytes = npt.NDArray[np.uint8]
 Offsets = npt.NDArray[np.int64]
 
 _SEQUENCE_AT: Final = 3
-_MANY: Final = 64
-_SHORT: Final = 16384
+_JOIN_MIN_PARTS: Final = 64
+_JOIN_MAX_SPAN: Final = 16384
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,31 +43,31 @@ class Outgoing:
         self._channel = channel
         self._pending: list[Buffer] = []
 
-    def packet(self, payload: Buffer) -> None:
+    def add_packet(self, payload: Buffer) -> None:
         """Add a generated packet, splitting it if necessary."""
-        pieces, self._channel.sequence = frame(payload, self._channel.sequence)
-        self._pending += pieces
+        buffers, self._channel.sequence = frame(payload, self._channel.sequence)
+        self._pending += buffers
 
-    def event(self, event: bytes) -> None:
+    def add_event(self, event: bytes) -> None:
         """Add a generated event."""
-        self.packet(b"\0" + event)
+        self.add_packet(b"\0" + event)
 
-    def number(self, data: Bytes, packets: Offsets) -> None:
+    def renumber(self, data: Bytes, packets: Offsets) -> None:
         """Give the packets whose headers begin at `packets` in `data` the next sequence numbers. Does not add them."""
         first = self._channel.sequence
         # Assigning to bytes takes the numbers modulo 256.
         data[packets + _SEQUENCE_AT] = np.arange(first, first + len(packets))
         self._channel.sequence = (first + len(packets)) & 0xFF
 
-    def stored(self, stored: Selection, *, acknowledge: bool = False) -> None:
+    def add_stored(self, parts: Selection, *, request_ack: bool = False) -> None:
         """Add parts of a block. Many short parts are joined, so that each does not need its own I/O vector.
-        `acknowledge`: ask a semi-sync replica to acknowledge the last event.
+        `request_ack`: ask a semi-sync replica to acknowledge the last event.
         """
-        del acknowledge  # for semi-synchronous replication
-        self.number(stored.data, stored.packets)
-        starts, ends = stored.starts, stored.ends
-        ranges = map(stored.view.__getitem__, map(slice, starts, ends))
-        if len(starts) >= _MANY and ends[-1] - starts[0] <= len(starts) * _SHORT:
+        del request_ack  # for semi-synchronous replication
+        self.renumber(parts.data, parts.packets)
+        starts, ends = parts.starts, parts.ends
+        ranges = map(parts.view.__getitem__, map(slice, starts, ends))
+        if len(starts) >= _JOIN_MIN_PARTS and ends[-1] - starts[0] <= len(starts) * _JOIN_MAX_SPAN:
             self._pending.append(b"".join(ranges))
         else:
             self._pending += ranges

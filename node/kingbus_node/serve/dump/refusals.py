@@ -54,7 +54,7 @@ class Coordinates:
     before: int = 0  # the end (MySQL) or start (MariaDB) of the last event read
     last: int = 0  # the position at which reading stopped
 
-    def described(self, message: str) -> str:
+    def append_to(self, message: str) -> str:
         # MySQL prints the path in its index file, MariaDB the name alone (and its basename of '' is '.').
         mariadb = self.flavor is Flavor.MARIADB
         path = self.file if mariadb else f"./{self.file}"
@@ -66,26 +66,26 @@ class Coordinates:
 
     def fatal(self, message: str) -> MySQLError:
         """Return error 1236 with `message` and the coordinates."""
-        return fatal(self.described(message))
+        return fatal(self.append_to(message))
 
 
 # -- both flavors ------------------------------------------------------------------------------------------------------
 
 
-def come_again(refusal: MySQLError) -> MySQLError:
-    """Return ER_SERVER_SHUTDOWN in place of `refusal`, so that the replica reconnects: the data may still arrive."""
-    text = f"The requested binlogs may not have reached this node yet; reconnect. If they never do: {refusal.message}"
+def retryable(cause: MySQLError) -> MySQLError:
+    """Return ER_SERVER_SHUTDOWN in place of `cause`, so that the replica reconnects: the data may still arrive."""
+    text = f"The requested binlogs may not have reached this node yet; reconnect. If they never do: {cause.message}"
     return error(ErrorCode.SERVER_SHUTDOWN, text[:_MESSAGE_LIMIT])
 
 
-def purged_between(flavor: Flavor, missing: ExecutedSet, following: str) -> MySQLError:
-    """Return the error for a client that uses file and position and may lack the gap before the file `following`."""
+def purged_between(flavor: Flavor, missing: ExecutedSet, next_file: str) -> MySQLError:
+    """Return the error for a client that uses file and position and may lack the gap before the file `next_file`."""
     gtids = f"up to {missing}" if flavor is Flavor.MARIADB else str(missing)
-    which = f"'{gtids}'" if len(gtids) <= _GTIDS_LIMIT else "too many to print here"
+    listed = f"'{gtids}'" if len(gtids) <= _GTIDS_LIMIT else "too many to print here"
     return fatal(
         f"Cannot replicate because the {_source(flavor)} purged required binary logs: the missing transactions are "
-        f"{which}. Replicate them from elsewhere, or provision a new {_replica(flavor)} from backup. Then resume "
-        f"at {following}, position {FIRST_POSITION}"
+        f"{listed}. Replicate them from elsewhere, or provision a new {_replica(flavor)} from backup. Then resume "
+        f"at {next_file}, position {FIRST_POSITION}"
     )
 
 
@@ -95,25 +95,29 @@ def corrupt_entry() -> MySQLError:
     return error(ErrorCode.SERVER_SHUTDOWN, text)
 
 
-def not_fetched() -> MySQLError:
+def archive_unavailable() -> MySQLError:
     """Return ER_SERVER_SHUTDOWN for binlogs that cannot be fetched from the archive, so that replicas reconnect."""
     text = "Cannot fetch the requested binlogs from the archive now; reconnect. See the node's log for the cause"
     return error(ErrorCode.SERVER_SHUTDOWN, text)
 
 
-def has_written(name: str) -> MySQLError:
+def same_identity_as_source(name: str) -> MySQLError:
     """Return the error for a restored server whose server_id or server_uuid, `name`, is that of a source."""
     if name.isdecimal():
-        way = "set another server_id in its my.cnf"
-        return fatal(f"This server has server_id {name}, like the source of these binlogs, and would skip them: {way}")
-    way = "delete auto.cnf from its data directory, and restart it"
-    return fatal(f"This server has server_uuid {name}, like the source of these binlogs, and would reuse GTIDs: {way}")
+        advice = "set another server_id in its my.cnf"
+        return fatal(
+            f"This server has server_id {name}, like the source of these binlogs, and would skip them: {advice}"
+        )
+    advice = "delete auto.cnf from its data directory, and restart it"
+    return fatal(
+        f"This server has server_uuid {name}, like the source of these binlogs, and would reuse GTIDs: {advice}"
+    )
 
 
-def behind_the_end(gtids: str) -> MySQLError:
+def past_restore_target(gtids: str) -> MySQLError:
     """Return the error for a restored server that already has transactions past the restore target."""
-    which = gtids if len(gtids) <= _GTIDS_LIMIT else "too many to print here"
-    return fatal(f"This server already has transactions past the end of the restore ({which}): use an older backup")
+    listed = gtids if len(gtids) <= _GTIDS_LIMIT else "too many to print here"
+    return fatal(f"This server already has transactions past the end of the restore ({listed}): use an older backup")
 
 
 def _source(flavor: Flavor) -> str:
@@ -131,15 +135,17 @@ def unknown_file() -> MySQLError:
 
 def checksum_unknown(at: Coordinates) -> MySQLError:
     """Return the error for a file with checksums and a client that did not SET a checksum algorithm."""
-    who = _replica(at.flavor).capitalize()
-    what = f"{who} can not handle replication events with the checksum that {_source(at.flavor)} is configured to log"
-    return at.fatal(what)
+    client = _replica(at.flavor).capitalize()
+    message = (
+        f"{client} can not handle replication events with the checksum that {_source(at.flavor)} is configured to log"
+    )
+    return at.fatal(message)
 
 
 def same_replica(at: Coordinates) -> MySQLError:
     """Return the error for the older connection of a replica that has reconnected."""
     if at.flavor is Flavor.MARIADB:
-        text = at.described("A slave with the same server_uuid/server_id is already connected")
+        text = at.append_to("A slave with the same server_uuid/server_id is already connected")
         return error(ErrorCode.SLAVE_SAME_ID, text)
     return at.fatal("A replica with the same server_uuid/server_id as this replica has connected to the source")
 
@@ -151,8 +157,8 @@ def bogus_event(at: Coordinates) -> MySQLError:
 
 def oversized_event(at: Coordinates) -> MySQLError:
     """Return the error for a position inside an event, where the length read exceeds the maximum."""
-    where = _source(at.flavor)
-    return at.fatal(f"log event entry exceeded max_allowed_packet; Increase max_allowed_packet on {where}")
+    server = _source(at.flavor)
+    return at.fatal(f"log event entry exceeded max_allowed_packet; Increase max_allowed_packet on {server}")
 
 
 def truncated_event(at: Coordinates) -> MySQLError:
@@ -160,7 +166,7 @@ def truncated_event(at: Coordinates) -> MySQLError:
     return at.fatal(f"binlog truncated in the middle of event; consider out of disk space on {_source(at.flavor)}")
 
 
-def left_out(flavor: Flavor, file: str, position: int, before: int) -> MySQLError:
+def skipped_range(flavor: Flavor, file: str, position: int, before: int) -> MySQLError:
     """Return the error for a position in a range that the source skipped because the log had those transactions."""
     option = "MASTER_USE_GTID = slave_pos" if flavor is Flavor.MARIADB else "SOURCE_AUTO_POSITION = 1"
     return fatal(
@@ -188,8 +194,8 @@ def malformed_gtid_set() -> MySQLError:
 def purged(replica: GtidSet, missing: GtidSet) -> MySQLError:
     """Return the error for a replica that lacks `missing`, which are in purged files."""
     sets = (
-        f"The GTID set sent by the replica is '{replica.format(_LINES)}', and the missing transactions are "
-        f"'{missing.format(_LINES)}'"
+        f"The GTID set sent by the replica is '{replica.format(_UUID_SEPARATOR)}', and the missing transactions are "
+        f"'{missing.format(_UUID_SEPARATOR)}'"
     )
     if len(_PURGED) + len(sets) > _MESSAGE_LIMIT + 1:  # a message just over the limit is truncated instead
         sets = (
@@ -199,14 +205,14 @@ def purged(replica: GtidSet, missing: GtidSet) -> MySQLError:
     return fatal((_PURGED + sets)[:_MESSAGE_LIMIT])
 
 
-_LINES: Final = ",\n"  # as MySQL separates uuids in messages
+_UUID_SEPARATOR: Final = ",\n"  # as MySQL separates uuids in messages
 
 
-def given_up(gtids: GtidSet) -> MySQLError:
+def discarded_transactions(gtids: GtidSet) -> MySQLError:
     """Return the error for a replica that has transactions which a log reset discarded."""
-    which = f"'{gtids}'" if len(str(gtids)) <= _GTIDS_LIMIT else "(too many to print here)"
+    listed = f"'{gtids}'" if len(str(gtids)) <= _GTIDS_LIMIT else "(too many to print here)"
     return fatal(
-        f"Replica has transactions that the source never had and that this server discarded in a log reset: {which}. "
+        f"Replica has transactions that the source never had and that this server discarded in a log reset: {listed}. "
         "Rebuild the replica from a backup of the source"
     )
 

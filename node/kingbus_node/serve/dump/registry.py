@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 
 from kingbus_node.serve.channel import Channel
-from kingbus_node.serve.dump.catch_up_limit import Turns
+from kingbus_node.serve.dump.catch_up_limit import CatchUpLimiter
 from kingbus_node.serve.dump.live import LiveLoop
 from kingbus_node.serve.dump.semisync import Acknowledgements
 from kingbus_node.serve.dump.sent_gtids import ReportedState
@@ -81,7 +81,7 @@ class Dump:
         if self.stop is None:
             self.stop = reason
         self.wakeup.set()
-        self.channel.hurry()
+        self.channel.interrupt_send()
         if reason is StopReason.KILLED:
             self.channel.abort()
 
@@ -101,7 +101,7 @@ class Registry:
     def __init__(
         self, on_add: Callable[[Dump], None] | None = None, on_remove: Callable[[Dump], None] | None = None
     ) -> None:
-        self.turns = Turns()
+        self.catch_up = CatchUpLimiter()
         self.live = LiveLoop()
         self.reported = ReportedState()
         self._dumps: dict[int, Dump] = {}

@@ -35,7 +35,7 @@ _FIRST_QUERY_DELAY: Final = 0.25
 _QUERY_INTERVAL: Final = 1.0
 
 
-class Lateness:
+class ReplicaAheadPolicy:
     """The waiting policy for one dump that has not started yet."""
 
     def __init__(self, timeout: float, source: SourceQueries | None) -> None:
@@ -44,14 +44,14 @@ class Lateness:
         self._deadline = now + timeout
         self._source = source
         self._next_query = now + _FIRST_QUERY_DELAY
-        self._all_by: int | None = None  # the index at which the log has caught up with the source
+        self._catch_up_index: int | None = None  # the index at which the log has caught up with the source
 
-    def wait(self, late: MaybeLateError, seen: int) -> float | None:
+    def next_delay(self, late: MaybeLateError, seen: int) -> float | None:
         """Return the seconds to wait before retrying, or None if the client should reconnect.
 
         Raises the refusal once it is final. `seen` is the last visible index before the attempt that raised `late`.
         """
-        if self._all_by is not None and seen >= self._all_by:
+        if self._catch_up_index is not None and seen >= self._catch_up_index:
             raise late.error from None
         now = time.monotonic()
         remaining = self._deadline - now
@@ -59,10 +59,10 @@ class Lateness:
             if self._source is None:
                 raise late.error from None
             return None
-        if self._source is None or self._all_by is not None:
+        if self._source is None or self._catch_up_index is not None:
             return remaining
         if now >= self._next_query:
-            self._all_by = self._source.source_catch_up_index(remaining)
+            self._catch_up_index = self._source.source_catch_up_index(remaining)
             self._next_query = time.monotonic() + _QUERY_INTERVAL
             return 0
         return min(remaining, self._next_query - now)

@@ -25,14 +25,14 @@ from kingbus_node.wire.errors import malformed
 
 PREFIX: Final = b"\xef\x00"
 _MAGIC: Final = 0xEF
-_WANTED: Final = 1
+_ACK_REQUESTED: Final = 1
 _HEADER: Final = 4
 _STATUS: Final = 1
 _PREFIX_AT: Final = _HEADER + _STATUS
 _SIZE_AT: Final = _PREFIX_AT + 9  # of the event's size, in a packet without prefix
-_LONG: Final = MAX_PACKET - len(PREFIX)  # an event whose first packet is at least this long must be split again
-_POSITION: Final = 8
-_MAX_ACK: Final = 1 + _POSITION + 512
+_SPLIT_LENGTH: Final = MAX_PACKET - len(PREFIX)  # an event whose first packet is at least this long must be split again
+_POSITION_BYTES: Final = 8
+_MAX_ACK: Final = 1 + _POSITION_BYTES + 512
 
 ENDS_TRANSACTION: Final = frozenset(
     (EventType.XID, EventType.QUERY, EventType.XA_PREPARE, EventType.TRANSACTION_PAYLOAD, EventType.QUERY_COMPRESSED)
@@ -45,32 +45,32 @@ class SemiSyncOutgoing(Outgoing):
 
     def __init__(self, channel: Channel) -> None:
         super().__init__(channel)
-        self._left = 0  # remaining payload bytes of the event that is being split again
+        self._event_left = 0  # remaining payload bytes of the event that is being split again
         self._packet_left = 0  # how many of them fit in the current packet
         self._full = False  # the current packet has the maximum length
         self._ack_requested = False  # an acknowledgement was requested since the last flush
         self._last: tuple[Bytes, int] | None = None  # the buffer and packet offset of the last event
 
-    def event(self, event: bytes) -> None:
+    def add_event(self, event: bytes) -> None:
         self._last = None
-        self.packet(b"\0" + PREFIX + event)
+        self.add_packet(b"\0" + PREFIX + event)
 
-    def stored(self, stored: Selection, *, acknowledge: bool = False) -> None:
-        firsts = stored.packets[np.isin(stored.packets, stored.events, assume_unique=True)]
-        long = firsts[_lengths(stored.data, firsts) >= _LONG]
-        for start, end in zip(stored.starts, stored.ends, strict=True):
+    def add_stored(self, parts: Selection, *, request_ack: bool = False) -> None:
+        events = parts.packets[np.isin(parts.packets, parts.events, assume_unique=True)]
+        long = events[_lengths(parts.data, events) >= _SPLIT_LENGTH]
+        for start, end in zip(parts.starts, parts.ends, strict=True):
             at = start
-            if self._left:
-                at = _next(firsts, start, end)
-                self._split(stored, start, at)
+            if self._event_left:
+                at = _next_event(events, start, end)
+                self._add_split(parts, start, at)
             for cut in long[(long >= at) & (long < end)].tolist():
-                self._short(stored, firsts, at, cut)
-                at = _next(firsts, cut + 1, end)
-                self._begin(stored, cut, at)
-            self._short(stored, firsts, at, end)
-        if acknowledge and self._last is not None:
+                self._add_short(parts, events, at, cut)
+                at = _next_event(events, cut + 1, end)
+                self._begin_split(parts, cut, at)
+            self._add_short(parts, events, at, end)
+        if request_ack and self._last is not None:
             buffer, packet = self._last
-            buffer[packet + _PREFIX_AT + 1] = _WANTED
+            buffer[packet + _PREFIX_AT + 1] = _ACK_REQUESTED
             self._channel.sequence = 1
             self._ack_requested = True
 
@@ -78,54 +78,54 @@ class SemiSyncOutgoing(Outgoing):
         sent = super().flush()
         if self._ack_requested:
             self._ack_requested = False
-            self._channel.restart_pieces()
+            self._channel.reset_compressed_sequence()
         return sent
 
-    def _short(self, stored: Selection, firsts: Offsets, start: int, end: int) -> None:
+    def _add_short(self, parts: Selection, events: Offsets, start: int, end: int) -> None:
         """Add a range of events that each fit in one packet, including the prefix."""
         if start == end:
             return
-        these = firsts[np.searchsorted(firsts, start) : np.searchsorted(firsts, end)] - start
-        places = np.repeat(these + _PREFIX_AT, len(PREFIX))
-        out = np.insert(stored.data[start:end], places, np.tile(np.frombuffer(PREFIX, np.uint8), len(these)))
-        at = these + len(PREFIX) * np.arange(len(these))
+        offsets = events[np.searchsorted(events, start) : np.searchsorted(events, end)] - start
+        insert_at = np.repeat(offsets + _PREFIX_AT, len(PREFIX))
+        out = np.insert(parts.data[start:end], insert_at, np.tile(np.frombuffer(PREFIX, np.uint8), len(offsets)))
+        at = offsets + len(PREFIX) * np.arange(len(offsets))
         lengths = _lengths(out, at) + len(PREFIX)
         for byte in range(3):
             out[at + byte] = lengths >> 8 * byte & 0xFF
-        self.number(out, at)
+        self.renumber(out, at)
         self._last = (out, int(at[-1])) if len(at) else None
         self._pending.append(out.data)
 
-    def _begin(self, stored: Selection, start: int, end: int) -> None:
+    def _begin_split(self, parts: Selection, start: int, end: int) -> None:
         """Add the first part of an event that needs several packets once it has the prefix."""
-        size = int.from_bytes(stored.view[start + _SIZE_AT : start + _SIZE_AT + 4], "little")
-        self._left, self._packet_left = _STATUS + len(PREFIX) + size, 0
-        self._payload(memoryview(b"\0" + PREFIX))
-        self._split(stored, start, end, skip=_PREFIX_AT)
+        size = int.from_bytes(parts.view[start + _SIZE_AT : start + _SIZE_AT + 4], "little")
+        self._event_left, self._packet_left = _STATUS + len(PREFIX) + size, 0
+        self._add_payload(memoryview(b"\0" + PREFIX))
+        self._add_split(parts, start, end, skip=_PREFIX_AT)
 
-    def _split(self, stored: Selection, start: int, end: int, skip: int = 0) -> None:
+    def _add_split(self, parts: Selection, start: int, end: int, skip: int = 0) -> None:
         """Add a range of an event that is being split again, without its original packet headers."""
-        inside = stored.packets[(stored.packets >= start + (skip > 0)) & (stored.packets < end)]
+        inside = parts.packets[(parts.packets >= start + (skip > 0)) & (parts.packets < end)]
         at = start + skip
         for header in inside.tolist():
-            self._payload(stored.view[at:header])
+            self._add_payload(parts.view[at:header])
             at = header + _HEADER
-        self._payload(stored.view[at:end])
+        self._add_payload(parts.view[at:end])
 
-    def _payload(self, data: memoryview) -> None:
+    def _add_payload(self, data: memoryview) -> None:
         self._last = None
         while len(data):
             if not self._packet_left:
-                self._header(min(self._left, MAX_PACKET))
+                self._add_header(min(self._event_left, MAX_PACKET))
             part = data[: self._packet_left]
             self._pending.append(part)
             self._packet_left -= len(part)
-            self._left -= len(part)
+            self._event_left -= len(part)
             data = data[len(part) :]
-            if not self._left and self._full:
-                self._header(0)  # a full packet is always followed by another, even an empty one
+            if not self._event_left and self._full:
+                self._add_header(0)  # a full packet is always followed by another, even an empty one
 
-    def _header(self, length: int) -> None:
+    def _add_header(self, length: int) -> None:
         self._pending.append(length.to_bytes(3, "little") + bytes((self._channel.sequence,)))
         self._channel.sequence = (self._channel.sequence + 1) & 0xFF
         self._packet_left, self._full = length, length == MAX_PACKET
@@ -137,10 +137,10 @@ def _lengths(data: Bytes, packets: Offsets) -> Offsets:
     return low | middle << 8 | high << 16
 
 
-def _next(firsts: Offsets, start: int, end: int) -> int:
+def _next_event(events: Offsets, start: int, end: int) -> int:
     """Return the offset of the first event at or after `start`, or `end` if there is none before it."""
-    at = int(np.searchsorted(firsts, start))
-    return min(int(firsts[at]), end) if at < len(firsts) else end
+    at = int(np.searchsorted(events, start))
+    return min(int(events[at]), end) if at < len(events) else end
 
 
 class Acknowledgements:
@@ -163,13 +163,13 @@ class Acknowledgements:
                 return
             packet = bytes(self._data[_HEADER : _HEADER + length])
             del self._data[: _HEADER + length]
-            self._take(packet)
+            self._parse(packet)
 
-    def _take(self, packet: bytes) -> None:
+    def _parse(self, packet: bytes) -> None:
         if len(packet) == 1:
             return  # COM_QUIT; the end of the connection follows
-        if len(packet) < 1 + _POSITION or packet[0] != _MAGIC:
+        if len(packet) < 1 + _POSITION_BYTES or packet[0] != _MAGIC:
             raise malformed("expected a semi-sync acknowledgement, got another packet")
         self.count += 1
-        self.position = int.from_bytes(packet[1 : 1 + _POSITION], "little")
-        self.file = packet[1 + _POSITION :].split(b"\0", 1)[0].decode("utf-8", "replace")
+        self.position = int.from_bytes(packet[1 : 1 + _POSITION_BYTES], "little")
+        self.file = packet[1 + _POSITION_BYTES :].split(b"\0", 1)[0].decode("utf-8", "replace")

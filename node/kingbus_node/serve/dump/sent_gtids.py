@@ -46,7 +46,7 @@ class SentGtids:
         self._reader = reader
         self._shared = shared
         self._extra = initial  # shrinks to the GTIDs that the log does not have
-        self._folded: LogState | None = None
+        self._replayed: LogState | None = None
 
     def text(self, index: int) -> str:
         """Print the set of a replica that was sent the entries up to `index`; '' if the log cannot tell any more."""
@@ -55,9 +55,9 @@ class SentGtids:
             if index + 1 < self._reader.first_here:  # a report must not wait for the archive
                 return ""
             if index < latest.index:
-                state = self._folded = self._reader.state_after(index, self._nearest_state(index))
+                state = self._replayed = self._reader.state_after(index, self._nearest_state(index))
             else:
-                self._folded = None
+                self._replayed = None
         except StoreError:  # purged under a slow replica; any other error ends the dump itself
             return ""
         if state.executed is None:
@@ -70,6 +70,6 @@ class SentGtids:
 
     def _nearest_state(self, index: int) -> LogState | None:
         previous = self._shared.previous
-        if self._folded is None and previous is not None and previous.index <= index:
+        if self._replayed is None and previous is not None and previous.index <= index:
             return previous.copy()
-        return self._folded
+        return self._replayed

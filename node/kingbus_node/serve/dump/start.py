@@ -43,7 +43,7 @@ class Start:
     position: int  # of the first event to read
     filter: Filter | None = None
     # A dump by position starts mid-file, so the FORMAT_DESCRIPTION is sent without its position and creation time.
-    resets: bool = False
+    mid_file: bool = False
 
 
 def find_file(reader: LogReader, name: str) -> FileInfo:
@@ -59,8 +59,8 @@ def find_file(reader: LogReader, name: str) -> FileInfo:
 
 def _is_before(name: str, current: str) -> bool:
     """Return whether `name` has the same base name as `current` and a lower number."""
-    (base, _, number), (its_base, _, its_number) = name.rpartition("."), current.rpartition(".")
-    return base == its_base and number.isdecimal() and its_number.isdecimal() and int(number) < int(its_number)
+    (base, _, number), (other_base, _, other_number) = name.rpartition("."), current.rpartition(".")
+    return base == other_base and number.isdecimal() and other_number.isdecimal() and int(number) < int(other_number)
 
 
 def check_position(flavor: Flavor, file: FileInfo, requested: str, position: int) -> None:
@@ -81,16 +81,19 @@ def _rotated_to(reader: LogReader, name: str) -> FileInfo | None:
     base, _, number = name.rpartition(".")
     if reader.file_by_name(name) is not None or not number.isdecimal():
         return None
-    before = reader.file_by_name(f"{base}.{int(number) - 1:0{len(number)}d}")
-    if before is None or not before.closed:
+    previous = reader.file_by_name(f"{base}.{int(number) - 1:0{len(number)}d}")
+    if previous is None or not previous.closed:
         return None
     for checksum in (CHECKSUM_LENGTH, 0):
         size = HEADER_LENGTH + _ROTATE_POSITION + len(name.encode()) + checksum
-        with suppress(NoEventError), closing(reader.cursor(*reader.locate(before.id, before.end_pos - size))) as cursor:
+        with (
+            suppress(NoEventError),
+            closing(reader.cursor(*reader.locate(previous.id, previous.end_pos - size))) as cursor,
+        ):
             block = cursor.read(_BLOCK)
             event = b"" if block is None else BlockView.of(block).event(0)
             if event[4] == EventType.ROTATE and Rotate.parse(event, bool(checksum)).name == name:
-                return before
+                return previous
     return None
 
 
@@ -98,8 +101,8 @@ def start_at_position(
     reader: LogReader, flavor: Flavor, requested: str, position: int, filter_: Filter | None
 ) -> Start:
     """Return the start of a dump by file and position."""
-    if position == FIRST_POSITION and (before := _rotated_to(reader, requested)) is not None:
-        return Start(before, before.end_pos, filter_, resets=True)
+    if position == FIRST_POSITION and (previous := _rotated_to(reader, requested)) is not None:
+        return Start(previous, previous.end_pos, filter_, mid_file=True)
     file = find_file(reader, requested)
     check_position(flavor, file, requested, position)
-    return Start(file, position, filter_, resets=position > FIRST_POSITION)
+    return Start(file, position, filter_, mid_file=position > FIRST_POSITION)

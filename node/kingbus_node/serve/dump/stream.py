@@ -42,36 +42,36 @@ from kingbus_node.binlog.event import FormatDescription
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.serve.channel import Channel
-from kingbus_node.serve.dump.artificial import Artificial
+from kingbus_node.serve.dump.artificial import ArtificialEvents
 from kingbus_node.serve.dump.blockview import BlockView
-from kingbus_node.serve.dump.filters import Choice, Filter
+from kingbus_node.serve.dump.filters import BlockPlan, Filter
 from kingbus_node.serve.dump.live import Member
 from kingbus_node.serve.dump.live_block import StreamFormat
 from kingbus_node.serve.dump.mariadb_filter import MariadbFilter
 from kingbus_node.serve.dump.mariadb_start import start_by_gtid_position
 from kingbus_node.serve.dump.misplaced import misplaced_position
-from kingbus_node.serve.dump.mysql_start import check_fits, decode_set, start_by_gtid_set
+from kingbus_node.serve.dump.mysql_start import check_restore_target, decode_set, start_by_gtid_set
 from kingbus_node.serve.dump.outgoing import Outgoing, Selection
 from kingbus_node.serve.dump.refusals import (
     Coordinates,
+    archive_unavailable,
     checksum_unknown,
-    come_again,
     corrupt_entry,
-    has_written,
-    left_out,
-    not_fetched,
     purged,
     purged_between,
+    retryable,
+    same_identity_as_source,
     same_replica,
+    skipped_range,
     unknown_file,
 )
 from kingbus_node.serve.dump.registry import Dump, Registry, StopReason
-from kingbus_node.serve.dump.replica_ahead import Lateness, SourceQueries
+from kingbus_node.serve.dump.replica_ahead import ReplicaAheadPolicy, SourceQueries
 from kingbus_node.serve.dump.semisync import ENDS_TRANSACTION, SemiSyncOutgoing
 from kingbus_node.serve.dump.sent_gtids import SentGtids
 from kingbus_node.serve.dump.start import MaybeLateError, Start, start_at_position
 from kingbus_node.serve.session_state import ConnectionInfo
-from kingbus_node.serve.sql.logview import CLUSTERS, passed_through
+from kingbus_node.serve.sql.logview import CLUSTERS, cluster_chain
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.cursor import Block, Cursor
 from kingbus_node.store.errors import (
@@ -89,11 +89,11 @@ from kingbus_node.wire.errors import MySQLError, shutting_down, unknown_command
 
 _EOF: Final = b"\xfe\0\0\x02\0"  # no warnings; status: autocommit
 _HEAD_BLOCK: Final = 65536
-_BULK: Final = 128 * 1024  # a dump that reads a block this large is catching up
-_PURGES_IN_A_ROW: Final = 5
-_HEARING: Final = 1.0  # seconds to wait for the source's unlogged GTIDs
-_SHORTEST_PERIOD: Final = 0.001  # seconds; also a replica's minimum SOURCE_HEARTBEAT_PERIOD
-_LONGEST_POLL_MS: Final = 2**31 - 1  # a heartbeat period can be longer: up to 4294967 s
+_CATCH_UP_BYTES: Final = 128 * 1024  # a dump that reads a block this large is catching up
+_MAX_PURGE_RACES: Final = 5
+_UNLOGGED_TIMEOUT: Final = 1.0  # seconds to wait for the source's unlogged GTIDs
+_MIN_PERIOD: Final = 0.001  # seconds; also a replica's minimum SOURCE_HEARTBEAT_PERIOD
+_MAX_POLL_MS: Final = 2**31 - 1  # a heartbeat period can be longer: up to 4294967 s
 _INPUT_INTERVAL: Final = 0.2  # seconds between reads of a live dump's acknowledgements, which only the status uses
 _MAX_SHARED_LEVEL: Final = 6  # of zstd; higher levels are slow enough to delay the other dumps of the shared loop
 
@@ -105,13 +105,13 @@ class DumpSettings:
     server_id: used in artificial events.
     block_bytes: bytes read and held at a time (none while idle). At least 65536; ideally just over a large entry.
     late_timeout: seconds to wait for a missing position or GTID, as a replica from another node may be slightly ahead.
-    ends: the log will never grow, as in a restore. A server that is ahead of it or wrote part of it is refused.
+    finite: the log will never grow, as in a restore. A server that is ahead of it or wrote part of it is refused.
     """
 
     server_id: int
     block_bytes: int = 1280 * 1024
     late_timeout: float = 2.0
-    ends: bool = False
+    finite: bool = False
 
 
 def run_dump(
@@ -154,32 +154,32 @@ class _Stream:
             raise shutting_down()
         if flavor is Flavor.MARIADB and request.kind is DumpKind.GTID:
             raise unknown_command()
-        if settings.ends:
-            check_fits(request, info, reader.state())
+        if settings.finite:
+            check_restore_target(request, info, reader.state())
         self._dump = dump
         self._reader = reader
         self._settings = settings
         self._source = source
         self._registry = registry
-        self._catches_up = False
+        self._catching_up = False
         self._flavor = flavor
         period = max(info.number("source_heartbeat_period", "master_heartbeat_period") or 0, 0) / 1e9
-        self._period = max(period, _SHORTEST_PERIOD) if period else 0.0
+        self._period = max(period, _MIN_PERIOD) if period else 0.0
         checksum = info.text("source_binlog_checksum", "master_binlog_checksum")
         self._checksum_known = checksum is not None
-        second = flavor is Flavor.MYSQL and bool(request.flags & DumpFlag.MYSQL_HEARTBEAT_V2)
+        heartbeat_v2 = flavor is Flavor.MYSQL and bool(request.flags & DumpFlag.MYSQL_HEARTBEAT_V2)
         wants_checksum = checksum is not None and checksum.upper() == "CRC32"
-        self._artificial = Artificial(settings.server_id, 2 if second else 1, wants_checksum)
+        self._artificial = ArtificialEvents(settings.server_id, 2 if heartbeat_v2 else 1, wants_checksum)
         self._at = Coordinates(flavor, request.file, request.position)
         self._filter: Filter | None = None
         self._position = FIRST_POSITION  # the end of the data sent from the current file
         self._format = b""  # the current file's FORMAT_DESCRIPTION
         self._renamed = False  # the current file has another name on its source
-        self._unfinished = 0  # remaining bytes of the event being sent
+        self._event_left = 0  # remaining bytes of the event being sent
         self._next_input = 0.0  # when a live dump may next be woken by input, by time.monotonic
         self._last_size = 0  # of the last event that was sent
         self._start_file_id = 0  # the id of the file in which the dump started
-        self._known_gaps: frozenset[int] = frozenset()  # the gaps that existed when the dump started: see `_cross`
+        self._known_gaps: frozenset[int] = frozenset()  # the gaps that existed when the dump started: see `_check_gap`
         dump.semi_sync = bool(info.number("rpl_semi_sync_replica", "rpl_semi_sync_slave"))
         self._out = SemiSyncOutgoing(dump.channel) if dump.semi_sync else Outgoing(dump.channel)
         self._last_sent = time.monotonic()
@@ -194,10 +194,10 @@ class _Stream:
             raise
         except LaterError:
             if not self._artificial.file:
-                self._show_life()
-            raise not_fetched() from None
+                self._send_initial_rotate()
+            raise archive_unavailable() from None
         except PurgedError:
-            raise self._purged() from None
+            raise self._purged_error() from None
 
     def _stream(self) -> None:
         start = self._find_start()
@@ -209,7 +209,7 @@ class _Stream:
                 pass
         except PurgedError:
             self._check_log_reset()
-            raise self._purged() from None
+            raise self._purged_error() from None
         finally:
             cursor.close()
 
@@ -218,7 +218,7 @@ class _Stream:
     def _find_start(self) -> Start | None:
         """Return the start of the dump, or None if the dump is stopped first."""
         self._refresh_unlogged_gtids()
-        lateness = Lateness(self._settings.late_timeout, self._source)
+        policy = ReplicaAheadPolicy(self._settings.late_timeout, self._source)
         purges = 0
         while True:
             self._dump.wakeup.clear()
@@ -227,20 +227,20 @@ class _Stream:
             seen = self._reader.visible_index
             self._known_gaps = frozenset(self._gaps())
             try:
-                return self._start()
+                return self._resolve_start()
             except MaybeLateError as late:
-                if self._settings.ends or self._reader.current_file() is None:
+                if self._settings.finite or self._reader.current_file() is None:
                     raise late.error from None
-                wait = lateness.wait(late, seen)
+                wait = policy.next_delay(late, seen)
                 if wait is None:
-                    self._show_life()
-                    raise come_again(late.error) from None
+                    self._send_initial_rotate()
+                    raise retryable(late.error) from None
                 if wait > 0:
                     self._wait(wait)
             except PurgedError:
                 # A purge ran between two checks. The next attempt sees what remains and reports what is missing.
                 purges += 1
-                if purges == _PURGES_IN_A_ROW:
+                if purges == _MAX_PURGE_RACES:
                     raise (shutting_down() if self._reader.has_remote_entries else unknown_file()) from None
 
     def _refresh_unlogged_gtids(self) -> None:
@@ -249,22 +249,22 @@ class _Stream:
         """
         if self._source is None or not self._dump.by_gtid:
             return
-        deadline = time.monotonic() + _HEARING
-        index = self._source.unlogged_gtids_index(_HEARING) or 0
+        deadline = time.monotonic() + _UNLOGGED_TIMEOUT
+        index = self._source.unlogged_gtids_index(_UNLOGGED_TIMEOUT) or 0
         while self._reader.visible_index < index and (remaining := deadline - time.monotonic()) > 0:
             self._dump.wakeup.clear()
             if self._reader.visible_index < index and not self._wait(remaining):
                 return
 
-    def _show_life(self) -> None:
+    def _send_initial_rotate(self) -> None:
         """Send a ROTATE before a retryable error, so that the replica does not give up: see `replica_ahead`."""
         request, current = self._dump.request, self._reader.current_file()
         self._artificial.file = request.file or ("" if current is None else current.name)
         if self._artificial.file:
-            self._out.event(self._artificial.rotate(request.position))
+            self._out.add_event(self._artificial.rotate(request.position))
             self._flush()
 
-    def _start(self) -> Start:
+    def _resolve_start(self) -> Start:
         request, info = self._dump.request, self._dump.info
         if self._reader.current_file() is None:
             raise MaybeLateError(shutting_down())
@@ -296,48 +296,48 @@ class _Stream:
             block = head.read(_HEAD_BLOCK)
             if block is None or not block.starts_file:
                 raise PurgedError(f"the start of binlog file {start.file.id} was purged")
-            self._enter(start.file, start.position)
-            self._describe(BlockView.of(block).event(0), resets=start.resets)
+            self._enter_file(start.file, start.position)
+            self._send_format(BlockView.of(block).event(0), mid_file=start.mid_file)
         except PurgedError:
-            raise self._purged() from None
+            raise self._purged_error() from None
         finally:
             head.close()
         try:
             index, offset = self._reader.locate(start.file.id, start.position)
-        except PositionInsideEventError as inside:
+        except PositionInsideEventError as exc:
             self._flush()
-            raise misplaced_position(self._reader, start.file, inside.event_start, start.position, self._at) from None
+            raise misplaced_position(self._reader, start.file, exc.event_start, start.position, self._at) from None
         except PositionLeftOutError as gap:
             self._flush()
-            raise left_out(self._flavor, start.file.name, start.position, gap.before) from None
-        self._progress(index - 1, start.position, 0)
+            raise skipped_range(self._flavor, start.file.name, start.position, gap.before) from None
+        self._record_progress(index - 1, start.position, 0)
         return self._reader.cursor(index, offset)
 
-    def _purged(self) -> MySQLError:
+    def _purged_error(self) -> MySQLError:
         """Return the error for missing binlogs. It is retryable if they are only unavailable on this node."""
         return shutting_down() if self._reader.has_remote_entries else self._at.fatal("could not find next log")
 
-    def _enter(self, file: FileInfo, position: int) -> None:
+    def _enter_file(self, file: FileInfo, position: int) -> None:
         """Make `file` the current file and send its ROTATE."""
         self._artificial.file = self._at.file = self._dump.file = file.name
         self._dump.position = position
         self._renamed = file.name != file.source_name
-        self._announce(position)
+        self._send_rotate(position)
 
-    def _announce(self, position: int) -> None:
+    def _send_rotate(self, position: int) -> None:
         """Send an artificial ROTATE with the position of the next event."""
         self._position = position
-        self._out.event(self._artificial.rotate(position))
+        self._out.add_event(self._artificial.rotate(position))
         if self._filter is not None:
             self._filter.start_file()
 
-    def _leap(self, position: int) -> None:
+    def _skip_to(self, position: int) -> None:
         """Move the replica past a range that the source skipped (rule 3)."""
-        self._announce(position)
+        self._send_rotate(position)
         if self._dump.info.registration is not None:
-            self._out.event(fix_format_description(self._format, zero_log_pos=True, zero_create_timestamp=True))
+            self._out.add_event(fix_format_description(self._format, zero_log_pos=True, zero_create_timestamp=True))
 
-    def _describe(self, event: bytes, *, resets: bool) -> None:
+    def _send_format(self, event: bytes, *, mid_file: bool) -> None:
         """Send a file's FORMAT_DESCRIPTION."""
         self._format = event
         description = FormatDescription.parse(event)
@@ -349,8 +349,8 @@ class _Stream:
             self._flush()
             raise checksum_unknown(self._at)
         self._artificial.checksum = has_checksum
-        clears_created = resets or (self._filter is not None and self._filter.clears_created)
-        self._out.event(fix_format_description(event, zero_log_pos=resets, zero_create_timestamp=clears_created))
+        clears_created = mid_file or (self._filter is not None and self._filter.clears_created)
+        self._out.add_event(fix_format_description(event, zero_log_pos=mid_file, zero_create_timestamp=clears_created))
 
     # -- streaming -----------------------------------------------------------------------------------------------------
 
@@ -367,13 +367,13 @@ class _Stream:
         if block is None:
             cursor.relax()
             self._dump.index = cursor.next_index - 1  # includes entries without events
-            return self._rest(cursor)
+            return self._wait_at_end(cursor)
         more = self._queue(block)
         self._flush()
         if block.complete:
             record = block.records[-1]
-            self._progress(block.last_index, int(record["end_pos"]), int(record["timestamp"]))
-            if more and not self._catches_up:
+            self._record_progress(block.last_index, int(record["end_pos"]), int(record["timestamp"]))
+            if more and not self._catching_up:
                 self._go_live(cursor)
         return more
 
@@ -382,20 +382,20 @@ class _Stream:
         The client would take an error packet there for part of the event.
         """
         try:
-            with self._registry.turns.take() if self._catches_up else nullcontext():
+            with self._registry.catch_up.slot() if self._catching_up else nullcontext():
                 block = cursor.read(self._settings.block_bytes)
         except Exception:
-            if self._unfinished:
+            if self._event_left:
                 self._dump.channel.abort()
             raise
-        self._catches_up = block is not None and len(block.data) >= _BULK
+        self._catching_up = block is not None and len(block.data) >= _CATCH_UP_BYTES
         return block
 
-    def _rest(self, cursor: Cursor) -> bool:
+    def _wait_at_end(self, cursor: Cursor) -> bool:
         """Update the client's position and wait at the end of the log. Return False when the stream has ended."""
         event = None if self._filter is None else self._filter.at_end()
         if event is not None:
-            self._out.event(event)
+            self._out.add_event(event)
         if self._dump.request.non_block:
             return self._finish()
         self._flush()
@@ -412,13 +412,13 @@ class _Stream:
 
     def _heartbeat_if_due(self) -> None:
         if self._period and self._last_sent + self._period <= time.monotonic():
-            self._out.event(self._artificial.heartbeat(self._position))
+            self._out.add_event(self._artificial.heartbeat(self._position))
             self._flush()
 
     def _may_go_live(self) -> bool:
         compression = self._dump.channel.compression
         return (
-            not (self._dump.request.non_block or self._settings.ends or self._unfinished)
+            not (self._dump.request.non_block or self._settings.finite or self._event_left)
             and (self._filter is None or self._filter.shareable)
             and (compression is None or compression.level <= _MAX_SHARED_LEVEL)
         )
@@ -447,13 +447,13 @@ class _Stream:
             live.leave(member)
             dump.channel.set_blocking(True)
         cursor.seek(member.next_index)
-        dump.channel.send_rest()
+        dump.channel.flush()
         if (block := member.last_block) is not None:
             self._last_sent, self._last_size = member.last_sent, block.last_event_size
-            self._progress(member.next_index - 1, block.end_pos, block.timestamp)
+            self._record_progress(member.next_index - 1, block.end_pos, block.timestamp)
         if has_input:
             self._next_input = time.monotonic() + _INPUT_INTERVAL
-            self._take_input()
+            self._read_input()
         if member.next_index > self._reader.visible_index:
             self._heartbeat_if_due()
         return True
@@ -473,7 +473,7 @@ class _Stream:
                 seconds = min(seconds, self._next_input - now)
             else:
                 poll.register(socket_fd, select.POLLRDHUP | select.POLLIN)
-            ready = poll.poll(math.ceil(min(_LONGEST_POLL_MS, seconds * 1000)))
+            ready = poll.poll(math.ceil(min(_MAX_POLL_MS, seconds * 1000)))
             if any(fd == socket_fd for fd, _ in ready):
                 return True
             if ready:
@@ -486,44 +486,44 @@ class _Stream:
         view = BlockView.of(block)
         if len(view):
             self._last_size = view.size(len(view) - 1)
-        self._unfinished = view.unfinished(self._unfinished)
+        self._event_left = view.remaining_bytes(self._event_left)
         if block.starts_file:
             file = self._reader.file(block.file_id)
             self._check_log_reset()
-            self._cross(file)
+            self._check_gap(file)
             chain = self._dump.info.text(CLUSTERS)
-            if chain is not None and chain != passed_through(self._reader.metadata()):
+            if chain is not None and chain != cluster_chain(self._reader.metadata()):
                 self._flush()
                 raise shutting_down()  # the client is another cluster, and must repeat its check for a replication loop
-            self._enter(file, FIRST_POSITION)
-            self._describe(view.event(0), resets=False)
+            self._enter_file(file, FIRST_POSITION)
+            self._send_format(view.event(0), mid_file=False)
         elif not block.payload_start and block.position != self._position:
-            self._leap(block.position)
+            self._skip_to(block.position)
         plan = None if self._filter is None else self._filter.plan(view)
         if self._filter is not None and self._filter.done:
             self._filter = None
-        if self._settings.ends:
+        if self._settings.finite:
             self._check_writers(view, plan)
         if self._renamed and view.ends_file and view.types[-1] == EventType.ROTATE:
-            plan = plan or Choice(np.ones(len(view), np.bool_), carried=True)
+            plan = plan or BlockPlan(np.ones(len(view), np.bool_), carried=True)
             plan.keep[-1] = False
         if plan is not None:
-            return self._carry_out(plan, view)
+            return self._apply_plan(plan, view)
         packets, start = view.packets, 0
         if block.starts_file:  # the first packet is sent already
             packets = packets[1:]
             start = int(packets[0]) if len(packets) else len(block.data)
         if start < len(block.data):
             whole = Selection(block.data, view.data, view.starts, packets, [start], [len(block.data)])
-            self._out.stored(whole, acknowledge=self._acknowledged(view))
+            self._out.add_stored(whole, request_ack=self._wants_ack(view))
         return True
 
-    def _check_writers(self, view: BlockView, plan: Choice | None) -> None:
+    def _check_writers(self, view: BlockView, plan: BlockPlan | None) -> None:
         """Fail if an event to send has the client's own server_id, because the client would silently skip it."""
         own = view.server_ids() == self._dump.request.server_id
         if (own if plan is None else own & plan.keep).any():
             self._flush()
-            raise has_written(str(self._dump.request.server_id))
+            raise same_identity_as_source(str(self._dump.request.server_id))
 
     def _check_log_reset(self) -> None:
         """Disconnect the client if the log was reset during the dump: its transactions may have been discarded."""
@@ -532,7 +532,7 @@ class _Stream:
             self._flush()
             raise shutting_down()
 
-    def _cross(self, file: FileInfo) -> None:
+    def _check_gap(self, file: FileInfo) -> None:
         """Fail if the client may lack the transactions of an accepted gap before `file` (rule 7)."""
         gap = self._gaps().get(file.id)
         if gap is None or file.id == self._start_file_id:
@@ -542,43 +542,43 @@ class _Stream:
             if file.id not in self._known_gaps:
                 raise shutting_down()  # the client's GTIDs are checked against the gap when it reconnects
             request = self._dump.request
-            if isinstance(gap, GtidSet) and not (held := decode_set(request.gtid_set)) >= gap:
-                raise purged(held, gap - held)  # it also named a file, so its set was not checked at the start
+            if isinstance(gap, GtidSet) and not (gtids := decode_set(request.gtid_set)) >= gap:
+                raise purged(gtids, gap - gtids)  # it also named a file, so its set was not checked at the start
             return
         raise purged_between(self._flavor, gap, file.name)
 
     def _gaps(self) -> dict[int, ExecutedSet]:
         return accepted_purged(self._flavor, self._reader.metadata())
 
-    def _carry_out(self, plan: Choice, view: BlockView) -> bool:
-        behind = len(view) if plan.stop is None else plan.stop
+    def _apply_plan(self, plan: BlockPlan, view: BlockView) -> bool:
+        stop = len(view) if plan.stop is None else plan.stop
         error = plan.error
         if error is not None and (plan.stop is None or error[0] < plan.stop):
-            behind = error[0]
+            stop = error[0]
         else:
             error = None  # it concerns events after the client's stop position
         if view.block.starts_file:
             plan.keep[0] = False  # sent already
         row = 0
         for before, event in plan.inserts:
-            if before > behind:
+            if before > stop:
                 break
             self._send_rows(plan, view, row, before)
-            self._out.event(event)
+            self._out.add_event(event)
             row = before
-        self._send_rows(plan, view, row, behind)
+        self._send_rows(plan, view, row, stop)
         if error is not None:
             self._flush()
-            raise self._refusal(view, *error)
+            raise self._error_at(view, *error)
         if plan.stop is not None:
             return self._finish()
         if self._filter is not None and self._period and time.monotonic() >= self._last_sent + self._period:
-            event_due = self._filter.overdue()
+            event_due = self._filter.overdue_event()
             if event_due is not None:
-                self._out.event(event_due)
+                self._out.add_event(event_due)
         return True
 
-    def _refusal(self, view: BlockView, row: int, error: MySQLError | str) -> MySQLError:
+    def _error_at(self, view: BlockView, row: int, error: MySQLError | str) -> MySQLError:
         """Return the error that ends the stream before event `row`. Text gets that event's coordinates."""
         if isinstance(error, MySQLError):
             return error
@@ -586,14 +586,14 @@ class _Stream:
         self._at.before = self._at.last - view.size(row)
         return self._at.fatal(error)
 
-    def _send_rows(self, plan: Choice, view: BlockView, first: int, behind: int) -> None:
-        packets, starts, ends = view.cut(plan.keep, first, behind, carried=plan.carried)
+    def _send_rows(self, plan: BlockPlan, view: BlockView, first: int, stop: int) -> None:
+        packets, starts, ends = view.select(plan.keep, first, stop, carried=plan.carried)
         if len(starts):
             parts = Selection(view.block.data, view.data, view.starts, packets, starts.tolist(), ends.tolist())
-            last = behind == len(view) and bool(plan.keep[-1:].all())
-            self._out.stored(parts, acknowledge=last and self._acknowledged(view))
+            last = stop == len(view) and bool(plan.keep[-1:].all())
+            self._out.add_stored(parts, request_ack=last and self._wants_ack(view))
 
-    def _acknowledged(self, view: BlockView) -> bool:
+    def _wants_ack(self, view: BlockView) -> bool:
         """Return whether to request a semi-sync acknowledgement for the block's last event."""
         return len(view) > 0 and not view.ends_in_transaction and int(view.types[-1]) in ENDS_TRANSACTION
 
@@ -601,15 +601,15 @@ class _Stream:
         if self._out.flush():
             self._last_sent = time.monotonic()
             if self._dump.semi_sync:
-                self._take_input()
+                self._read_input()
 
-    def _take_input(self) -> None:
+    def _read_input(self) -> None:
         """Read the client's input and ignore all but acknowledgements. Raises `DisconnectedError` at EOF."""
-        for data in self._dump.channel.received():
+        for data in self._dump.channel.recv_pending():
             if self._dump.semi_sync:
                 self._dump.acknowledged.feed(data)
 
-    def _progress(self, index: int, position: int, timestamp: int) -> None:
+    def _record_progress(self, index: int, position: int, timestamp: int) -> None:
         """Record the dump's progress for status reports, once per block."""
         self._position = self._at.before = self._at.last = position
         if self._flavor is Flavor.MARIADB:
@@ -625,9 +625,9 @@ class _Stream:
         """Wait until the log grows, the dump is stopped or the client disconnects (`DisconnectedError`).
         Return False on a timeout. One call waits at most 24 days.
         """
-        ready = self._poll.poll(None if seconds is None else max(1, min(_LONGEST_POLL_MS, int(seconds * 1000 + 0.999))))
+        ready = self._poll.poll(None if seconds is None else max(1, min(_MAX_POLL_MS, int(seconds * 1000 + 0.999))))
         if any(fd == self._dump.channel.fileno() for fd, _ in ready):
-            self._take_input()
+            self._read_input()
         return bool(ready)
 
     def _stopped(self) -> bool:
@@ -635,9 +635,9 @@ class _Stream:
         match self._dump.stop:
             case None:
                 return False
-            case StopReason.NOT_SERVING if self._unfinished:
+            case StopReason.NOT_SERVING if self._event_left:
                 pass  # the client would take an error for part of the event, so close the connection now
-            case StopReason.DUPLICATE | StopReason.SHUTDOWN | StopReason.INTERRUPTED if self._unfinished:
+            case StopReason.DUPLICATE | StopReason.SHUTDOWN | StopReason.INTERRUPTED if self._event_left:
                 return False  # stop after the event has been sent
             case StopReason.DUPLICATE:
                 raise same_replica(self._at)
@@ -651,6 +651,6 @@ class _Stream:
 
     def _finish(self) -> bool:
         """End the stream with an EOF packet."""
-        self._out.packet(_EOF)
+        self._out.add_packet(_EOF)
         self._flush()
         return False

@@ -70,8 +70,8 @@ class NodeValues:
                 self._translate_snapshot(result)
             case _:
                 info = self._sql.info
-                held = info.privileges & _REPLICATION_PRIVILEGES
-                own = grants(info.user, held, require_tls=False, mariadb=self._dialect.mariadb) if held else []
+                granted = info.privileges & _REPLICATION_PRIVILEGES
+                own = grants(info.user, granted, require_tls=False, mariadb=self._dialect.mariadb) if granted else []
                 result.rows = [[_without_replication(row[0] or b"")] for row in result.rows]
                 result.rows += [[line.encode("utf-8", "surrogateescape")] for line in own]
 
@@ -91,10 +91,10 @@ class NodeValues:
         if not any(name in rows for name in names):
             return
         if all(name in rows for name in names):
-            both = [rows[name] for name in names]
+            pair = [rows[name] for name in names]
         else:
-            both = self._upstream.query("SHOW STATUS LIKE 'binlog\\_snapshot\\_%'")
-        for name, value in zip(names, self._translate(both[0][1], both[1][1]), strict=True):
+            pair = self._upstream.query("SHOW STATUS LIKE 'binlog\\_snapshot\\_%'")
+        for name, value in zip(names, self._translate(pair[0][1], pair[1][1]), strict=True):
             if name in rows:
                 rows[name][1] = value
 

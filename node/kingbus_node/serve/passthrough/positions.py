@@ -21,7 +21,7 @@ from kingbus_node.wire.errors import ErrorCode, error
 
 _CATCH_UP_SECONDS: Final = 0.5
 """The longest wait for the log to reach a position. Short, because the client may hold a global read lock."""
-_STEP_SECONDS: Final = 0.002
+_POLL_SECONDS: Final = 0.002
 
 
 class Positions:
@@ -47,7 +47,7 @@ class Positions:
                     # After a switch, the source's file may end with transactions that the log has in an earlier file.
                     # The log then stays short of the position for as long as the source is idle.
                     return state.file.name, state.end_pos
-                time.sleep(_STEP_SECONDS)
+                time.sleep(_POLL_SECONDS)
         served = self._served_name(self._reader.state(), name)
         self.source_names = {served: name}
         return served, position

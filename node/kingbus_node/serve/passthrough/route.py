@@ -56,8 +56,8 @@ def current_route(config: Config, metadata: Mapping[str, Json], *, writable: boo
         raise UnavailableError("the cluster has not reached its source yet")
     try:
         effective = settings.effective(config, metadata)
-    except ConfigError as problem:
-        raise UnavailableError(str(problem)) from problem
+    except ConfigError as exc:
+        raise UnavailableError(str(exc)) from exc
     return Route(effective, str(source.get("identity")), reserved_users(effective))
 
 
@@ -70,6 +70,6 @@ def reserved_users(source: SourceSettings) -> tuple[str, ...]:
     return tuple(names)
 
 
-def reserved_user_problem(user: str) -> str:
+def reserved_user_message(user: str) -> str:
     """Explain why a reserved account cannot be used."""
     return f"query_as names {user!r}, which is Kingbus's own account at the source; create a separate one"

@@ -89,14 +89,14 @@ class PassThrough:
         self._upstream: Upstream | None = None
         self._node_values: NodeValues
         self._prepared: dict[bytes, Plan] = {}  # by statement id: those that need more than relaying
-        self._has_place = False
+        self._has_slot = False
         self._offline_reason = ""
         self._node_answered_last = False
 
-    def connect(self, account: QueryAccount, agreed: Capability, collation: int, database: str | None) -> None:
+    def connect(self, account: QueryAccount, capabilities: Capability, collation: int, database: str | None) -> None:
         """Log in to the source, or stay offline. Raises `MySQLError` if the source refuses the database."""
-        self._attributes = bool(agreed & Capability.QUERY_ATTRIBUTES)
-        login = ClientLogin(account.user, account.password, agreed & _RELAYED_FLAGS, collation)
+        self._attributes = bool(capabilities & Capability.QUERY_ATTRIBUTES)
+        login = ClientLogin(account.user, account.password, capabilities & _RELAYED_FLAGS, collation)
         try:
             admission = self._services.admit()
             if problem := text_of(admission, "problem"):
@@ -108,9 +108,9 @@ class PassThrough:
             info = self._sql.info
             logger.warning("connection %d of %s cannot query the source: %s", info.connection_id, info.user, problem)
             return
-        self._has_place = True
+        self._has_slot = True
         self._node_values = NodeValues(self._sql, upstream, self._services.reader, self._dialect)
-        with self._ending_on_source_failure():
+        with self._fatal_on_source_error():
             self._copy_settings(upstream, ("@@SESSION.net_write_timeout",))  # the value that the client will read
             if database is not None:
                 upstream.collect(bytes((Command.INIT_DB,)) + database.encode(), self._check_client)
@@ -132,11 +132,11 @@ class PassThrough:
     def release_if_closed(self) -> None:
         """Free the session's slot under the limit if the source has closed its idle connection. For any thread."""
         upstream = self._upstream
-        if upstream is not None and self._has_place and upstream.was_closed_by_source():
+        if upstream is not None and self._has_slot and upstream.was_closed_by_source():
             self._release()
 
     def _release(self) -> None:
-        self._has_place = False
+        self._has_slot = False
         self._services.release()
 
     def handle(self, payload: bytes) -> bool:
@@ -150,7 +150,7 @@ class PassThrough:
             return False
         if command == Command.REFRESH and int.from_bytes(payload[1:2], "little") & _REFRESH_MASTER:
             return False
-        with self._ending_on_source_failure():
+        with self._fatal_on_source_error():
             if command == Command.QUERY:
                 return self._query(upstream, payload)
             if command == Command.STMT_PREPARE:
@@ -167,10 +167,10 @@ class PassThrough:
             self._prepared.clear()
         return command in _SOURCE_COMMANDS
 
-    def explain(self, problem: MySQLError) -> MySQLError:
+    def explain(self, exc: MySQLError) -> MySQLError:
         """Return the error to send for a statement that the node refused."""
-        is_final = self._node_answered_last or problem.code == ErrorCode.UNKNOWN_SYSTEM_VARIABLE  # replicas probe
-        return problem if is_final else self._unavailable()
+        is_final = self._node_answered_last or exc.code == ErrorCode.UNKNOWN_SYSTEM_VARIABLE  # replicas probe
+        return exc if is_final else self._unavailable()
 
     def _check_offline(self, statement: bytes) -> None:
         self._node_answered_last = plan(statement, self._dialect, lambda _: None).kind is Kind.NODE
@@ -183,13 +183,13 @@ class PassThrough:
         return _fatal(f"Kingbus could not connect this session to the source at login: {self._offline_reason}")
 
     @contextlib.contextmanager
-    def _ending_on_source_failure(self) -> Iterator[None]:
+    def _fatal_on_source_error(self) -> Iterator[None]:
         try:
             yield
-        except SourceError as problem:
+        except SourceError as exc:
             if self._upstream is not None:
                 self._upstream.busy = False  # there is nothing left to interrupt
-            raise _fatal(f"Kingbus lost its query connection: {problem}. Reconnect to try again") from problem
+            raise _fatal(f"Kingbus lost its query connection: {exc}. Reconnect to try again") from exc
 
     def _plan(self, upstream: Upstream, statement: bytes, evaluate: Evaluate) -> Plan:
         escapes = not upstream.status & ServerStatus.NO_BACKSLASH_ESCAPES
@@ -262,8 +262,8 @@ class PassThrough:
                 number = name.endswith("_timeout") and value is not None and value.isdigit()
                 text = b"NULL" if value is None else value if number else b"X'%s'" % value.hex().encode()
                 self._sql.execute(b"SET %s = %s" % (name.encode(), text))
-        except MySQLError as problem:  # the client has its OK already, so only a closed connection can tell it
-            raise _fatal(f"Kingbus cannot apply {', '.join(names)}: {problem.message}") from problem
+        except MySQLError as exc:  # the client has its OK already, so only a closed connection can tell it
+            raise _fatal(f"Kingbus cannot apply {', '.join(names)}: {exc.message}") from exc
 
 
 def _fatal(text: str) -> MalformedError:

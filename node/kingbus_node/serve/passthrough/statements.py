@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final
 
-from kingbus_node.serve.memory import in_turn
+from kingbus_node.serve.memory import parse_lock
 from kingbus_node.serve.sql.lexer import Dialect, Token, TokenKind, tokenize
 from kingbus_node.wire import limits
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error
@@ -32,7 +32,7 @@ _NODE_SETTINGS: Final = frozenset(("net_read_timeout", "net_write_timeout", "wai
 _DUMP_PREFIXES: Final = ("master_", "source_", "slave_", "replica_", "mariadb_slave_", "rpl_semi_sync_", "kingbus_")
 
 _MAX_EDITS: Final = 256
-_WORTH_READING: Final = re.compile(rb"(?i)@|\b(?:show|kill|purge|reset|set|connection_id|binlog_gtid_pos)\b")
+_NEEDS_PARSING: Final = re.compile(rb"(?i)@|\b(?:show|kill|purge|reset|set|connection_id|binlog_gtid_pos)\b")
 _NODE_WORDS: Final = ("KILL", "PURGE")
 _STORED_PROGRAMS: Final = ("PROCEDURE", "FUNCTION", "TRIGGER", "EVENT", "PACKAGE")
 # For text that is not tokenized: dynamic SQL, and commands that the lexer cannot read.
@@ -89,11 +89,11 @@ def plan(statement: bytes, dialect: Dialect, evaluate: Evaluate, *, backslash_es
 
     Raises `MySQLError` if a statement that needs the node is not alone.
     """
-    if not _WORTH_READING.search(statement):
+    if not _NEEDS_PARSING.search(statement):
         return Plan(Kind.SOURCE, statement)
     text = statement.decode("utf-8", "surrogateescape")
     try:
-        with in_turn(len(statement)):
+        with parse_lock(len(statement)):
             tokens = (
                 tokenize(text if backslash_escapes else text.replace("\\", "_"), dialect)
                 if len(statement) <= limits.STATEMENT

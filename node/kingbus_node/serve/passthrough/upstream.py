@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus_node.serve.passthrough.route import Route, UnavailableError, reserved_user_problem
+from kingbus_node.serve.passthrough.route import Route, UnavailableError, reserved_user_message
 from kingbus_node.source.checks import IDENTITY_VARIABLES
 from kingbus_node.source.connection import ClientLogin, SourceConnection
 from kingbus_node.source.errors import Disconnected, Refused, SourceError
@@ -87,11 +87,11 @@ class Upstream:
         try:
             kind = route.identity.partition(":")[0]
             variable = f"CAST(LOWER(@@GLOBAL.{IDENTITY_VARIABLES[kind]}) AS BINARY)"
-            found, number = self.query(f"SELECT {variable}, CAST(CONNECTION_ID() AS BINARY) LIMIT 1")[0]
+            found, conn_id = self.query(f"SELECT {variable}, CAST(CONNECTION_ID() AS BINARY) LIMIT 1")[0]
             identity = f"{kind}:{(found or b'').decode('ascii', 'replace')}"
             if identity != route.identity:
                 raise Refused(f"{endpoint} is not the source: expected {route.identity}, found {identity}")
-            self._connection_id = int(number or 0)
+            self._connection_id = int(conn_id or 0)
         except BaseException:
             self.close()
             raise
@@ -100,42 +100,42 @@ class Upstream:
     def connect(cls, route: Route, login: ClientLogin) -> Upstream:
         """Connect to the first endpoint that leads to the source. Raises `UnavailableError`."""
         if login.user in route.reserved_users:
-            raise UnavailableError(reserved_user_problem(login.user))
-        problems = []
+            raise UnavailableError(reserved_user_message(login.user))
+        errors = []
         for endpoint in route.settings.endpoints:
             try:
                 return cls(route, endpoint, login)
-            except (SourceError, MySQLError) as problem:
-                problems.append(str(problem))
-        raise UnavailableError("; ".join(problems))
+            except (SourceError, MySQLError) as exc:
+                errors.append(str(exc))
+        raise UnavailableError("; ".join(errors))
 
-    def stream(self, command: bytes, waiting: Callable[[], None]) -> Iterator[memoryview]:
+    def stream(self, command: bytes, on_wait: Callable[[], None]) -> Iterator[memoryview]:
         """Send a command and yield its framed response in chunks, each valid until the next.
 
-        `waiting` is called between chunks and while the source is silent; it may raise to give up.
+        `on_wait` is called between chunks and while the source is silent; it may raise to give up.
         """
         response = Response(command, deprecate_eof=bool(self._login.flags & Capability.DEPRECATE_EOF))
         self.busy = True
         self._link.send(b"".join(frame(command, 0)[0]))
-        view, held = memoryview(self._buffer), 0
-        renumbering = Renumbering() if self._compressed else None
+        view, buffered = memoryview(self._buffer), 0
+        renumberer = Renumbering() if self._compressed else None
         while not response.done:
-            waiting()
-            received = self._receive(view[held:])
+            on_wait()
+            received = self._receive(view[buffered:])
             if not received:
                 self._link.more(_POLL_SECONDS)
                 continue
-            held += received
+            buffered += received
             try:
-                consumed = response.scan(self._buffer, held)
-            except MalformedError as problem:
-                raise Disconnected(f"the source sent an invalid response: {problem.message}") from problem
+                consumed = response.scan(self._buffer, buffered)
+            except MalformedError as exc:
+                raise Disconnected(f"the source sent an invalid response: {exc.message}") from exc
             if consumed:
-                if renumbering is not None:
-                    renumbering.apply(self._buffer, consumed)
+                if renumberer is not None:
+                    renumberer.apply(self._buffer, consumed)
                 yield view[:consumed]
-                held -= consumed
-                view[:held] = view[consumed : consumed + held]
+                buffered -= consumed
+                view[:buffered] = view[consumed : consumed + buffered]
         self.busy = False
         if response.status is not None:
             self.status = response.status & _SESSION_FLAGS
@@ -149,10 +149,10 @@ class Upstream:
                 total += last
         return total
 
-    def collect(self, command: bytes, waiting: Callable[[], None]) -> list[bytes]:
+    def collect(self, command: bytes, on_wait: Callable[[], None]) -> list[bytes]:
         """Send a command and return the payloads of its response. An ERR packet is raised as `MySQLError`."""
         response = bytearray()
-        for chunk in self.stream(command, waiting):
+        for chunk in self.stream(command, on_wait):
             response += chunk
             if len(response) > limits.EDITED_RESULT:
                 raise Disconnected(f"the source's response is longer than {limits.EDITED_RESULT >> 20} MiB")
@@ -171,12 +171,12 @@ class Upstream:
         """Run a quick statement of the node's own, and return its rows."""
         deadline = time.monotonic() + _QUERY_SECONDS
 
-        def waiting() -> None:
+        def on_wait() -> None:
             if time.monotonic() > deadline:
                 raise Disconnected(f"the source at {self._endpoint} did not answer within {_QUERY_SECONDS:g} s")
 
         no_attributes = b"\0\1" if self._login.flags & Capability.QUERY_ATTRIBUTES else b""
-        packets = self.collect(bytes((Command.QUERY,)) + no_attributes + sql.encode(), waiting)
+        packets = self.collect(bytes((Command.QUERY,)) + no_attributes + sql.encode(), on_wait)
         return [] if packets[0][0] == OK else self.result(packets).rows
 
     def was_closed_by_source(self) -> bool:
@@ -199,9 +199,9 @@ class Upstream:
                 uptime = other.query("SHOW GLOBAL STATUS LIKE 'Uptime'")[0][1]
                 if int(uptime or 0) + 1 >= age:  # after a restart, our id may belong to another session
                     other.query(f"KILL QUERY {self._connection_id}")
-        except (SourceError, MySQLError, ValueError, IndexError) as problem:
+        except (SourceError, MySQLError, ValueError, IndexError) as exc:
             logger.info(
-                "could not interrupt the statement of connection %d at the source: %s", self._connection_id, problem
+                "could not interrupt the statement of connection %d at the source: %s", self._connection_id, exc
             )
 
     def close(self) -> None:

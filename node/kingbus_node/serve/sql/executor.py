@@ -10,14 +10,14 @@ from __future__ import annotations
 from decimal import Decimal
 from typing import Final
 
-from kingbus_node.serve.memory import in_turn
+from kingbus_node.serve.memory import parse_lock
 from kingbus_node.serve.session_state import UserValue
 from kingbus_node.serve.sql.datetimes import to_unix_seconds
 from kingbus_node.serve.sql.expressions import evaluate, select
 from kingbus_node.serve.sql.lexer import Dialect
 from kingbus_node.serve.sql.privileges import Privilege
 from kingbus_node.serve.sql.session import (
-    COUNTS,
+    COUNT_VARIABLES,
     INTERRUPTED,
     Diagnostic,
     SessionState,
@@ -31,7 +31,7 @@ from kingbus_node.serve.sql.statements import (
     Default,
     Item,
     Kill,
-    Nothing,
+    NoOp,
     PurgeLogs,
     Select,
     SetNames,
@@ -66,15 +66,15 @@ class SqlSession(SessionState):
         view = self.view
         self.begin_statement()
         try:
-            with in_turn(len(statement)):
+            with parse_lock(len(statement)):
                 parsed = parse(statement, Dialect.of(view.version, mariadb=view.mariadb))
             if isinstance(parsed, ShowWarnings):
                 return show_warnings(self, parsed)
-            if not (isinstance(parsed, Select) and (view.mariadb or all(map(_counts_problems, parsed.items)))):
+            if not (isinstance(parsed, Select) and (view.mariadb or all(map(_is_diagnostic_count, parsed.items)))):
                 self.diagnostic = None  # MariaDB keeps it while no table is read
             return self._dispatch(parsed)
-        except MySQLError as problem:
-            self.diagnostic = Diagnostic("Error", problem.code, problem.message)
+        except MySQLError as exc:
+            self.diagnostic = Diagnostic("Error", exc.code, exc.message)
             raise
 
     def _dispatch(self, parsed: object) -> SqlResult:
@@ -106,7 +106,7 @@ class SqlSession(SessionState):
                 return Ok()
             case PurgeLogs():
                 return self._purge(parsed)
-            case Nothing():
+            case NoOp():
                 return Ok()
             case _:
                 raise AssertionError(f"a statement without an answer: {parsed!r}")
@@ -120,7 +120,7 @@ class SqlSession(SessionState):
             text = "Connection was killed" if self.view.mariadb else INTERRUPTED
             raise MalformedError(code, sqlstate_of(code), text)
         owner = None if Privilege.CONNECTION_ADMIN in self.info.privileges else self.info.user
-        match self.neighbours.kill(connection_id, owner, query_only=query_only):
+        match self.node.kill(connection_id, owner, query_only=query_only):
             case KillOutcome.DENIED:
                 raise error(ErrorCode.KILL_DENIED, f"You are not owner of thread {connection_id}")
             case KillOutcome.UNKNOWN:
@@ -135,7 +135,7 @@ class SqlSession(SessionState):
             before = to_unix_seconds(evaluate(self, statement.before), statement.interval, self.time_zone())
             if before is None:
                 raise error(ErrorCode.WRONG_ARGUMENTS, "Incorrect arguments to PURGE LOGS BEFORE")
-        outcome = self.neighbours.purge(statement.to_file, before)
+        outcome = self.node.purge(statement.to_file, before)
         if outcome is None or not outcome.held or self.view.mariadb:  # MariaDB keeps files in use without a warning
             return Ok()
         message = (
@@ -168,7 +168,7 @@ class SqlSession(SessionState):
                     self.variables.prepare_default(changes, self.variables.check_settable(name, scope))
                 case Assignment(SystemVariable(scope, name), value):
                     variable = self.variables.check_settable(name, scope)
-                    self.variables.prepare(changes, variable, _plain(evaluate(self, value)))
+                    self.variables.prepare(changes, variable, _to_variable_value(evaluate(self, value)))
                 case Assignment(UserVariable(name), value):
                     if isinstance(value, Default):
                         raise error(ErrorCode.WRONG_VALUE_FOR_VAR, f"User variable '@{name}' has no DEFAULT")
@@ -187,12 +187,12 @@ class SqlSession(SessionState):
             )
 
 
-def _counts_problems(item: Item) -> bool:
+def _is_diagnostic_count(item: Item) -> bool:
     """Return whether the item is ``@@error_count`` or ``@@warning_count``, which do not clear the diagnostics."""
-    return isinstance(item.expression, SystemVariable) and item.expression.name.lower() in COUNTS
+    return isinstance(item.expression, SystemVariable) and item.expression.name.lower() in COUNT_VARIABLES
 
 
-def _plain(value: UserValue) -> VariableValue:
+def _to_variable_value(value: UserValue) -> VariableValue:
     if isinstance(value, bytes):
         return value.decode("utf-8", "replace")
     if isinstance(value, Decimal):

@@ -11,12 +11,12 @@ from typing import Final
 
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.serve.memory import in_turn
+from kingbus_node.serve.memory import parse_lock
 from kingbus_node.serve.session_state import UserValue
 from kingbus_node.serve.sql.datetimes import to_unix_seconds
-from kingbus_node.serve.sql.session import COUNTS, SessionState
+from kingbus_node.serve.sql.session import COUNT_VARIABLES, SessionState
 from kingbus_node.serve.sql.statements import Call, Default, Expression, Literal, Select, SystemVariable, UserVariable
-from kingbus_node.serve.sql.variables import shown
+from kingbus_node.serve.sql.variables import format_value
 from kingbus_node.store.source_variables import VariableValue
 from kingbus_node.wire import limits
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error
@@ -31,7 +31,7 @@ def select(session: SessionState, statement: Select) -> ResultSet:
         column, value = _column(session, item.expression, item.name.encode("utf-8", "surrogateescape"))
         columns.append(column)
         row.append(value)
-    return ResultSet(columns, session.limited([row]) if statement.limit is None else [row][: statement.limit])
+    return ResultSet(columns, session.apply_limit([row]) if statement.limit is None else [row][: statement.limit])
 
 
 def evaluate(session: SessionState, expression: Expression) -> UserValue:
@@ -42,11 +42,11 @@ def _column(session: SessionState, expression: Expression, label: bytes) -> tupl
     match expression:
         case UserVariable():
             known = session.info.user_variables
-            empty = ColumnType.VAR_STRING if expression.name not in known else ColumnType.MEDIUM_BLOB
+            null_type = ColumnType.VAR_STRING if expression.name not in known else ColumnType.MEDIUM_BLOB
             if session.view.mariadb:
-                empty = ColumnType.LONG_BLOB
-            return _user_column(label, session.counted(known.get(expression.name)), empty)
-        case SystemVariable() if expression.name.lower() in COUNTS:
+                null_type = ColumnType.LONG_BLOB
+            return _user_column(label, session.counted(known.get(expression.name)), null_type)
+        case SystemVariable() if expression.name.lower() in COUNT_VARIABLES:
             count = b"%d" % session.count_diagnostics(errors_only=expression.name.lower() == "error_count")
             return replace(integer_column("", nullable=True), name=label), count
         case SystemVariable():
@@ -91,7 +91,7 @@ def _value(session: SessionState, expression: Expression) -> UserValue:
         case SystemVariable():
             value = session.variables.read(expression.name, expression.scope)
             if isinstance(value, float):
-                return Decimal(shown(value))
+                return Decimal(format_value(value))
             if isinstance(value, bool):
                 return int(value)
             return value.encode() if isinstance(value, str) else value
@@ -106,11 +106,11 @@ def _call(session: SessionState, call: Call) -> UserValue:
     if name == "BINLOG_GTID_POS" and session.view.mariadb:
         return _binlog_gtid_pos(session, call)
     if name in ("GTID_SUBSET", "GTID_SUBTRACT") and not session.view.mariadb:
-        return _of_two_sets(session, call, name)
-    if name in _FUNCTIONS_OF_VALUES:
-        minimum, most, apply = _FUNCTIONS_OF_VALUES[name]
-        if not minimum <= len(call.arguments) <= most:
-            raise _wrong_count(call.name)
+        return _gtid_set_function(session, call, name)
+    if name in _FUNCTIONS_WITH_ARGS:
+        minimum, maximum, apply = _FUNCTIONS_WITH_ARGS[name]
+        if not minimum <= len(call.arguments) <= maximum:
+            raise _param_count_error(call.name)
         value_of = _string_argument if apply in (_concat, _concat_ws, _replace) else evaluate
         return apply(session, [value_of(session, argument) for argument in call.arguments])
     function = _FUNCTIONS.get(name)
@@ -121,7 +121,7 @@ def _call(session: SessionState, call: Call) -> UserValue:
             raise error(ErrorCode.NO_DB, "No database selected")
         raise error(ErrorCode.SP_DOES_NOT_EXIST, f"FUNCTION {session.database}.{call.name} does not exist")
     if call.arguments:
-        raise _wrong_count(call.name)
+        raise _param_count_error(call.name)
     return function(session)
 
 
@@ -130,36 +130,36 @@ def _string_argument(session: SessionState, expression: Expression) -> UserValue
     if session.view.mariadb and isinstance(expression, SystemVariable):
         value = session.variables.read(expression.name, expression.scope)
         if isinstance(value, bool):
-            return shown(value).encode()
+            return format_value(value).encode()
     return evaluate(session, expression)
 
 
 def _binlog_gtid_pos(session: SessionState, call: Call) -> UserValue:
     """Evaluate BINLOG_GTID_POS(file, position). The position may be a string, as mariadb-dump sends it."""
     if len(call.arguments) != 2:
-        raise _wrong_count(call.name)
+        raise _param_count_error(call.name)
     file, position = (evaluate(session, argument) for argument in call.arguments)
     if file is None or position is None:
         return None
     name = file.decode("utf-8", "replace") if isinstance(file, bytes) else str(file)
-    where = _as_integer(position)
-    if where is None or where < 0:
+    offset = _as_integer(position)
+    if offset is None or offset < 0:
         return None
-    result = session.view.gtid_position_at(name, where)
+    result = session.view.gtid_position_at(name, offset)
     return None if result is None else result.encode()
 
 
-def _of_two_sets(session: SessionState, call: Call, name: str) -> UserValue:
+def _gtid_set_function(session: SessionState, call: Call, name: str) -> UserValue:
     """Evaluate GTID_SUBSET or GTID_SUBTRACT. Debezium calls them before it resumes."""
     if len(call.arguments) != 2:
-        raise _wrong_count(call.name)
+        raise _param_count_error(call.name)
     texts: list[str] = []
     for argument in call.arguments:
         value = evaluate(session, argument)
         if value is None:
             return None
         texts.append(value.decode("utf-8", "replace") if isinstance(value, bytes) else str(value))
-    with in_turn(sum(map(len, texts))):
+    with parse_lock(sum(map(len, texts))):
         left, right = map(_gtid_set, texts)
         return int(right >= left) if name == "GTID_SUBSET" else str(left - right).encode()
 
@@ -200,7 +200,7 @@ def _database(session: SessionState) -> UserValue:
 
 
 def _version(session: SessionState) -> UserValue:
-    return shown(session.variables.read("version")).encode()
+    return format_value(session.variables.read("version")).encode()
 
 
 _FUNCTIONS: Final[dict[str, Callable[[SessionState], UserValue]]] = {
@@ -259,7 +259,7 @@ def _timediff(_session: SessionState, values: list[UserValue]) -> UserValue:
     return b"%s%02d:%02d:%02d" % (b"-" if end < start else b"", *divmod(minutes, 60), seconds)
 
 
-_FUNCTIONS_OF_VALUES: Final[dict[str, tuple[int, int, Callable[[SessionState, list[UserValue]], UserValue]]]] = {
+_FUNCTIONS_WITH_ARGS: Final[dict[str, tuple[int, int, Callable[[SessionState, list[UserValue]], UserValue]]]] = {
     "COALESCE": (1, limits.TOKENS, _coalesce),
     "CONCAT": (1, limits.TOKENS, _concat),
     "CONCAT_WS": (2, limits.TOKENS, _concat_ws),
@@ -270,7 +270,7 @@ _FUNCTIONS_OF_VALUES: Final[dict[str, tuple[int, int, Callable[[SessionState, li
 """For each function: the minimum and maximum number of arguments, and the implementation."""
 
 
-def _wrong_count(name: str) -> MySQLError:
+def _param_count_error(name: str) -> MySQLError:
     return error(ErrorCode.WRONG_PARAMCOUNT, f"Incorrect parameter count in the call to native function '{name}'")
 
 
@@ -287,7 +287,7 @@ def _text_of(value: UserValue) -> Value:
     return value if value is None or isinstance(value, bytes) else str(value).encode()
 
 
-def _user_column(label: bytes, value: UserValue, empty: ColumnType) -> tuple[Column, Value]:
+def _user_column(label: bytes, value: UserValue, null_type: ColumnType) -> tuple[Column, Value]:
     """Return the column and value of a user variable. As on a real server, text is a LONG_BLOB."""
     text = _text_of(value)
     match value:
@@ -298,8 +298,8 @@ def _user_column(label: bytes, value: UserValue, empty: ColumnType) -> tuple[Col
         case Decimal():
             return Column(label, ColumnType.NEWDECIMAL, 67, ColumnFlag.BINARY, 30, BINARY_CHARSET), text
         case None:
-            length = 65532 if empty is ColumnType.VAR_STRING else 16777216
-            return Column(label, empty, length, ColumnFlag.BINARY, 31, BINARY_CHARSET), None
+            length = 65532 if null_type is ColumnType.VAR_STRING else 16777216
+            return Column(label, null_type, length, ColumnFlag.BINARY, 31, BINARY_CHARSET), None
 
 
 def _variable_column(label: bytes, value: VariableValue) -> tuple[Column, Value]:
@@ -309,7 +309,7 @@ def _variable_column(label: bytes, value: VariableValue) -> tuple[Column, Value]
         flags = ColumnFlag.BINARY if value < 0 else ColumnFlag.BINARY | ColumnFlag.UNSIGNED
         return Column(label, ColumnType.LONGLONG, 21, flags, 0, BINARY_CHARSET), b"%d" % value
     if isinstance(value, float):
-        return Column(label, ColumnType.DOUBLE, 21, ColumnFlag.BINARY, 6, BINARY_CHARSET), shown(value).encode()
+        return Column(label, ColumnType.DOUBLE, 21, ColumnFlag.BINARY, 6, BINARY_CHARSET), format_value(value).encode()
     return Column(label, ColumnType.VAR_STRING, 87380, 0, 31), None if value is None else value.encode()
 
 

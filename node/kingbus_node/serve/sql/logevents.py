@@ -39,7 +39,7 @@ _BLOCK: Final = 256 * 1024
 _MAX_DESCRIBED: Final = 64 * 1024
 _HEADER: Final = struct.Struct("<IBIIIH")
 _TABLE_ID: Final = 6
-_FIRST: Final = 4
+_FIRST_POSITION: Final = 4
 _NAMES: Final = {
     EventType.FORMAT_DESCRIPTION: "Format_desc",
     EventType.TRANSACTION_PAYLOAD: "Transaction_payload",
@@ -63,7 +63,7 @@ _VARIABLE_SIZES: Final = {
 _STRINGS: Final = {2: (1, 1), 5: (1, 0), 6: (1, 0), 11: (2, 0)}
 """For status variables that hold strings: the number of length-prefixed strings, and of trailing bytes."""
 _DATABASES: Final = 12
-_TOO_MANY: Final = 254
+_TOO_MANY_DATABASES: Final = 254
 
 
 def ddl_xid(variables: bytes) -> int | None:
@@ -77,14 +77,14 @@ def ddl_xid(variables: bytes) -> int | None:
         if code in _VARIABLE_SIZES:
             at += _VARIABLE_SIZES[code]
         elif code in _STRINGS:
-            count, more = _STRINGS[code]
+            count, trailing = _STRINGS[code]
             for _ in range(count):
                 at += 1 + (variables[at] if at < len(variables) else 0)
-            at += more
+            at += trailing
         elif code == _DATABASES:
             count = variables[at] if at < len(variables) else 0
             at += 1
-            for _ in range(0 if count == _TOO_MANY else count):
+            for _ in range(0 if count == _TOO_MANY_DATABASES else count):
                 end = variables.find(b"\0", at)
                 at = len(variables) if end < 0 else end + 1
         else:
@@ -119,7 +119,7 @@ def position_at(reader: LogReader, info: FileInfo, position: int) -> MariadbStat
     return state
 
 
-def events_of(reader: LogReader, info: FileInfo, position: int, *, lenient: bool = False) -> Iterator[LogEvent]:
+def read_events(reader: LogReader, info: FileInfo, position: int, *, lenient: bool = False) -> Iterator[LogEvent]:
     """Yield a file's events from `position` on. Raises `CorruptLogError` and the errors of `LogReader.locate`.
 
     With `lenient`, a position inside an event starts at the next event.
@@ -129,7 +129,7 @@ def events_of(reader: LogReader, info: FileInfo, position: int, *, lenient: bool
     except NoEventError:
         if not lenient:
             raise
-        index, offset = reader.locate(info.id, _FIRST)  # the events before `position` are read and skipped
+        index, offset = reader.locate(info.id, _FIRST_POSITION)  # the events before `position` are read and skipped
     checksum = file_checksum(reader, info)
     with closing(reader.cursor(index, offset)) as cursor:
         while (block := cursor.read(_BLOCK)) is not None and block.file_id == info.id:
@@ -148,12 +148,12 @@ def _event(view: BlockView, row: int, file: str, checksum: bool) -> LogEvent:
     if size <= _MAX_DESCRIBED and len(event) == size:
         try:
             info = describe(kind, event, checksum)
-        except BinlogError as problem:
-            info = f"({problem})"
-    return LogEvent(file, end - size, name_of(kind), server_id, end, info)
+        except BinlogError as exc:
+            info = f"({exc})"
+    return LogEvent(file, end - size, event_type_name(kind), server_id, end, info)
 
 
-def name_of(kind: int) -> str:
+def event_type_name(kind: int) -> str:
     """Return the Event_type column of SHOW BINLOG EVENTS."""
     try:
         known = EventType(kind)
@@ -198,7 +198,7 @@ def describe(kind: int, event: bytes, checksum: bool) -> str:
             return f"COMMIT /* xid={Xid.parse(event, checksum).xid} */"
         case EventType.TABLE_MAP:
             return _table_map(event)
-        case _ if "ROWS" in name_of(kind).upper() and kind != EventType.ROWS_QUERY:
+        case _ if "ROWS" in event_type_name(kind).upper() and kind != EventType.ROWS_QUERY:
             flags = int.from_bytes(event[_HEADER.size + _TABLE_ID : _HEADER.size + _TABLE_ID + 2], "little")
             table_id = int.from_bytes(event[_HEADER.size : _HEADER.size + _TABLE_ID], "little")
             set_ = [name for bit, name in _ROWS_FLAGS.items() if flags & bit]

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
-from kingbus_node.serve.sql.logevents import events_of, position_at
+from kingbus_node.serve.sql.logevents import position_at, read_events
 from kingbus_node.serve.sql.view import LogEvent, LogFile
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.entry import Json
@@ -21,11 +21,11 @@ from kingbus_node.wire.compression import ALLOWED
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error
 
 CLUSTERS = "kingbus_clusters"
-"""The system variable that reports `passed_through`, and the user variable in which a client echoes that value."""
+"""The system variable that reports `cluster_chain`, and the user variable in which a client echoes that value."""
 _UNKNOWN_VERSION = {False: "8.0.0-kingbus", True: "10.11.0-MariaDB-kingbus"}
 
 
-def passed_through(metadata: Mapping[str, Json]) -> str:
+def cluster_chain(metadata: Mapping[str, Json]) -> str:
     """Return the value of `ServerView.clusters`."""
     source = metadata.get(KEY_SOURCE)
     others = source.get("clusters") if isinstance(source, dict) else None
@@ -57,7 +57,7 @@ class LogView:
         self.max_connections = max_connections
         self._started = started
 
-    def missing(self) -> str | None:
+    def unready_reason(self) -> str | None:
         """Return why replicas cannot be served yet, or None if they can."""
         state = self._reader.state()
         if state.flavor is None or not self._source("version"):
@@ -100,7 +100,7 @@ class LogView:
 
     @property
     def clusters(self) -> str:
-        return passed_through(self._reader.metadata())
+        return cluster_chain(self._reader.metadata())
 
     def uptime(self) -> int:
         return int(time.monotonic() - self._started)
@@ -145,7 +145,7 @@ class LogView:
     def _events(self, info: FileInfo, position: int) -> Iterator[LogEvent]:
         """Yield the events. MySQL accepts any position and finds the next event; MariaDB needs an event's start."""
         try:
-            yield from events_of(self._reader, info, position, lenient=not self.mariadb)
+            yield from read_events(self._reader, info, position, lenient=not self.mariadb)
         except PositionPastEndError:
             if self.mariadb:
                 raise _events_error(
@@ -154,8 +154,8 @@ class LogView:
                 ) from None
         except NoEventError:
             raise _events_error("Wrong offset or I/O error") from None
-        except StoreError as problem:
-            raise _events_error(str(problem)) from problem
+        except StoreError as exc:
+            raise _events_error(str(exc)) from exc
 
 
 def _events_error(reason: str) -> MySQLError:

@@ -28,7 +28,7 @@ class Privilege(StrEnum):
 Privileges = frozenset[Privilege]
 
 ALL: Final[Privileges] = frozenset(Privilege)
-_OTHER_NAMES: Final[dict[str, Privileges]] = {
+_ALIASES: Final[dict[str, Privileges]] = {
     "ALL": ALL,
     "ALL PRIVILEGES": ALL,
     "SUPER": ALL,
@@ -43,8 +43,8 @@ def privileges_of(names: Iterable[str]) -> Privileges:
     found: set[Privilege] = set()
     for name in names:
         plain = " ".join(name.upper().replace("_", " ").split())
-        if plain in _OTHER_NAMES:
-            found |= _OTHER_NAMES[plain]
+        if plain in _ALIASES:
+            found |= _ALIASES[plain]
         else:
             try:
                 found.add(Privilege(plain))
@@ -53,16 +53,16 @@ def privileges_of(names: Iterable[str]) -> Privileges:
     return frozenset(found)
 
 
-_PRINTED_BY_MYSQL: Final = {
+_MYSQL_NAMES: Final = {
     Privilege.PROCESS: "PROCESS",
     Privilege.REPLICATION_SLAVE: "REPLICATION SLAVE",
     Privilege.REPLICATION_CLIENT: "REPLICATION CLIENT",
 }
-_PRINTED_BY_MYSQL_APART: Final = {
+_MYSQL_DYNAMIC_NAMES: Final = {
     Privilege.BINLOG_ADMIN: "BINLOG_ADMIN",
     Privilege.CONNECTION_ADMIN: "CONNECTION_ADMIN",
 }
-_PRINTED_BY_MARIADB: Final = {
+_MARIADB_NAMES: Final = {
     Privilege.PROCESS: "PROCESS",
     Privilege.REPLICATION_SLAVE: "REPLICATION SLAVE",
     Privilege.REPLICATION_CLIENT: "BINLOG MONITOR",
@@ -73,7 +73,7 @@ _PRINTED_BY_MARIADB: Final = {
 }
 
 
-def grants(user: str, held: Privileges, *, require_tls: bool, mariadb: bool) -> list[str]:
+def grants(user: str, granted: Privileges, *, require_tls: bool, mariadb: bool) -> list[str]:
     """Return the rows of SHOW GRANTS for a user, with the flavor's privilege names in the real server's order.
 
     MySQL prints dynamic privileges in a separate row and lacks the MariaDB-only ones. MariaDB also prints the password
@@ -82,29 +82,29 @@ def grants(user: str, held: Privileges, *, require_tls: bool, mariadb: bool) -> 
     account = f"`{user.replace('`', '``')}`@`%`"
 
     def line(names: dict[Privilege, str], separator: str, none: str = "") -> str:
-        return separator.join(name for privilege, name in names.items() if privilege in held) or none
+        return separator.join(name for privilege, name in names.items() if privilege in granted) or none
 
     if mariadb:
-        more = " REQUIRE SSL" if require_tls else ""
-        return [f"GRANT {line(_PRINTED_BY_MARIADB, ', ', 'USAGE')} ON *.* TO {account}{more}"]
-    apart = line(_PRINTED_BY_MYSQL_APART, ",")
-    first = f"GRANT {line(_PRINTED_BY_MYSQL, ', ', 'USAGE')} ON *.* TO {account}"
-    return [first, f"GRANT {apart} ON *.* TO {account}"] if apart else [first]
+        suffix = " REQUIRE SSL" if require_tls else ""
+        return [f"GRANT {line(_MARIADB_NAMES, ', ', 'USAGE')} ON *.* TO {account}{suffix}"]
+    dynamic = line(_MYSQL_DYNAMIC_NAMES, ",")
+    first = f"GRANT {line(_MYSQL_NAMES, ', ', 'USAGE')} ON *.* TO {account}"
+    return [first, f"GRANT {dynamic} ON *.* TO {account}"] if dynamic else [first]
 
 
-def missing(mysql: str, in_mariadb: str, *, mariadb: bool) -> MySQLError:
+def access_denied(mysql: str, in_mariadb: str, *, mariadb: bool) -> MySQLError:
     """Return ER_SPECIFIC_ACCESS_DENIED_ERROR with the flavor's privilege names."""
-    what = in_mariadb if mariadb else mysql
+    names = in_mariadb if mariadb else mysql
     return error(
         ErrorCode.SPECIFIC_ACCESS_DENIED,
-        f"Access denied; you need (at least one of) the {what} privilege(s) for this operation",
+        f"Access denied; you need (at least one of) the {names} privilege(s) for this operation",
     )
 
 
 _STATUS: Final = ("SUPER, REPLICATION CLIENT", "SUPER, BINLOG MONITOR")
 
 # For each statement: the required privilege and its name in the error, first for MySQL, then for MariaDB.
-_NEEDED: Final[dict[str, tuple[Privilege, str, Privilege, str]]] = {
+_REQUIRED: Final[dict[str, tuple[Privilege, str, Privilege, str]]] = {
     "BINARY LOGS": (Privilege.REPLICATION_CLIENT, _STATUS[0], Privilege.REPLICATION_CLIENT, _STATUS[1]),
     "BINARY LOG STATUS": (Privilege.REPLICATION_CLIENT, _STATUS[0], Privilege.REPLICATION_CLIENT, _STATUS[1]),
     "BINLOG EVENTS": (Privilege.REPLICATION_SLAVE, "REPLICATION SLAVE", Privilege.REPLICATION_CLIENT, "BINLOG MONITOR"),
@@ -120,8 +120,8 @@ _NEEDED: Final[dict[str, tuple[Privilege, str, Privilege, str]]] = {
 }
 
 
-def check(held: Privileges, what: str, *, mariadb: bool) -> None:
-    """Raise the access-denied error unless `held` allows `what`, a key of `_NEEDED`. Others need no privilege."""
-    needed = _NEEDED.get(what)
-    if needed is not None and needed[2 if mariadb else 0] not in held:
-        raise missing(needed[1], needed[3], mariadb=mariadb)
+def check(granted: Privileges, statement: str, *, mariadb: bool) -> None:
+    """Raise the access-denied error unless `granted` allows `statement`, a key of `_REQUIRED`. Others need no privilege."""
+    required = _REQUIRED.get(statement)
+    if required is not None and required[2 if mariadb else 0] not in granted:
+        raise access_denied(required[1], required[3], mariadb=mariadb)

@@ -13,12 +13,12 @@ from kingbus_node.serve.session_state import ConnectionInfo, UserValue
 from kingbus_node.serve.sql.datetimes import time_zone
 from kingbus_node.serve.sql.privileges import check
 from kingbus_node.serve.sql.statements import to_bytes
-from kingbus_node.serve.sql.variables import SystemVariables, shown
-from kingbus_node.serve.sql.view import Neighbours, ServerView
+from kingbus_node.serve.sql.variables import SystemVariables, format_value
+from kingbus_node.serve.sql.view import NodeServices, ServerView
 from kingbus_node.wire import limits
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error
 
-COUNTS: Final = frozenset(("error_count", "warning_count"))
+COUNT_VARIABLES: Final = frozenset(("error_count", "warning_count"))
 INTERRUPTED: Final = "Query execution was interrupted"
 _T = TypeVar("_T")
 
@@ -35,15 +35,15 @@ class Diagnostic:
 class SessionState:
     """The state that a connection's statements read and change. Used by its thread only."""
 
-    def __init__(self, info: ConnectionInfo, view: ServerView, neighbours: Neighbours) -> None:
+    def __init__(self, info: ConnectionInfo, view: ServerView, node: NodeServices) -> None:
         self.info = info
         self.view = view
-        self.neighbours = neighbours
+        self.node = node
         self.variables = SystemVariables(view, info)
         self.database: str | None = None
         self.diagnostic: Diagnostic | None = None
         self.started = 0.0  # Unix time at which the statement began
-        self._read = 0  # bytes read by the current statement
+        self._bytes_read = 0  # bytes read by the current statement
 
     def use(self, name: str, *, command: bool = False) -> None:
         """Set the default database, for USE, a login or COM_INIT_DB (`command`). Any valid name is accepted."""
@@ -54,7 +54,7 @@ class SessionState:
         self.database = printable(name)
 
     @property
-    def kept(self) -> int:
+    def retained_bytes(self) -> int:
         """The bytes held by the session's variables."""
         return size_of(self.info.user_variables) + self.variables.size
 
@@ -65,7 +65,7 @@ class SessionState:
 
     def time_zone(self) -> tzinfo:
         """Return the session's time zone. Raises error 1298 if it is unknown here: a guess could purge too much."""
-        name, source = shown(self.variables.read("time_zone")), self.view.source_variables
+        name, source = format_value(self.variables.read("time_zone")), self.view.source_variables
         if name.upper() == "SYSTEM" and source is not None:
             return timezone(timedelta(seconds=source.utc_offset))
         zone = time_zone(name)
@@ -81,11 +81,11 @@ class SessionState:
 
     def begin_statement(self) -> None:
         """Start the clock and the count of bytes read."""
-        self.started, self._read = time.time(), 0
+        self.started, self._bytes_read = time.time(), 0
 
-    def check_privilege(self, what: str) -> None:
-        """Raise the server's error unless the user may run the statement `what`."""
-        check(self.info.privileges, what, mariadb=self.view.mariadb)
+    def check_privilege(self, statement: str) -> None:
+        """Raise the server's error unless the user may run the statement `statement`."""
+        check(self.info.privileges, statement, mariadb=self.view.mariadb)
 
     def count_diagnostics(self, *, errors_only: bool) -> int:
         """Return the number of errors, or of errors and warnings, of the previous statement."""
@@ -100,11 +100,11 @@ class SessionState:
         """Count `size` bytes toward those that a statement may read."""
         if self.info.interrupted:
             raise interrupted()
-        self._read += size
-        if self._read > limits.READ:
+        self._bytes_read += size
+        if self._bytes_read > limits.READ:
             raise error(ErrorCode.NET_PACKET_TOO_LARGE, "Got a packet bigger than 'max_allowed_packet' bytes")
 
-    def limited(self, rows: Sequence[_T]) -> Sequence[_T]:
+    def apply_limit(self, rows: Sequence[_T]) -> Sequence[_T]:
         """Apply sql_select_limit."""
         limit = self.variables.read("sql_select_limit")
         return rows[:limit] if isinstance(limit, int) else rows

@@ -41,18 +41,18 @@ _MYSQL_COLLATIONS: Final = frozenset((76, 213, 245, *range(248, 256)))
 
 def show_variables(session: SessionState, show: ShowVariables) -> ResultSet:
     """Answer SHOW VARIABLES or SHOW STATUS."""
-    pairs = _status(session) if show.status else session.variables.listed(global_only=show.is_global)
+    pairs = _status(session) if show.status else session.variables.rows(global_only=show.is_global)
     columns = (text_column("Variable_name", 256), text_column("Value", 4096, nullable=not session.view.mariadb))
     steps = iter(range(limits.WILDCARD_STEPS))
     rows = [
         (name.encode(), value.encode())
         for name, value in session.interruptible(pairs)
         if show.condition is None
-        or _holds(show.condition, {"variable_name": name.lower(), "value": value.lower()}, steps)
+        or _matches(show.condition, {"variable_name": name.lower(), "value": value.lower()}, steps)
     ]
     if next(steps, None) is None:
         raise session.timeout_error()
-    return ResultSet(columns, session.limited(rows))
+    return ResultSet(columns, session.apply_limit(rows))
 
 
 def _status(session: SessionState) -> Iterator[tuple[str, str]]:
@@ -68,21 +68,21 @@ def _status(session: SessionState) -> Iterator[tuple[str, str]]:
         yield "Compression_level", str(info.compression_level)
     yield "Ssl_cipher", session.info.tls_cipher
     yield "Ssl_version", session.info.tls
-    yield "Threads_connected", str(len(session.neighbours.processes()))
+    yield "Threads_connected", str(len(session.node.processes()))
     yield "Uptime", str(session.view.uptime())
     yield "Uptime_since_flush_status", str(session.view.uptime())
 
 
 def show_other(session: SessionState, show: Show) -> ResultSet:
     """Answer a SHOW statement that has no class of its own."""
-    session.check_privilege(show.what)
-    match show.what:
+    session.check_privilege(show.subject)
+    match show.subject:
         case "BINARY LOGS":
             return _binary_logs(session)
         case "BINARY LOG STATUS":
             return _binary_log_status(session)
         case "REPLICAS":
-            return _replicas(session, show.source_words)
+            return _replicas(session, show.new_keywords)
         case "REPLICA STATUS":
             return _replica_status(session, show)
         case "PROCESSLIST":
@@ -92,7 +92,7 @@ def show_other(session: SessionState, show: Show) -> ResultSet:
         case "DATABASES":
             return ResultSet((text_column("Database", 256),), [(b"information_schema",)])
         case _:
-            raise AssertionError(f"SHOW {show.what} without an answer")
+            raise AssertionError(f"SHOW {show.subject} without an answer")
 
 
 def _collations(session: SessionState) -> ResultSet:
@@ -124,9 +124,9 @@ def _replica_status(session: SessionState, show: Show) -> ResultSet:
     if show.channel:
         raise error(ErrorCode.NO_CHANNEL, f"Replica channel '{show.channel}' does not exist.")
     return replica_status(
-        session.neighbours.source_status(),
+        session.node.source_status(),
         mariadb=session.view.mariadb,
-        source_words=show.source_words,
+        new_keywords=show.new_keywords,
         all_channels=show.all_channels and session.view.mariadb,
     )
 
@@ -158,19 +158,19 @@ def _binary_log_status(session: SessionState) -> ResultSet:
     return ResultSet(columns, [row])
 
 
-def _replicas(session: SessionState, source_words: bool) -> ResultSet:
-    new_words = source_words and not session.view.mariadb
+def _replicas(session: SessionState, new_keywords: bool) -> ResultSet:
+    new_terms = new_keywords and not session.view.mariadb
     columns = [
-        integer_column("Server_Id" if new_words else "Server_id", 11, wide=False),
+        integer_column("Server_Id" if new_terms else "Server_id", 11, wide=False),
         text_column("Host"),
         integer_column("Port", 8, wide=False),
-        integer_column("Source_Id" if new_words else "Master_id", 11, wide=False),
+        integer_column("Source_Id" if new_terms else "Master_id", 11, wide=False),
     ]
     if not session.view.mariadb:
-        columns.append(text_column("Replica_UUID" if new_words else "Slave_UUID", 144))
+        columns.append(text_column("Replica_UUID" if new_terms else "Slave_UUID", 144))
     own = b"%d" % session.view.server_id
     rows: list[list[Value]] = []
-    for replica in session.neighbours.replicas():
+    for replica in session.node.replicas():
         row: list[Value] = [b"%d" % replica.server_id, replica.host.encode(), b"%d" % replica.port, own]
         rows.append(row if session.view.mariadb else [*row, replica.uuid.encode()])
     return ResultSet(columns, rows)
@@ -191,9 +191,9 @@ def _process_list(session: SessionState, full: bool) -> ResultSet:
         flags = ColumnFlag.BINARY | ColumnFlag.NOT_NULL
         columns.append(Column(b"Progress", ColumnType.DOUBLE, 7, flags, 3, BINARY_CHARSET))
     rows: list[list[Value]] = []
-    others = Privilege.PROCESS in session.info.privileges
-    for process in session.neighbours.processes():
-        if not others and process.user != session.info.user:
+    see_all = Privilege.PROCESS in session.info.privileges
+    for process in session.node.processes():
+        if not see_all and process.user != session.info.user:
             continue
         info = None if process.info is None else process.info.encode()
         row: list[Value] = [
@@ -260,24 +260,26 @@ def show_warnings(session: SessionState, show: ShowWarnings) -> ResultSet:
         name = "@@session.error_count" if show.errors_only else "@@session.warning_count"
         return ResultSet((integer_column(name, nullable=True),), [(b"%d" % count,)])
     columns = (text_column("Level", 28), integer_column("Code", 5, wide=False), text_column("Message", 2048))
-    left = session.diagnostic
-    if left is None or not count:
+    diagnostic = session.diagnostic
+    if diagnostic is None or not count:
         return ResultSet(columns, [])
-    return ResultSet(columns, [(left.level.encode(), b"%d" % left.code, left.message.encode("utf-8", "replace"))])
+    return ResultSet(
+        columns, [(diagnostic.level.encode(), b"%d" % diagnostic.code, diagnostic.message.encode("utf-8", "replace"))]
+    )
 
 
 # -- conditions --------------------------------------------------------------------------------------------------------
 
 
-def _holds(condition: Condition, row: dict[str, str], steps: Iterator[int]) -> bool:
+def _matches(condition: Condition, row: dict[str, str], steps: Iterator[int]) -> bool:
     """Return whether a row, in lower case, matches the condition. For `steps`, see `like`."""
     match condition:
         case Combined(operator="AND"):
-            return all(_holds(part, row, steps) for part in condition.parts)
+            return all(_matches(part, row, steps) for part in condition.parts)
         case Negated():
-            return not _holds(condition.part, row, steps)
+            return not _matches(condition.part, row, steps)
         case Combined():
-            return any(_holds(part, row, steps) for part in condition.parts)
+            return any(_matches(part, row, steps) for part in condition.parts)
         case Comparison():
             text = row[condition.column]
             if condition.operator == "LIKE":
@@ -293,25 +295,25 @@ def like(text: str, pattern: str, steps: Iterator[int]) -> bool:
     Backtracks only to the last ``%``, so the work is at most len(text) * len(pattern). Each step consumes one item of
     `steps`; once they are used up, the result is meaningless.
     """
-    at, place = 0, 0
+    at, pos = 0, 0
     resume, marked = -1, 0
     for _ in steps:
-        if place < len(pattern) and pattern[place] == "%":
-            resume, marked = place + 1, at
-            place += 1
+        if pos < len(pattern) and pattern[pos] == "%":
+            resume, marked = pos + 1, at
+            pos += 1
             continue
         if at == len(text):
-            return not pattern[place:].strip("%")
-        if place < len(pattern):
-            if pattern[place] == "_":
-                at, place = at + 1, place + 1
+            return not pattern[pos:].strip("%")
+        if pos < len(pattern):
+            if pattern[pos] == "_":
+                at, pos = at + 1, pos + 1
                 continue
-            escaped = pattern[place] == "\\" and place + 1 < len(pattern)
-            if pattern[place + escaped] == text[at]:
-                at, place = at + 1, place + 1 + escaped
+            escaped = pattern[pos] == "\\" and pos + 1 < len(pattern)
+            if pattern[pos + escaped] == text[at]:
+                at, pos = at + 1, pos + 1 + escaped
                 continue
         if resume < 0:
             return False
         marked += 1
-        at, place = marked, resume
+        at, pos = marked, resume
     return False

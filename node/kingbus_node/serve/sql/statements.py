@@ -10,9 +10,9 @@ from dataclasses import dataclass
 from decimal import Decimal
 from typing import Final
 
-from kingbus_node.serve.sql.datetimes import SECONDS
+from kingbus_node.serve.sql.datetimes import UNIT_SECONDS
 from kingbus_node.serve.sql.lexer import Dialect, Token, TokenKind, syntax_error, tokenize
-from kingbus_node.serve.sql.privileges import missing
+from kingbus_node.serve.sql.privileges import access_denied
 from kingbus_node.wire import limits
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error
 
@@ -175,15 +175,15 @@ class ShowGrants:
 class Show:
     """Any other SHOW statement.
 
-    what: BINARY LOGS, BINARY LOG STATUS, REPLICAS, REPLICA STATUS, PROCESSLIST, DATABASES or COLLATION.
-    source_words: written with source/replica keywords, which selects the column names.
+    subject: BINARY LOGS, BINARY LOG STATUS, REPLICAS, REPLICA STATUS, PROCESSLIST, DATABASES or COLLATION.
+    new_keywords: written with source/replica keywords, which selects the column names.
     full: ``SHOW FULL PROCESSLIST``.
     channel: ``FOR CHANNEL name``.
     all_channels: MariaDB's ``SHOW ALL SLAVES STATUS``.
     """
 
-    what: str
-    source_words: bool = True
+    subject: str
+    new_keywords: bool = True
     full: bool = False
     channel: str = ""
     all_channels: bool = False
@@ -214,7 +214,7 @@ class PurgeLogs:
 
 
 @dataclass(frozen=True, slots=True)
-class Nothing:
+class NoOp:
     """A statement that has no effect on a node, such as BEGIN or UNLOCK TABLES."""
 
 
@@ -231,7 +231,7 @@ Statement = (
     | Kill
     | Use
     | PurgeLogs
-    | Nothing
+    | NoOp
 )
 
 # Statements that change data or definitions. A node rejects them with the error of a read-only server.
@@ -275,7 +275,7 @@ _NAMED_TWICE: Final = (
     "Incorrect arguments to CONNECTION_NAME AND FOR CHANNEL CAN NOT BE SPECIFIED AT THE SAME TIME)"  # sic
 )
 _SCOPES: Final = frozenset(["GLOBAL", "SESSION", "LOCAL", "PERSIST", "PERSIST_ONLY"])
-_WORDLESS_FUNCTIONS: Final = frozenset(
+_BARE_FUNCTIONS: Final = frozenset(
     ["CURRENT_USER", "CURRENT_TIMESTAMP", "LOCALTIME", "LOCALTIMESTAMP", "UTC_TIMESTAMP"]
 )
 _AFTER_ITEM: Final = ("FROM", "LIMIT", "INTO", "WHERE", "ORDER", "GROUP", "HAVING", "UNION", "FOR", "LOCK")
@@ -382,7 +382,7 @@ class _Parser:
             pass
         if self._token.kind is TokenKind.END:
             if self._text.strip(" \t\r\n;"):
-                return Nothing()  # a comment
+                return NoOp()  # a comment
             raise error(ErrorCode.EMPTY_QUERY, "Query was empty")
         start = self._token
         if start.kind is not TokenKind.WORD:
@@ -402,11 +402,11 @@ class _Parser:
             case "PURGE":
                 parsed = self._purge()
             case "BEGIN" | "COMMIT" | "ROLLBACK" | "UNLOCK" | "SAVEPOINT" | "RELEASE":
-                return Nothing()
+                return NoOp()
             case "START":
                 self._next()
                 if self._take("TRANSACTION"):
-                    return Nothing()
+                    return NoOp()
                 raise self._privilege_missing("START")
             case word if word in _READ_ONLY:
                 raise read_only(self._dialect)
@@ -418,7 +418,7 @@ class _Parser:
         return parsed
 
     def _privilege_missing(self, word: str) -> MySQLError:
-        return missing(*_ADMINISTRATION[word], mariadb=self._dialect.mariadb)
+        return access_denied(*_ADMINISTRATION[word], mariadb=self._dialect.mariadb)
 
     def _select(self) -> Statement:
         self._next()
@@ -475,9 +475,9 @@ class _Parser:
             self._next()
         if self._token.is_word("TRANSACTION"):
             if scope.is_word("GLOBAL"):
-                raise missing("SUPER or SYSTEM_VARIABLES_ADMIN", "SUPER", mariadb=self._dialect.mariadb)
+                raise access_denied("SUPER or SYSTEM_VARIABLES_ADMIN", "SUPER", mariadb=self._dialect.mariadb)
             characteristics = self._set_transaction()
-            return characteristics if scope.is_word("SESSION", "LOCAL") else Nothing()
+            return characteristics if scope.is_word("SESSION", "LOCAL") else NoOp()
         if self._token.is_word("PASSWORD", "ROLE", "DEFAULT", "RESOURCE"):
             raise read_only(self._dialect)
         assignments = [self._names() or self._assignment()]
@@ -592,15 +592,15 @@ class _Parser:
             number = float(self._text_value())
         except ValueError:
             raise self._error() from None
-        return number * SECONDS[self._expect(*SECONDS)]
+        return number * UNIT_SECONDS[self._expect(*UNIT_SECONDS)]
 
     # -- SHOW
 
     def _show(self) -> Statement:
         self._next()
         scope = self._take("GLOBAL", "SESSION", "LOCAL")
-        if what := self._take("VARIABLES", "STATUS"):
-            return ShowVariables(what == "STATUS", scope == "GLOBAL", self._filter())
+        if word := self._take("VARIABLES", "STATUS"):
+            return ShowVariables(word == "STATUS", scope == "GLOBAL", self._filter())
         if scope is not None:
             raise self._error()
         if self._token.is_word("COUNT"):
@@ -620,21 +620,21 @@ class _Parser:
             case "REPLICAS":
                 return Show("REPLICAS")
             case "REPLICA":
-                return self._show_replica(source_words=True)
+                return self._show_replica(new_keywords=True)
             case "SLAVE":
-                return self._show_replica(source_words=False)
+                return self._show_replica(new_keywords=False)
             case "ALL":
                 words = self._expect("SLAVES", "REPLICAS") == "REPLICAS"
                 self._expect("STATUS")
-                return Show("REPLICA STATUS", source_words=words, all_channels=True)
+                return Show("REPLICA STATUS", new_keywords=words, all_channels=True)
             case "FULL":
                 self._expect("PROCESSLIST")
                 return Show("PROCESSLIST", full=True)
             case "PROCESSLIST":
                 return Show("PROCESSLIST")
-            case "WARNINGS" | "ERRORS" as what:
+            case "WARNINGS" | "ERRORS" as word:
                 self._skip_limit()
-                return ShowWarnings(what == "ERRORS", count_only=False)
+                return ShowWarnings(word == "ERRORS", count_only=False)
             case "DATABASES" | "SCHEMAS":
                 return Show("DATABASES")
             case "COLLATION":
@@ -663,7 +663,7 @@ class _Parser:
         self._expect("STATUS")
         return True
 
-    def _show_replica(self, *, source_words: bool) -> Statement:
+    def _show_replica(self, *, new_keywords: bool) -> Statement:
         """Parse the rest of SHOW REPLICA or SHOW SLAVE. MariaDB also accepts a connection name before STATUS."""
         named = self._dialect.mariadb and self._token.kind is TokenKind.STRING
         channel = self._string() if named else ""
@@ -671,13 +671,13 @@ class _Parser:
             if named:
                 self._at -= 1
                 raise self._error()
-            return Show("REPLICAS", source_words=source_words)
+            return Show("REPLICAS", new_keywords=new_keywords)
         if self._take("FOR"):
             if named:
                 raise error(ErrorCode.WRONG_ARGUMENTS, _NAMED_TWICE)
             self._expect("CHANNEL")
             channel = self._name_or_string()
-        return Show("REPLICA STATUS", source_words=source_words, channel=channel)
+        return Show("REPLICA STATUS", new_keywords=new_keywords, channel=channel)
 
     def _show_count(self) -> Statement:
         self._next()
@@ -823,7 +823,7 @@ class _Parser:
             return Call(token.value, tuple(arguments))
         if upper == "NULL":
             return Literal(None)
-        if upper in _WORDLESS_FUNCTIONS:
+        if upper in _BARE_FUNCTIONS:
             return Call(token.value, ())
         if words_are_values:
             return Literal(to_bytes(token.value))

@@ -110,7 +110,7 @@ _NARROW: Final = frozenset(
 _MAY_BE_NULL: Final = frozenset(("lag_seconds", "unknown"))
 
 
-def _old_words(name: str) -> str:
+def _legacy_name(name: str) -> str:
     return name.replace("Source", "Master").replace("Replica_", "Slave_").replace("source_public", "master_public")
 
 
@@ -127,7 +127,7 @@ _ALL_TAIL: Final = (
 
 
 def replica_status(
-    report: dict[str, str | int | None], *, mariadb: bool, source_words: bool, all_channels: bool = False
+    report: dict[str, str | int | None], *, mariadb: bool, new_keywords: bool, all_channels: bool = False
 ) -> ResultSet:
     """Return the result of SHOW REPLICA STATUS. It has no row if `report` is empty (no source is configured).
 
@@ -139,7 +139,7 @@ def replica_status(
     row: list[Value] = []
     listed = _COLUMNS + (_MARIADB_TAIL if mariadb else _MYSQL_TAIL)
     for name, key, number in (*_ALL_HEAD, *listed, *_ALL_TAIL) if all_channels else listed:
-        label = name if source_words and not mariadb else _old_words(name)
+        label = name if new_keywords and not mariadb else _legacy_name(name)
         if number:
             wide = name not in _NARROW
             columns.append(integer_column(label, 21 if wide else 11, wide=wide))

@@ -36,19 +36,19 @@ class Only(Enum):
     AS_SOURCE = auto()  # the variable exists on a node if the source has it
 
 
-Source = Callable[[ServerView], VariableValue]
+Getter = Callable[[ServerView], VariableValue]
 
 
 @dataclass(frozen=True, slots=True)
 class Variable:
-    """A system variable. `value` is fixed or computed from the node's state. SET allows `minimum` to `most`."""
+    """A system variable. `value` is fixed or computed from the node's state. SET allows `minimum` to `maximum`."""
 
     name: str
     scope: Scope
-    value: VariableValue | Source
+    value: VariableValue | Getter
     only: Only = Only.EITHER
     minimum: int = 0
-    most: int = (1 << 64) - 1
+    maximum: int = (1 << 64) - 1
 
     def read(self, view: ServerView) -> VariableValue:
         """Return the current global value, or the value in a new session."""
@@ -62,15 +62,15 @@ _SQL_MODE_MYSQL: Final = (
 _SQL_MODE_MARIADB: Final = "STRICT_TRANS_TABLES,ERROR_FOR_DIVISION_BY_ZERO,NO_AUTO_CREATE_USER,NO_ENGINE_SUBSTITUTION"
 
 
-def _by_flavor(mysql: VariableValue, mariadb: VariableValue) -> Source:
+def _by_flavor(mysql: VariableValue, mariadb: VariableValue) -> Getter:
     return lambda view: mariadb if view.mariadb else mysql
 
 
-def _g(name: str, value: VariableValue | Source, only: Only = Only.EITHER) -> Variable:
+def _g(name: str, value: VariableValue | Getter, only: Only = Only.EITHER) -> Variable:
     return Variable(name, Scope.GLOBAL, value, only)
 
 
-def _b(name: str, value: VariableValue | Source, only: Only = Only.EITHER) -> Variable:
+def _b(name: str, value: VariableValue | Getter, only: Only = Only.EITHER) -> Variable:
     return Variable(name, Scope.BOTH, value, only)
 
 
@@ -130,9 +130,9 @@ OWN: Final = (
     _g("max_connections", lambda view: view.max_connections),
     _g("max_user_connections", 0, Only.AS_SOURCE),
     _g("connect_timeout", 10, Only.AS_SOURCE),
-    Variable("net_read_timeout", Scope.BOTH, 60, minimum=1, most=MAX_NET_TIMEOUT),
-    Variable("net_write_timeout", Scope.BOTH, 60, minimum=1, most=MAX_NET_TIMEOUT),
-    Variable("wait_timeout", Scope.BOTH, MAX_WAIT_TIMEOUT, minimum=1, most=MAX_WAIT_TIMEOUT),
+    Variable("net_read_timeout", Scope.BOTH, 60, minimum=1, maximum=MAX_NET_TIMEOUT),
+    Variable("net_write_timeout", Scope.BOTH, 60, minimum=1, maximum=MAX_NET_TIMEOUT),
+    Variable("wait_timeout", Scope.BOTH, MAX_WAIT_TIMEOUT, minimum=1, maximum=MAX_WAIT_TIMEOUT),
     Variable("interactive_timeout", Scope.BOTH, MAX_WAIT_TIMEOUT, minimum=1),
     # State of one session
     Variable("timestamp", Scope.SESSION, lambda _: time.time(), Only.AS_SOURCE),

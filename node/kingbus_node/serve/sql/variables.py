@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from kingbus_node.serve.session_state import ConnectionInfo
-from kingbus_node.serve.sql.privileges import missing
+from kingbus_node.serve.sql.privileges import access_denied
 from kingbus_node.serve.sql.variable_tables import DEFAULTS, OWN, Only, Scope, Variable
 from kingbus_node.serve.sql.view import ServerView
 from kingbus_node.store.source_variables import SourceVariables, VariableValue
@@ -47,7 +47,7 @@ _COLLATION_SUFFIXES: Final = {
     "tis620": "_thai_ci",
 }
 """The endings of the default collations that do not end in _general_ci."""
-_TRUTHS: Final[dict[str, bool]] = {"on": True, "true": True, "1": True, "off": False, "false": False, "0": False}
+_BOOLEANS: Final[dict[str, bool]] = {"on": True, "true": True, "1": True, "off": False, "false": False, "0": False}
 
 
 @dataclass(slots=True)
@@ -115,19 +115,19 @@ class SystemVariables:
         """Return the collation that the source uses for a character set if none is named."""
         source = self._view.source_variables
         if source is None and charset == "utf8mb4":
-            return shown(_DEFAULTS["collation_connection"].read(self._view))
+            return format_value(_DEFAULTS["collation_connection"].read(self._view))
         values = {} if source is None else source.global_values
-        for pair in shown(values.get("character_set_collations")).split(","):  # MariaDB 11.2 and later
+        for pair in format_value(values.get("character_set_collations")).split(","):  # MariaDB 11.2 and later
             if pair.startswith(f"{charset}="):
                 return pair.partition("=")[2]
-        configured = shown(values.get(f"default_collation_for_{charset}"))
+        configured = format_value(values.get(f"default_collation_for_{charset}"))
         return configured or charset + _COLLATION_SUFFIXES.get(charset, "_general_ci")
 
     def check_settable(self, name: str, scope: str) -> Variable:
         """Return the variable if a session may SET it. Otherwise raise the real server's error."""
         variable = self.find(name)
         if scope == "GLOBAL":
-            raise missing("SUPER or SYSTEM_VARIABLES_ADMIN", "SUPER", mariadb=self._view.mariadb)
+            raise access_denied("SUPER or SYSTEM_VARIABLES_ADMIN", "SUPER", mariadb=self._view.mariadb)
         if variable.scope is Scope.GLOBAL:
             raise error(
                 ErrorCode.GLOBAL_VARIABLE,
@@ -141,21 +141,21 @@ class SystemVariables:
     def prepare(self, changes: Changes, variable: Variable, value: VariableValue) -> None:
         """Check an assignment and add it to `changes`."""
         name, current = variable.name, variable.read(self._view)
-        new = _converted(variable, value, current)
+        new = _convert(variable, value, current)
         if variable.scope is Scope.SESSION and name not in _SETTABLE_SESSION_ONLY and new != current:
             # After 1193, and only then, a MariaDB replica goes on and filters the marked events itself.
             code = ErrorCode.UNKNOWN_SYSTEM_VARIABLE if name == "skip_replication" else ErrorCode.NOT_SUPPORTED_YET
             raise error(code, f"Kingbus does not support setting the variable '{name}'")
-        if name in _OWN and isinstance(value, int) and value > variable.most:
+        if name in _OWN and isinstance(value, int) and value > variable.maximum:
             changes.warning = f"Truncated incorrect {name} value: '{value}'"
         if name in _CONNECTION_CHARSETS and isinstance(new, str):
             new = _charset(name, new)
         elif name == "sql_mode":
-            new = ",".join(dict.fromkeys(filter(None, shown(new).upper().split(","))))
+            new = ",".join(dict.fromkeys(filter(None, format_value(new).upper().split(","))))
         for alias in _aliases(name):
             changes.values[alias] = new
         if name == "character_set_connection":
-            changes.values["collation_connection"] = self.default_collation(shown(new))
+            changes.values["collation_connection"] = self.default_collation(format_value(new))
 
     def prepare_default(self, changes: Changes, variable: Variable) -> None:
         """Add ``variable = DEFAULT`` to `changes`."""
@@ -202,7 +202,7 @@ class SystemVariables:
         """The total length of the strings that the session has SET."""
         return sum(len(value) for value in self._assigned.values() if isinstance(value, str))
 
-    def listed(self, *, global_only: bool) -> Iterator[tuple[str, str]]:
+    def rows(self, *, global_only: bool) -> Iterator[tuple[str, str]]:
         """Yield the names and values for SHOW VARIABLES, sorted by name."""
         source = self._view.source_variables
         others = _DEFAULTS if source is None else (*source.global_values, *source.session_values)
@@ -210,10 +210,10 @@ class SystemVariables:
             variable = self._look_up(name, source)
             if variable is None or (global_only and variable.scope is Scope.SESSION):
                 continue
-            yield name, shown(variable.read(self._view) if global_only else self._session_value(variable))
+            yield name, format_value(variable.read(self._view) if global_only else self._session_value(variable))
 
 
-def shown(value: VariableValue) -> str:
+def format_value(value: VariableValue) -> str:
     """Format a value as SHOW VARIABLES prints it."""
     if isinstance(value, bool):
         return "ON" if value else "OFF"
@@ -240,17 +240,17 @@ def _wrong_value(name: str, value: VariableValue) -> MySQLError:
     return error(ErrorCode.WRONG_VALUE_FOR_VAR, f"Variable '{name}' can't be set to the value of '{text}'")
 
 
-def _converted(variable: Variable, value: VariableValue, current: VariableValue) -> VariableValue:
+def _convert(variable: Variable, value: VariableValue, current: VariableValue) -> VariableValue:
     """Convert `value` to the type of `current`. A number is clamped to the variable's range, as on real servers."""
     if isinstance(current, bool):
-        truth = _TRUTHS.get(str(value).lower())
-        if truth is None:
+        flag = _BOOLEANS.get(str(value).lower())
+        if flag is None:
             raise _wrong_value(variable.name, value)
-        return truth
+        return flag
     if isinstance(current, int | float):
         if not isinstance(value, int | float) or (isinstance(value, float) and isinstance(current, int)):
             raise error(ErrorCode.WRONG_TYPE_FOR_VAR, f"Incorrect argument type to variable '{variable.name}'")
-        return type(current)(min(max(value, min(current, variable.minimum)), variable.most))
+        return type(current)(min(max(value, min(current, variable.minimum)), variable.maximum))
     if value is None and (current is None or variable.name in _NULLABLE):
         return None
     if value is None or len(str(value)) > limits.SYSTEM_VARIABLE:

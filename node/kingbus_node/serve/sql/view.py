@@ -141,7 +141,7 @@ class KillOutcome(StrEnum):
     DENIED = "denied"  # it belongs to another user, or has not logged in yet
 
 
-class Neighbours(Protocol):
+class NodeServices(Protocol):
     """Access to the rest of the node: the connections of all workers, and the operations of the core process."""
 
     def replicas(self) -> Sequence[ConnectedReplica]: ...
