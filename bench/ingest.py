@@ -32,7 +32,7 @@ from kingbus_node.config.schema import SourceSettings
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, Server
 from kingbus_node.demo.servers.releases import ensure
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.source.checks import Replica
+from kingbus_node.source.checks import ReplicaIdentity
 from kingbus_node.source.reader import SourceReader
 from kingbus_node.store.log import Log
 
@@ -159,7 +159,7 @@ def fetch(log: Log, node: Cluster, settings: SourceSettings, last: str, end: int
     Return the seconds until that is committed, and the number of events.
     """
     sys.setswitchinterval(0.0005)  # as a node does
-    reader = SourceReader(settings, log, node.leader_term(), Replica(4242, _UUID))
+    reader = SourceReader(settings, log, node.leader_term(), ReplicaIdentity(4242, _UUID))
     node.add_commit_listener(reader.committed)
 
     def all_is_here() -> bool:

@@ -75,9 +75,9 @@ def up() -> None:
     with tempfile.TemporaryDirectory() as scratch:
         archives = [Path(scratch) / "kingbus.tar"]
         builder.archive(archives[0])
-        if (former := earlier.sources()) is not None:
+        if (previous := earlier.sources()) is not None:
             if not builder.has(earlier.IMAGE):
-                builder.build(sources=former, name=earlier.IMAGE)
+                builder.build(sources=previous, name=earlier.IMAGE)
             archives.append(Path(scratch) / "earlier.tar")
             builder.archive(archives[1], earlier.IMAGE)
         cluster.up(archives, (NAME, NEXT, MIRROR))
@@ -95,9 +95,9 @@ def _kind_up() -> None:
     names = [name.removeprefix("localhost/") for name in (NAME, NEXT, MIRROR)]
     tags = [part for name in names for part in ("--tag", name)]
     subprocess.run(["docker", "build", *tags, str(ROOT)], check=True)
-    if (former := earlier.sources()) is not None:
+    if (previous := earlier.sources()) is not None:
         names.append(earlier.IMAGE.removeprefix("localhost/"))
-        subprocess.run(["docker", "build", "--tag", names[-1], str(former)], check=True)
+        subprocess.run(["docker", "build", "--tag", names[-1], str(previous)], check=True)
     nodes = {"kind": "Cluster", "apiVersion": "kind.x-k8s.io/v1alpha4"}
     roles = [{"role": role} for role in ("control-plane", "worker", "worker")]
     subprocess.run(

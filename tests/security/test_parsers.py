@@ -32,7 +32,7 @@ from kingbus_node.config.loader import ConfigError, parse
 from kingbus_node.config.schema import Config, SourceSettings
 from kingbus_node.serve.dump.semisync import Acknowledgements
 from kingbus_node.serve.users import UsersError, load_users
-from kingbus_node.source.checks import Replica, introduce
+from kingbus_node.source.checks import ReplicaIdentity, check_and_register
 from kingbus_node.source.connection import QueryError, Row, SourceConnection
 from kingbus_node.source.errors import SourceError
 from kingbus_node.util.addresses import Address
@@ -59,7 +59,7 @@ class Answering:
     endpoint = Address("127.0.0.1", 3306)
 
     def __init__(self, greeting: str, answers: list[Sequence[Row]]) -> None:
-        self.greeting = greeting
+        self.server_version = greeting
         self._answers = answers
 
     def query(self, _sql: str) -> Sequence[Row]:
@@ -77,7 +77,7 @@ def test_a_source_s_answers(greeting: str, answers: list[Sequence[Row]]) -> None
     values = SourceSettings.model_validate({"endpoints": ["127.0.0.1:1"], "user": "repl"})
     connection = cast("SourceConnection", Answering(greeting, answers))
     with contextlib.suppress(SourceError):
-        introduce(connection, values, Replica(100, "77777777-e697-11f1-8268-02fc00000001"), 2.0, None)
+        check_and_register(connection, values, ReplicaIdentity(100, "77777777-e697-11f1-8268-02fc00000001"), 2.0, None)
 
 
 @given(pieces=st.lists(st.binary(max_size=40) | st.just(b"\x0a\0\0\0\xef" + bytes(9)), max_size=10))

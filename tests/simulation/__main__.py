@@ -73,12 +73,12 @@ def main() -> int:
         print("no violation")
         return 0
     logging.disable(logging.CRITICAL)
-    began = time.monotonic()
+    started = time.monotonic()
     seeds = range(arguments.first, arguments.first + arguments.seeds)
     failed = done = committed = transactions = cancelled = 0
 
     def summary() -> str:
-        seconds = time.monotonic() - began
+        seconds = time.monotonic() - started
         return (
             f"{done} seeds, {committed} entries committed, {transactions} transactions of a source, {cancelled} cut, "
             f"{failed} failed, {seconds:.0f} s"

@@ -177,7 +177,7 @@ class AdminCommands:
         """Return the source details without checking leadership, which may have moved since a command succeeded."""
         status, state = self._ingest.status(), self._log.state
         with as_rejection():
-            shown = settings.shown(self._config, state.metadata)
+            shown = settings.for_display(self._config, state.metadata)
         return SourceDetails(
             settings=settings_view(shown),
             status=source_view(status, state, is_leader=True),

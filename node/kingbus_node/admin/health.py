@@ -12,7 +12,7 @@ from kingbus_node.admin.findings import Finding, findings_of, merge, summarize
 from kingbus_node.admin.views import Health, HealthState, Member, Status
 from kingbus_node.failover.protection import COMMITS_WAIT, NOT_POLLED_YET, WAS_PROTECTED
 from kingbus_node.raft.errors import NO_SPACE
-from kingbus_node.source.commit_monitor import STALLED
+from kingbus_node.source.commit_monitor import STALLED_AFTER
 from kingbus_node.store.entry import Json
 
 WITH_FINDINGS: Final = "findings"
@@ -30,7 +30,7 @@ _HANG_ADVICE: Final = "Restore a majority, or see docs/failover.md#take-writes-w
 
 def assess(status: Status) -> Health:
     """Return the health of the cluster as one node sees it."""
-    waiting = [_from_text(COMMITS_WAIT)] if (status.source.commit_wait_seconds or 0.0) >= STALLED else []
+    waiting = [_from_text(COMMITS_WAIT)] if (status.source.commit_wait_seconds or 0.0) >= STALLED_AFTER else []
     if not status.quorum:
         reasons = [status.waiting_for] if status.waiting_for else _reasons(status)
         summary = "no quorum, not serving replicas"

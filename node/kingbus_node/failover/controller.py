@@ -57,8 +57,8 @@ from kingbus_node.failover.topology import METADATA_TIMEOUT, Topology
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.switch import SourceSwitcher, as_rejection
 from kingbus_node.raft.errors import ConsensusError, DeadlineError, NotLeaderError, OutcomeUnknownError
-from kingbus_node.source.commit_monitor import STALLED
-from kingbus_node.source.errors import LateError, SourceError
+from kingbus_node.source.commit_monitor import STALLED_AFTER
+from kingbus_node.source.errors import DeadlineMissedError, SourceError
 from kingbus_node.source.settings import is_stopped
 from kingbus_node.store.entry import Json
 from kingbus_node.store.readable import ReadableLog
@@ -153,7 +153,7 @@ class FailoverController:
     def _ingest_problems(self) -> Iterator[str]:
         """Yield why a source that answers gets no acknowledgements."""
         status, source = self._ingest.status(), self._topology.source()
-        if (status.commit_wait_seconds or 0.0) >= STALLED:
+        if (status.commit_wait_seconds or 0.0) >= STALLED_AFTER:
             yield COMMITS_WAIT
         stopped = is_stopped(self._topology.state.metadata)
         if (stopped or status.error is not None) and self._topology.status(source) is not None:
@@ -255,7 +255,7 @@ class FailoverController:
             try:
                 with self._topology.changing(endpoint) as server:
                     rejoin_server(self._topology, leader_term, endpoint, server)
-            except LateError as error:
+            except DeadlineMissedError as error:
                 raise CommandRejected(HTTPStatus.SERVICE_UNAVAILABLE, f"{error}: try again") from error
             skipped: list[Json] = [
                 other for other in stored_list(self._topology.state, KEY_SKIPPED) if other != str(endpoint)

@@ -14,7 +14,7 @@ from kingbus_node.config.schema import SourceSettings
 from kingbus_node.failover.server.base import ManagedServer
 from kingbus_node.failover.server.connect import connect_admin
 from kingbus_node.failover.server.status import ServerStatus
-from kingbus_node.source.connection import Line, QueryError
+from kingbus_node.source.connection import Interrupter, QueryError
 from kingbus_node.source.errors import SourceError
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
@@ -62,7 +62,7 @@ class _Poller:
         self._uuid = uuid
         self._closing = Wakeup()
         self._closed = False
-        self._interrupter = Line()
+        self._interrupter = Interrupter()
         self._thread = threading.Thread(target=self._run, name=f"watch-{endpoint}", daemon=True)
         self._thread.start()
 
@@ -70,7 +70,7 @@ class _Poller:
         """Stop polling without blocking, even if the server hangs."""
         self._closed = True
         self._closing.set()
-        self._interrupter.end()
+        self._interrupter.stop()
 
     def _run(self) -> None:
         server: ManagedServer | None = None
@@ -81,7 +81,7 @@ class _Poller:
             try:
                 if server is None:
                     server = connect_admin(
-                        self._endpoint, self._settings, self._uuid, self._closing, self._interrupter.opened
+                        self._endpoint, self._settings, self._uuid, self._closing, self._interrupter.track
                     )
                     checked_at, filters = 0.0, None
                 started = time.monotonic()
@@ -117,7 +117,7 @@ class _Poller:
                 self._closing.wait(_INTERVAL)
         if server is not None:
             server.close()
-        self._interrupter.hang_up()
+        self._interrupter.close()
 
     def _filters(self, status: ServerStatus) -> tuple[str, ...] | None:
         """Return the binlog filters, or None to retry later. The query may hang, so it gets its own connection."""

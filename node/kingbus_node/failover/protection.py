@@ -14,7 +14,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.server.status import START_FENCED_ADVICE, AccessMode, ServerStatus, Upstream
-from kingbus_node.source.metadata import never_logged
+from kingbus_node.source.metadata import unlogged_gtids
 from kingbus_node.store.state import KEY_CLUSTER_UUID, LogState
 from kingbus_node.util.addresses import Address
 
@@ -94,7 +94,7 @@ def candidate_problems(
     log_gtids = state.executed
     if log_gtids is None:
         return
-    if errant := status.errant(log_gtids, never_logged(state)):
+    if errant := status.errant(log_gtids, unlogged_gtids(state)):
         yield f"has errant transactions: {errant}"
     elif earlier and status.unapplied(earlier):
         yield "is behind the cluster by more than 10 s"

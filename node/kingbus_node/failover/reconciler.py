@@ -24,7 +24,7 @@ from kingbus_node.failover.state import KEY_NEXT_SOURCES, Promotion, event_metad
 from kingbus_node.failover.topology import Topology
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.source.errors import Refused, SourceError
-from kingbus_node.source.metadata import known_identity
+from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.reader import SourceState
 from kingbus_node.source.settings import accepted_missing, is_stopped
 from kingbus_node.store.entry import Json
@@ -154,7 +154,7 @@ class TopologyReconciler:
     def _has_correct_mode(self, endpoint: Address, status: ServerStatus) -> bool:
         if endpoint in self._fencing:
             return False
-        if status.identity == known_identity(self._topology.state):
+        if status.identity == source_identity(self._topology.state):
             return True  # it may be the source under another name
         if self._topology.needs_fencing(endpoint, status):
             return (
@@ -290,7 +290,7 @@ class TopologyReconciler:
             return None
         try:
             with self._topology.connect(endpoint) as server:
-                return server.poll().identity == known_identity(self._topology.state)
+                return server.poll().identity == source_identity(self._topology.state)
         except Refused as error:
             return str(error)
         except SourceError:

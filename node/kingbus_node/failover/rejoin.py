@@ -11,7 +11,7 @@ from kingbus_node.failover.server.status import ServerStatus, Upstream
 from kingbus_node.failover.topology import Topology
 from kingbus_node.serve.users import clear_password
 from kingbus_node.source.connection import QueryError
-from kingbus_node.source.metadata import known_identity
+from kingbus_node.source.metadata import source_identity
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
 
@@ -23,7 +23,7 @@ def rejoin_server(topology: Topology, leader_term: LeaderTerm, endpoint: Address
     leader_term.check()
     status = server.poll()
     topology.record_startup(leader_term, endpoint, status)
-    if status.identity == known_identity(topology.state):
+    if status.identity == source_identity(topology.state):
         raise _conflict(f"{endpoint} is the source under another name, or has a copy of its data directory")
     if topology.needs_fencing(endpoint, status):
         server.fence(topology.deadline())

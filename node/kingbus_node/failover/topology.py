@@ -31,7 +31,7 @@ from kingbus_node.failover.server.status import FILTERED, ServerStatus, Upstream
 from kingbus_node.failover.state import KEY_UPSTREAM, Promotion
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.raft.errors import DeadlineError
-from kingbus_node.source.metadata import known_identity, never_logged
+from kingbus_node.source.metadata import source_identity, unlogged_gtids
 from kingbus_node.source.reader import SourceState
 from kingbus_node.source.settings import first_endpoint, managed
 from kingbus_node.store.entry import Json
@@ -142,7 +142,7 @@ class Topology:
     def errant(self, status: ServerStatus) -> str:
         """Return the server's errant transactions: those that are not in the log, as text."""
         state = self.state
-        return "" if state.executed is None else status.errant(state.executed, never_logged(state))
+        return "" if state.executed is None else status.errant(state.executed, unlogged_gtids(state))
 
     def is_acknowledging(self, source: Address) -> bool:
         status = self._ingest.status()
@@ -237,7 +237,7 @@ class Topology:
                 if poll.current is not None and self._is_stale(endpoint, poll):
                     reasons = ["has not been polled since it was last changed: try again"]
                 same = poll.status is not None and identities.count(poll.status.identity) > 1
-                if same or (poll.status is not None and poll.status.identity == known_identity(state)):
+                if same or (poll.status is not None and poll.status.identity == source_identity(state)):
                     reasons.insert(0, "has the same server_uuid or server_id as another server: was its disk copied?")
                 access_mode = None if poll.current is None else poll.current.access_mode.value
                 found.append(Candidate(str(endpoint), not reasons, reasons, access_mode))

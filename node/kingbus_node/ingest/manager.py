@@ -44,9 +44,9 @@ from kingbus_node.raft.errors import (
     OutcomeUnknownError,
 )
 from kingbus_node.raft.expected_cluster import is_successor
-from kingbus_node.source.checks import Replica
+from kingbus_node.source.checks import ReplicaIdentity
 from kingbus_node.source.commit_monitor import CommitMonitor
-from kingbus_node.source.metadata import KEY_SEMI_SYNC, known_identity
+from kingbus_node.source.metadata import KEY_SEMI_SYNC, source_identity
 from kingbus_node.source.reader import SourceReader, SourceState, SourceStatus
 from kingbus_node.source.settings import Switch, effective, first_endpoint, ignored, is_seeded, is_stopped, seed
 from kingbus_node.source.variables import row_logging_warnings
@@ -233,7 +233,7 @@ class IngestManager:
                 "the first events from the new source are not committed, so the outcome of the switch is unknown: "
                 "check `kingbus source show` once the cluster has a quorum"
             )
-        if switch.is_made(self._log.state.metadata):  # it was committed at the last moment
+        if switch.is_committed(self._log.state.metadata):  # it was committed at the last moment
             self.resume()
             return None
         return reason
@@ -242,7 +242,7 @@ class IngestManager:
         """Wait until a new source's first events are committed. Return None, or the reason for giving up."""
         started = time.monotonic()
         refused_at: float | None = None
-        while not (switch.is_made(self._log.state.metadata) and known_identity(self._log.state)):
+        while not (switch.is_committed(self._log.state.metadata) and source_identity(self._log.state)):
             leader_term.check()
             now, status = time.monotonic(), self.status()
             refused_at = (refused_at or now) if status.state is SourceState.REFUSED else None
@@ -382,7 +382,7 @@ class IngestManager:
             self._wait(leader_term)
             return self._restart
         settings = effective(self._config, metadata)
-        identity = Replica(settings.server_id, uuid, port=self._config.serve.listen.port)
+        identity = ReplicaIdentity(settings.server_id, uuid, port=self._config.serve.listen.port)
         refresher = VariableRefresher(
             settings, lambda: self._log.state.metadata, partial(self.metadata.update, leader_term)
         )

@@ -14,10 +14,10 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.config.schema import SourceSettings
-from kingbus_node.source.checks import Replica, SourceInfo, dump_beside, introduce, with_oldest
+from kingbus_node.source.checks import ReplicaIdentity, SourceInfo, check_and_register, open_extra_dump, with_purged
 from kingbus_node.source.connection import QueryError, SourceConnection
 from kingbus_node.source.errors import Disconnected, Refused, SourceError
-from kingbus_node.source.gtid_gaps import lacking, position_in, purged_at, purged_behind
+from kingbus_node.source.gtid_gaps import describe_purged, missing_gtids, position_in, purged_position
 from kingbus_node.source.gtid_reuse import find_reused_gtid
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.readable import ReadableLog
@@ -52,7 +52,7 @@ class Preflight:
 
 def run_preflight(
     settings: SourceSettings,
-    replica: Replica,
+    replica: ReplicaIdentity,
     flavor: Flavor | None,
     log_gtids: ExecutedSet | None,
     deleted: Collection[int] = (),
@@ -60,7 +60,7 @@ def run_preflight(
     end: LogEnd | None = None,
 ) -> Preflight:
     """Check the first endpoint that responds. `flavor`, `log_gtids`: the log's flavor and GTIDs; None if it is empty.
-    `deleted`: see `lacking`. `unlogged`: see `never_logged`. `end`: the end of the log.
+    `deleted`: see `missing_gtids`. `unlogged`: see `never_logged`. `end`: the end of the log.
     Raises Disconnected if none responds, or Refused if the server cannot be a source for this log at all.
     """
     failures: list[str] = []
@@ -73,16 +73,16 @@ def run_preflight(
         if log_gtids is None:
             return Preflight(endpoint, info, "", "")
         purged = _purged(log_gtids, info, unlogged or GtidSet())
-        missing = lacking(log_gtids, info, deleted=deleted)
+        missing = missing_gtids(log_gtids, info, deleted=deleted)
         return Preflight(endpoint, info, missing, purged, position_in(log_gtids, info), without_gtid)
     raise Disconnected(failures[0] if len(failures) == 1 else "no endpoint is reachable: " + "; ".join(failures))
 
 
 def _query_server(
-    endpoint: Address, settings: SourceSettings, replica: Replica, flavor: Flavor | None, end: LogEnd | None
+    endpoint: Address, settings: SourceSettings, replica: ReplicaIdentity, flavor: Flavor | None, end: LogEnd | None
 ) -> tuple[SourceInfo, str]:
     with contextlib.closing(SourceConnection.open(endpoint, settings, Wakeup())) as connection:
-        info = with_oldest(connection, introduce(connection, settings, replica, _HEARTBEAT, flavor))
+        info = with_purged(connection, check_and_register(connection, settings, replica, _HEARTBEAT, flavor))
         same = end is not None and info.flavor is Flavor.MYSQL and info.identity == end.identity
         return info, _without_gtid(connection, end) if end is not None and same else ""
 
@@ -102,11 +102,11 @@ def _without_gtid(connection: SourceConnection, end: LogEnd) -> str:
     return ""
 
 
-def check_gtid_reuse(log: ReadableLog, settings: SourceSettings, replica: Replica, result: Preflight) -> str:
+def check_gtid_reuse(log: ReadableLog, settings: SourceSettings, replica: ReplicaIdentity, result: Preflight) -> str:
     if result.info.flavor is not Flavor.MYSQL:
         return ""
     wakeups, flavor = (Wakeup(), Wakeup()), result.info.flavor
-    open_dump = partial(dump_beside, result.endpoint, settings, replica, _HEARTBEAT, flavor, wakeups)
+    open_dump = partial(open_extra_dump, result.endpoint, settings, replica, _HEARTBEAT, flavor, wakeups)
     try:
         return find_reused_gtid(log, result.info, replica.server_id, open_dump)
     except (SourceError, BinlogError, StoreError) as error:
@@ -118,5 +118,5 @@ def _purged(log_gtids: ExecutedSet, info: SourceInfo, unlogged: GtidSet) -> str:
     if isinstance(log_gtids, GtidSet) and isinstance(info.purged, GtidSet):
         return str(info.purged - log_gtids - unlogged)
     if isinstance(log_gtids, MariadbState) and isinstance(info.purged, MariadbState):
-        return purged_behind(log_gtids, purged_at(log_gtids, info))
+        return describe_purged(log_gtids, purged_position(log_gtids, info))
     return ""

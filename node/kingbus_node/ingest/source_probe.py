@@ -27,9 +27,9 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.source.checks import IDENTITY_VARIABLES, clock_offset_of, gtid_position
-from kingbus_node.source.connection import Line, QueryError, SourceConnection
+from kingbus_node.source.connection import Interrupter, QueryError, SourceConnection
 from kingbus_node.source.errors import Refused, SourceError
-from kingbus_node.source.metadata import known_identity
+from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.names import split
 from kingbus_node.source.reader import SourceReader, SourceState, SourceStatus
 from kingbus_node.source.settings import accepted_missing
@@ -61,7 +61,7 @@ class SourceProbe:
         self._lock = threading.Lock()
         self._closing = Wakeup()
         self._closed = False
-        self._interrupter = Line()
+        self._interrupter = Interrupter()
         self._connection: SourceConnection | None = None
         self._server: tuple[Address, str | None] | None = None  # the connected server's address and identity
         self._unlogged_lock = threading.Lock()
@@ -71,7 +71,7 @@ class SourceProbe:
         """Stop answering queries. Does not block, even if the source hangs."""
         self._closed = True
         self._closing.set()
-        self._interrupter.end()
+        self._interrupter.stop()
         self._disconnect_if_closed()
 
     def _disconnect_if_closed(self) -> None:
@@ -92,10 +92,10 @@ class SourceProbe:
             return None
         received: BinlogPosition | None = None
         while time.monotonic() < deadline and reader.connections == connection:
-            if received is None and _reaches(reader.passed, end):
+            if received is None and _reaches(reader.skipped_to, end):
                 received = reader.position
             state = self._log.state
-            if state.file is not None and received is not None and known_identity(state) == status.identity:
+            if state.file is not None and received is not None and source_identity(state) == status.identity:
                 log_end = state.file.source_name, state.end_pos
                 if _reaches(log_end, received):
                     return state.visible_index
@@ -134,7 +134,7 @@ class SourceProbe:
 
     def _query_unlogged(self, deadline: float) -> Json:
         state, status = self._log.state, self._reader.status()
-        if known_identity(state) != status.identity:
+        if source_identity(state) != status.identity:
             return None  # the log has nothing from this source yet
         if isinstance(state.executed, MariadbState):
             return self._query(status, partial(_missing_domains, state), deadline - time.monotonic())
@@ -157,7 +157,7 @@ class SourceProbe:
         if status.state is not SourceState.CONNECTED or not self._lock.acquire(timeout=max(0.0, seconds)):
             return None
         deadline, reused = time.monotonic() + seconds, self._connection is not None
-        timer = threading.Timer(seconds, self._interrupter.cut)
+        timer = threading.Timer(seconds, self._interrupter.interrupt)
         try:
             timer.start()
             try:
@@ -182,7 +182,7 @@ class SourceProbe:
         if self._connection is None or self._server != server:
             self._disconnect()
             self._connection = SourceConnection.open(
-                status.endpoint, self._settings, self._closing, self._interrupter.opened
+                status.endpoint, self._settings, self._closing, self._interrupter.track
             )
             kind, _, _ = (status.identity or "").partition(":")
             found = self._connection.query(f"SELECT LOWER(@@GLOBAL.{IDENTITY_VARIABLES[kind]})")[0][0]
@@ -198,7 +198,7 @@ class SourceProbe:
             with contextlib.suppress(SourceError):
                 self._connection.close()
             self._connection = None
-        self._interrupter.hang_up()
+        self._interrupter.close()
 
 
 def _binlog_end(connection: SourceConnection) -> BinlogPosition:

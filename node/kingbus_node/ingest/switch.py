@@ -30,11 +30,11 @@ from kingbus_node.raft.errors import (
 from kingbus_node.retention.controller import PurgeUnfinishedError
 from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.source import settings
-from kingbus_node.source.checks import OWN_REPLICA, Replica
-from kingbus_node.source.errors import Disconnected, LateError, SourceError
+from kingbus_node.source.checks import OWN_REPLICA, ReplicaIdentity
+from kingbus_node.source.errors import DeadlineMissedError, Disconnected, SourceError
 from kingbus_node.source.errors import Refused as SourceRefused
-from kingbus_node.source.gtid_gaps import forgotten
-from kingbus_node.source.metadata import known_identity, never_logged
+from kingbus_node.source.gtid_gaps import deleted_domains
+from kingbus_node.source.metadata import source_identity, unlogged_gtids
 from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import UnknownLogError
 from kingbus_node.store.readable import ReadableLog
@@ -163,9 +163,12 @@ class SourceSwitcher:
         state = self._log.state
         wanted = settings.switched(self._config, state.metadata, changes, result.missing)
         if reset_log:
-            wanted.pop(settings.GIVEN_UP, None)
+            wanted.pop(settings.KEY_ABANDONED, None)
         elif result.missing and isinstance(state.executed, MariadbState):
-            wanted[settings.GIVEN_UP] = [*settings.given_up(state.metadata), [result.missing, state.executed.to_json()]]
+            wanted[settings.KEY_ABANDONED] = [
+                *settings.abandoned_gtids(state.metadata),
+                [result.missing, state.executed.to_json()],
+            ]
         switch = settings.Switch(wanted, result.endpoint, accept_purged, reset_log, force)
         reason = self._ingest.switch_source(switch, leader_term, COMMIT_TIMEOUT)
         if reason is not None:
@@ -181,8 +184,8 @@ class SourceSwitcher:
         stored = settings.switched(self._config, state.metadata, changes)
         wanted = settings.effective(self._config, {KEY_SETTINGS: stored})
         uuid = state.metadata.get(KEY_CLUSTER_UUID)
-        replica = Replica(wanted.server_id, str(uuid or ""), port=self._config.serve.listen.port)
-        deleted, unlogged = forgotten(self._log), never_logged(state)
+        replica = ReplicaIdentity(wanted.server_id, str(uuid or ""), port=self._config.serve.listen.port)
+        deleted, unlogged = deleted_domains(self._log), unlogged_gtids(state)
         started = progressed = time.monotonic()
         before = ""
         while True:
@@ -250,10 +253,10 @@ class SourceSwitcher:
 
 @contextlib.contextmanager
 def as_rejection() -> Iterator[None]:
-    """Convert a command's errors to `CommandRejected`. NotLeaderError and LateError pass through, for the caller to handle."""
+    """Convert a command's errors to `CommandRejected`. NotLeaderError and DeadlineMissedError pass through, for the caller to handle."""
     try:
         yield
-    except (NotLeaderError, LateError):
+    except (NotLeaderError, DeadlineMissedError):
         raise
     except ConfigError as error:
         raise CommandRejected(HTTPStatus.UNPROCESSABLE_ENTITY, "; ".join(error.problems)) from error
@@ -276,7 +279,7 @@ def as_rejection() -> Iterator[None]:
 
 
 def _log_end(state: LogState) -> LogEnd | None:
-    identity, file = known_identity(state), state.file
+    identity, file = source_identity(state), state.file
     if identity is None or file is None or not file.source_name:
         return None
     return LogEnd(identity, file.source_name, file.end_pos)

@@ -13,7 +13,7 @@ from typing import Final
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.source.checks import IDENTITY_VARIABLES
-from kingbus_node.source.connection import Line, SourceConnection
+from kingbus_node.source.connection import Interrupter, SourceConnection
 from kingbus_node.source.errors import Refused, SourceError
 from kingbus_node.source.reader import SourceState, SourceStatus
 from kingbus_node.source.variables import Listing, is_withheld, list_globals, read_variables, utc_offset
@@ -65,7 +65,7 @@ class VariableRefresher:
         self._due = threading.Event()
         self._stopping = False
         self._stop_signal = Wakeup()
-        self._interrupter = Line()
+        self._interrupter = Interrupter()
         self._detector = ChangeDetector()
         self._latest: SourceVariables | None = None
 
@@ -81,7 +81,7 @@ class VariableRefresher:
         self._stopping = True
         self._due.set()
         self._stop_signal.set()
-        self._interrupter.end()
+        self._interrupter.stop()
 
     def _run(self, status: Callable[[], SourceStatus]) -> None:
         pause, failing = INTERVAL, False
@@ -112,7 +112,7 @@ class VariableRefresher:
         """Read the variables on a short-lived connection, which cannot block the slot reserved for administrators."""
         try:
             opened = SourceConnection.open(
-                status.endpoint, self._settings, self._stop_signal, self._interrupter.opened, _TIMEOUT
+                status.endpoint, self._settings, self._stop_signal, self._interrupter.track, _TIMEOUT
             )
             with closing(opened) as connection:
                 connection.set_timeout(_TIMEOUT)
@@ -127,7 +127,7 @@ class VariableRefresher:
                 # Daylight saving time changes the offset without changing any variable of MariaDB.
                 return replace(self._latest, utc_offset=utc_offset(connection))
         finally:
-            self._interrupter.hang_up()
+            self._interrupter.close()
 
     def _store(self, identity: str, variables: SourceVariables) -> None:
         def change(metadata: Mapping[str, Json]) -> dict[str, Json]:

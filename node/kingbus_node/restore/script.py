@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Final
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.serve.dump.mysql_start import writers
-from kingbus_node.source.metadata import never_logged
-from kingbus_node.source.settings import accepted_missing, given_up
+from kingbus_node.source.metadata import unlogged_gtids
+from kingbus_node.source.settings import abandoned_gtids, accepted_missing
 from kingbus_node.store.entry import Json
 from kingbus_node.store.state import KEY_SOURCE
 
@@ -123,7 +123,7 @@ def statements(restore: Restore, host: str, port: int, user: str, password: str)
     common = {"host": host, "port": port, "user": user, "password": password, "same_id": _SAME_ID, "newer": _NEWER}
     common |= {"events": _EVENTS, "runs_events": _RUNS_EVENTS}
     if not isinstance(end, MariadbState):
-        uuids, unlogged = ",".join(sorted(writers(state))), never_logged(state)
+        uuids, unlogged = ",".join(sorted(writers(state))), unlogged_gtids(state)
         missing = GtidSet.parse(accepted_missing(state.metadata))  # the log has them, and the source never had
         sets = {"end": end, "untold": unlogged, "purged": state.purged or "", "given_up": missing}
         common["too_old"] = _PURGED if restore.cold is None else _COLD.format(name=restore.cold.name.replace("'", "''"))
@@ -146,7 +146,7 @@ def _is_at(position: Iterable[MariadbGtid]) -> str:
 
 
 def _forced_switch_checks(metadata: Mapping[str, Json]) -> Iterator[str]:
-    for switch in given_up(metadata):
+    for switch in abandoned_gtids(metadata):
         assert isinstance(switch, list)
         missing, then = (MariadbState.parse(str(text)) for text in switch)
         for last in missing.position().values():

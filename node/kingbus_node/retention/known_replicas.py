@@ -13,7 +13,7 @@ from kingbus_node.retention.disconnected_replicas import DisconnectedReader, res
 from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.serve.replica_history import ReplicaHistory
 from kingbus_node.serve.supervisor import Supervisor
-from kingbus_node.source.metadata import known_identity
+from kingbus_node.source.metadata import source_identity
 from kingbus_node.store.log import Log
 
 _RPC = "replicas"
@@ -32,7 +32,7 @@ class KnownReplicas:
 
     def disconnected(self) -> list[ReplicaReport]:
         """Return the disconnected replicas, except one that has been promoted to source."""
-        source = (known_identity(self._log.state) or "").replace("server_id:", "server-").removeprefix("uuid:")
+        source = (source_identity(self._log.state) or "").replace("server_id:", "server-").removeprefix("uuid:")
         return [replica for replica in self._supervisor.disconnected() if replica.identity != source]
 
     def resumable(self) -> list[DisconnectedReader]:

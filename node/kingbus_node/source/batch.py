@@ -43,10 +43,10 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.scan import COMPLETE, OFFSET_MASK, Bools, Events, Ints, format_checksum, packet_lengths
 from kingbus_node.binlog.transactions import TransactionTracker
 from kingbus_node.source.checks import SourceInfo
-from kingbus_node.source.entry_builder import Batch, EntryBuilder, FrameEvents, PendingEntry, Tally
+from kingbus_node.source.entry_builder import Batch, EntryBuilder, FrameEvents, IngestCounters, PendingEntry
 from kingbus_node.source.errors import Diverged, StreamError
 from kingbus_node.source.framing import Frame, Framer
-from kingbus_node.source.gtid_reuse import came_again, sent_again
+from kingbus_node.source.gtid_reuse import duplicate_error, reappeared_error
 from kingbus_node.source.names import comes_after, served_name
 from kingbus_node.source.resume import Plan
 from kingbus_node.source.scalar import ScalarParser
@@ -78,7 +78,7 @@ class _Unfinished:
     """An event that continues in the next frame, and what to record when it is complete."""
 
     repeated: bool
-    at: int  # the binlog position at which the received part ends
+    position: int  # the binlog position at which the received part ends
     ack: bool
     ends_transaction: bool = False
     transactions: int = 0
@@ -97,7 +97,7 @@ class Batcher:
         *,
         file_id: int,
         served: str | None,
-        tally: Tally | None = None,
+        counters: IngestCounters | None = None,
         target: int = TARGET,
     ) -> None:
         """`repeated`: the bytes that the source sends again first (`resume.Overlap.chunks`), in a dump by position.
@@ -108,13 +108,13 @@ class Batcher:
         self._plan = plan
         self._target = target
         self._tracker = TransactionTracker(info.flavor, info.checksum)
-        self._scalar = ScalarParser(info.flavor, plan.taken, semi_sync=info.semi_sync)
+        self._scalar = ScalarParser(info.flavor, plan.forbidden, semi_sync=info.semi_sync)
         self._verifier = BlockVerifier()
         self._algorithm = info.checksum
-        resumed = plan.held if plan.position is not None else None  # a file from when the source wrote none, maybe
+        resumed = plan.last_file if plan.position is not None else None  # a file from when the source wrote none, maybe
         written = info.checksum if resumed is None else format_checksum(resumed.format)
         self._without_checksums = ChecksumAlgorithm.NONE in (info.checksum, written)
-        self._last_checked = False
+        self._last_has_checksum = False
         self._missing: int | None = COMPLETE
         self._unfinished: _Unfinished | None = None
         # The stream's position in the source's files.
@@ -125,14 +125,14 @@ class Batcher:
         self._closed = False
         # The log's last file.
         self._served = served
-        self._known_name = plan.held.file.source_name if plan.held is not None and plan.same_source else None
-        self._held_end = 0
+        self._known_name = plan.last_file.file.source_name if plan.last_file is not None and plan.same_source else None
+        self._log_end = 0
         self._repeated = repeated
         self._chunk = memoryview(b"")
-        self._tally = tally or Tally()
-        self._builder = EntryBuilder(target, self._tally)
+        self._counters = counters or IngestCounters()
+        self._builder = EntryBuilder(target, self._counters)
         self._builder.file_id = file_id
-        self._settled: tuple[str, int] | None = None
+        self._pending_ack: tuple[str, int] | None = None
         self._awaits_base = plan.base_in_file
         self._base: ExecutedSet | None = None
         self._positioned = False
@@ -146,12 +146,12 @@ class Batcher:
         return self._file, self._pos
 
     @property
-    def passed(self) -> tuple[str, int]:
+    def skipped_to(self) -> tuple[str, int]:
         """Like `position`, but including any range that the source has reported as skipped."""
         return self._file, max(self._pos, self._skip_to or 0)
 
     @property
-    def steady(self) -> bool:
+    def positioned(self) -> bool:
         """Whether the source has found the start position: it has sent new events or a heartbeat."""
         return self._positioned
 
@@ -168,10 +168,10 @@ class Batcher:
         base, self._base = self._base, None
         return base
 
-    def take_settled(self) -> tuple[str, int] | None:
+    def take_pending_ack(self) -> tuple[str, int] | None:
         """Return, once, a position that can be acknowledged now because the log already holds it."""
-        settled, self._settled = self._settled, None
-        return settled
+        position, self._pending_ack = self._pending_ack, None
+        return position
 
     def collect(self, *, everything: bool) -> Batch:
         """Return the finished entries, if any. `everything`: also close the entry that is still being filled."""
@@ -182,11 +182,11 @@ class Batcher:
     # Small batches
 
     @property
-    def at_rest(self) -> bool:
+    def is_idle(self) -> bool:
         """Whether the stream is between two transactions at the end of the log, with everything collected."""
         return (
             self._positioned
-            and self._pos >= self._held_end
+            and self._pos >= self._log_end
             and bool(self._file)
             and not (self._closed or self._awaits_base or self._tracker.open or self._builder.waiting)
             and self._announced is None
@@ -198,7 +198,7 @@ class Batcher:
     def take_small(self) -> Batch | None:
         """Make one entry of the whole transactions in the framer's buffer, with the scalar parser.
 
-        Valid only while `at_rest`, which stays true. The batch is empty if no transaction is whole yet. Returns None,
+        Valid only while `is_idle`, which stays true. The batch is empty if no transaction is whole yet. Returns None,
         with nothing changed, if the bytes need `Framer.frame` and `feed`.
         """
         if self._framer.waiting >= self._target:
@@ -223,12 +223,12 @@ class Batcher:
         )
         self._framer.skip(found.consumed)
         self._pos, self._skip_to, self._got_transaction = found.end_pos, None, True
-        tally = self._tally
-        tally.events += len(found.packets)
-        tally.bytes += len(found.payload)
-        tally.transactions += found.transactions
-        tally.ack_requests += found.ack is not None
-        tally.timestamp = found.timestamp or tally.timestamp
+        counters = self._counters
+        counters.events += len(found.packets)
+        counters.bytes += len(found.payload)
+        counters.transactions += found.transactions
+        counters.ack_requests += found.ack is not None
+        counters.timestamp = found.timestamp or counters.timestamp
         return Batch((entry,), 0, None if found.ack is None else (self._file, found.ack))
 
     # Parsing a frame
@@ -245,27 +245,27 @@ class Batcher:
         buffer = self._framer.buffer
         events = Events.gather(buffer, frame.packets, self._missing)
         block = FrameEvents(buffer, frame, events)
-        checked, wrong = self._verify(block)
+        has_checksum, wrong = self._verify(block)
         self._missing = events.missing
         leading = block.packet_of(0)
         if leading and wrong != _IN_EARLIER_BLOCK:
-            self._go_on(block, leading)
+            self._continue_event(block, leading)
         # Process the events before a corrupt one first: they may show that the source has diverged.
         good = len(events) if wrong is None else max(wrong, 0)
         special = _SPECIAL[events.type] | ((events.flags & EventFlag.ARTIFICIAL) != 0)
         at = 0
         for i in np.flatnonzero(special[:good]).tolist():
-            self._run(block, at, i)
-            self._special(block, i, bool(checked[i]))
+            self._process(block, at, i)
+            self._special(block, i, bool(has_checksum[i]))
             at = i + 1
-        self._run(block, at, good)
+        self._process(block, at, good)
         if wrong is not None:
             raise StreamError(
                 f"an event after {self._file} {self._pos} does not match its checksum. Run mysqlbinlog "
                 "--verify-binlog-checksum on the source to see whether the file or the network corrupted it"
             )
-        self._tally.events += len(events)
-        self._tally.bytes += frame.end - (int(frame.packets[0]) & OFFSET_MASK)
+        self._counters.events += len(events)
+        self._counters.bytes += frame.end - (int(frame.packets[0]) & OFFSET_MASK)
 
     def _verify(self, block: FrameEvents) -> tuple[Bools, int | None]:
         """Verify the block's checksums. Returns which events have one, and the index of the first corrupt event: None
@@ -273,30 +273,30 @@ class Batcher:
         """
         events, packets = block.events, block.packets
         self._fix_edited_checksums(block)
-        checked, self._algorithm = events.checksummed(block.buffer, self._algorithm)
-        if not checked[events.type == EventType.FORMAT_DESCRIPTION].all():
+        has_checksum, self._algorithm = events.checksummed(block.buffer, self._algorithm)
+        if not has_checksum[events.type == EventType.FORMAT_DESCRIPTION].all():
             # Every supported source has checksums. A corrupt version field must not turn verification off.
             raise StreamError(
                 f"the FORMAT_DESCRIPTION event after {self._file} {self._pos} is corrupt, or comes from a server "
                 "without checksums (before MySQL 5.6.1 or MariaDB 5.3)"
             )
-        if block.sound and checked.all():
+        if block.verified and has_checksum.all():
             self._verifier.reset()
-            self._last_checked = True
-            return checked, None
-        block.sound = False
+            self._last_has_checksum = True
+            return has_checksum, None
+        block.verified = False
         leading = block.packet_of(0)
-        carries = np.empty(len(packets), dtype=np.bool_)
-        carries[:leading] = self._last_checked
-        carries[leading:] = np.repeat(checked, np.diff(np.append(events.packet, len(packets))))
-        if len(checked):
-            self._last_checked = bool(checked[-1])
-        edges = [0, *(np.flatnonzero(np.diff(carries)) + 1).tolist(), len(packets)]
+        mask = np.empty(len(packets), dtype=np.bool_)
+        mask[:leading] = self._last_has_checksum
+        mask[leading:] = np.repeat(has_checksum, np.diff(np.append(events.packet, len(packets))))
+        if len(has_checksum):
+            self._last_has_checksum = bool(has_checksum[-1])
+        edges = [0, *(np.flatnonzero(np.diff(mask)) + 1).tolist(), len(packets)]
         for low, high in pairwise(edges):
-            wrong = self._verifier.verify(block.buffer, packets[low:high]) if carries[low] else None
+            wrong = self._verifier.verify(block.buffer, packets[low:high]) if mask[low] else None
             if wrong is not None:
-                return checked, int(np.searchsorted(events.start, wrong, side="right")) - 1
-        return checked, None
+                return has_checksum, int(np.searchsorted(events.start, wrong, side="right")) - 1
+        return has_checksum, None
 
     def _fix_edited_checksums(self, block: FrameEvents) -> None:
         """Recompute the checksum of an edited FORMAT_DESCRIPTION. When a dump starts in mid-file, the source clears
@@ -312,14 +312,14 @@ class Batcher:
             if edited and format_checksum(event) is ChecksumAlgorithm.NONE:
                 block.buffer[start : start + len(event)] = with_checksum(event[:-CHECKSUM_LENGTH])
 
-    def _run(self, block: FrameEvents, low: int, high: int) -> None:
+    def _process(self, block: FrameEvents, low: int, high: int) -> None:
         while low < high:
             if not self._file or self._announced is not None:
                 name = type_name(int(block.events.type[low]))
                 raise StreamError(f"expected the beginning of a file (ROTATE, FORMAT_DESCRIPTION), found {name}")
-            low = self._steady(block, low, high)
+            low = self._process_run(block, low, high)
 
-    def _steady(self, block: FrameEvents, low: int, high: int) -> int:
+    def _process_run(self, block: FrameEvents, low: int, high: int) -> int:
         """Process the longest run of events from `low` that are all new or all repeated. Returns its end."""
         sizes = block.events.size[low:high].astype(np.int64)
         ends = np.cumsum(sizes) + self._pos
@@ -331,12 +331,12 @@ class Batcher:
             self._jump(block.events, low)
             return low
         ends = ends[:count]
-        if self._pos >= self._held_end:
+        if self._pos >= self._log_end:
             self._append(block, low, low + count, ends)
         else:
-            repeated = int(np.searchsorted(ends, self._held_end, side="right"))
-            if repeated < count and int(ends[repeated] - sizes[repeated]) < self._held_end:
-                raise self._diverged(f"an event ends at {int(ends[repeated])}, in the log one ends at {self._held_end}")
+            repeated = int(np.searchsorted(ends, self._log_end, side="right"))
+            if repeated < count and int(ends[repeated] - sizes[repeated]) < self._log_end:
+                raise self._diverged(f"an event ends at {int(ends[repeated])}, in the log one ends at {self._log_end}")
             count = repeated
             self._repeat(block, low, low + count, int(ends[count - 1]))
         self._pos = int(ends[count - 1])
@@ -353,15 +353,15 @@ class Batcher:
             if self._skip_to is None or self._skip_to % _WRAP != begin:
                 raise self._diverged(f"the source skipped bytes without a heartbeat: {where}")
             target = self._skip_to
-        elif self._held_end >= _WRAP and events.type[i] != EventType.MARIADB_GTID:
+        elif self._log_end >= _WRAP and events.type[i] != EventType.MARIADB_GTID:
             # A repeated event outside transactions: it lies within the log's part of the file, or right after it.
-            before = (self._held_end - begin) % _WRAP
-            target = self._held_end - before - (_WRAP if 0 < before < int(events.size[i]) else 0)
+            before = (self._log_end - begin) % _WRAP
+            target = self._log_end - before - (_WRAP if 0 < before < int(events.size[i]) else 0)
         else:
             # MariaDB reports neither skips nor positions beyond 32 bits, but it skips only what the log holds.
-            known = max(self._pos, self._held_end if events.type[i] == EventType.MARIADB_GTID else 0)
+            known = max(self._pos, self._log_end if events.type[i] == EventType.MARIADB_GTID else 0)
             ahead = (begin - known) % _WRAP
-            if ahead >= _WRAP // 2 and (self._got_transaction or self._held_end):
+            if ahead >= _WRAP // 2 and (self._got_transaction or self._log_end):
                 raise self._diverged(f"the source went back: {where}")
             target = known + ahead
         self._skip_to = None
@@ -376,10 +376,10 @@ class Batcher:
             raise self._diverged("the source sends new transactions at positions where the log has others")
         self._compare(block.buffer[block.start_of(low) : block.start_of(high)])
         acked = block.acked(block.packet_of(low), block.packet_of(high)) is not None
-        if block.is_cut(high):
-            self._unfinished = _Unfinished(repeated=True, at=end_pos - block.missing, ack=acked)
+        if block.is_partial(high):
+            self._unfinished = _Unfinished(repeated=True, position=end_pos - block.missing, ack=acked)
         elif acked:
-            self._settled = (self._file, end_pos)
+            self._pending_ack = (self._file, end_pos)
 
     def _compare(self, data: memoryview) -> None:
         if self._repeated is None:
@@ -410,14 +410,14 @@ class Batcher:
             raise StreamError(f"the source sent events after the end of {self._file}")
         part = block.slice(low, high)
         found = self._tracker.feed(block.buffer, part)
-        if self._plan.taken:
-            self._refuse_taken(found.groups)
+        if self._plan.forbidden:
+            self._refuse_duplicates(found.groups)
         self._skip_to = None
         self._positioned = True
         self._got_transaction = self._got_transaction or self._tracker.open or len(found) > 0
         if self._awaits_base and (self._tracker.open or len(found)):
-            self._learn_base(executed_set(self._flavor))  # the file has no PREVIOUS_GTIDS or GTID_LIST
-        cut = block.is_cut(high)
+            self._set_base(executed_set(self._flavor))  # the file has no PREVIOUS_GTIDS or GTID_LIST
+        cut = block.is_partial(high)
         safe = found.safe
         if cut:
             completes = len(found) > 0 and int(found.ends[-1]) == high - low - 1
@@ -448,25 +448,25 @@ class Batcher:
                 self._builder.close_whole()
             at, done = stop, known
         if at < high - low:
-            self._open(block, low + at, high, ends[at:])
+            self._append_open(block, low + at, high, ends[at:])
 
-    def _refuse_taken(self, groups: Groups) -> None:
+    def _refuse_duplicates(self, groups: Groups) -> None:
         """Refuse a GTID that the log already holds: a reconnecting replica would resume after its first occurrence."""
-        taken = self._plan.taken
+        forbidden = self._plan.forbidden
         if isinstance(groups, MysqlGroups):
-            assert isinstance(taken, GtidSet)
-            again = groups.contained_in(taken)
-            if again.any():
-                raise came_again(groups.take(again.nonzero()[0]).gtids())
+            assert isinstance(forbidden, GtidSet)
+            duplicates = groups.contained_in(forbidden)
+            if duplicates.any():
+                raise reappeared_error(groups.take(duplicates.nonzero()[0]).gtids())
             return
-        assert isinstance(taken, tuple)
-        for last in taken:
-            mine = (groups.domain == last.domain) & (groups.server == last.server)
-            sequences = groups.sequence[mine & (groups.sequence <= last.sequence)]
+        assert isinstance(forbidden, tuple)
+        for last in forbidden:
+            same_origin = (groups.domain == last.domain) & (groups.server == last.server)
+            sequences = groups.sequence[same_origin & (groups.sequence <= last.sequence)]
             if len(sequences):
-                raise sent_again(last._replace(sequence=int(sequences[0])))
+                raise duplicate_error(last._replace(sequence=int(sequences[0])))
 
-    def _open(self, block: FrameEvents, low: int, high: int, ends: Ints) -> None:
+    def _append_open(self, block: FrameEvents, low: int, high: int, ends: Ints) -> None:
         """Add the events of an incomplete transaction at the end of the frame. A large one is fragmented."""
         limits = block.ends(low, high)
         at = 0
@@ -478,7 +478,7 @@ class Batcher:
             self._builder.fragment_if_big()
             at = stop
 
-    def _go_on(self, block: FrameEvents, packets: int) -> None:
+    def _continue_event(self, block: FrameEvents, packets: int) -> None:
         """Process the block's first `packets` packets, which continue an event from the previous block."""
         event = self._unfinished
         if event is None:
@@ -487,14 +487,16 @@ class Batcher:
         stop = block.start_of(0) if len(block.events) else block.end
         start = int(block.packets[0]) & OFFSET_MASK
         lengths = int(packet_lengths(block.buffer, block.packets[:packets]).sum())
-        event.at += lengths
-        acked = event.at if whole and event.ack else None
+        event.position += lengths
+        acked = event.position if whole and event.ack else None
         if event.repeated:
             self._compare(block.buffer[start:stop])
             if acked is not None:
-                self._settled = (self._file, acked)
+                self._pending_ack = (self._file, acked)
         else:
-            more = PendingEntry(start, stop, event.at - lengths, event.at, packets=[block.packets[:packets]], ack=acked)
+            more = PendingEntry(
+                start, stop, event.position - lengths, event.position, packets=[block.packets[:packets]], ack=acked
+            )
             if whole:
                 more.transactions = event.transactions
                 more.deltas = [event.delta] if event.delta else []
@@ -517,42 +519,42 @@ class Batcher:
             self._framer.drop(block.start_of(i), block.start_of(i + 1))
             block.close_gap(i)
 
-    def _cut_off(self, why: str) -> None:
+    def _discard_incomplete(self, why: str) -> None:
         """Discard an incomplete transaction at the end of a file: the source crashed and never committed it."""
         if self._builder.open is None and not self._builder.fragmented:
             return
         logger.warning("%s: discarding the incomplete transaction at position %d", why, self._pos)
-        self._builder.give_up_open()
+        self._builder.discard_open()
 
     # Special events
 
-    def _special(self, block: FrameEvents, i: int, checked: bool) -> None:
+    def _special(self, block: FrameEvents, i: int, has_checksum: bool) -> None:
         events = block.events
         kind, log_pos = int(events.type[i]), int(events.log_pos[i])
         artificial = bool(events.flags[i] & EventFlag.ARTIFICIAL)
-        if block.is_cut(i + 1):
+        if block.is_partial(i + 1):
             raise StreamError(f"expected {type_name(kind)} in one packet, found one of {int(events.size[i])} bytes")
         start = int(events.start[i])
         event = block.buffer[start : start + int(events.size[i])]
         if kind == EventType.ROTATE and (artificial or not log_pos):
-            self._announce(Rotate.parse(event, checked))
+            self._announce(Rotate.parse(event, has_checksum))
             self._drop(block, i)
         elif kind == EventType.FORMAT_DESCRIPTION:
             self._format(block, i, bytes(event))
         elif kind in _HEARTBEATS:
-            self._heartbeat(Heartbeat.parse(event, checked))
+            self._heartbeat(Heartbeat.parse(event, has_checksum))
             self._drop(block, i)
         elif artificial or (kind == EventType.START_ENCRYPTION and not log_pos):
             self._drop(block, i)
         elif kind in _FILE_ENDS:
-            self._cut_off(f"{self._file} ends within a transaction")
-            self._run(block, i, i + 1)
+            self._discard_incomplete(f"{self._file} ends within a transaction")
+            self._process(block, i, i + 1)
             self._builder.close_whole(Flag.FILE_END)
             self._closed = True
         else:
             if kind in _BEFORE_FILE and self._awaits_base:
-                self._learn_base(_executed_before(event, checked))
-            self._run(block, i, i + 1)
+                self._set_base(_executed_before(event, has_checksum))
+            self._process(block, i, i + 1)
 
     def _announce(self, rotate: Rotate) -> None:
         """Record an artificial ROTATE: the name of the next file, and the position at which the stream continues."""
@@ -569,19 +571,19 @@ class Batcher:
             raise StreamError(f"expected events of {self._file}, found another FORMAT_DESCRIPTION at {self._pos}")
         (name, position), self._announced = self._announced, None
         head = FIRST_POSITION + len(event)
-        held, wanted = self._plan.held, self._plan.position
+        last_file, wanted = self._plan.last_file, self._plan.position
         if name == self._file and position >= self._pos and not (self._tracker.open or self._builder.fragmented):
             # The source is another Kingbus cluster, and reports a range that its own source skipped.
             self._drop(block, i)
             self._pos, self._skip_to = position, None
             return
-        if self._file == "" and held is not None and name == self._known_name:
+        if self._file == "" and last_file is not None and name == self._known_name:
             self._file = self._builder.source_name = name
-            if _without_changes(event) != _without_changes(held.format):
+            if _stable_fields(event) != _stable_fields(last_file.format):
                 raise self._diverged("its FORMAT_DESCRIPTION event, which holds the file's creation time, differs")
             if wanted is not None and position != wanted:
                 raise self._diverged(f"asked for position {wanted}, the source begins at {position}")
-            self._held_end, self._closed = held.file.end_pos, False
+            self._log_end, self._closed = last_file.file.end_pos, False
             self._pos = max(head, position)
             self._tracker.feed(block.buffer, block.slice(i, i + 1))
             self._drop(block, i)
@@ -595,14 +597,14 @@ class Batcher:
             )
         if position != FIRST_POSITION or int(block.events.log_pos[i]) != head:
             self._start_mid_file(block, i, event, name, position)
-        if wanted is not None and self._pos < self._held_end:
-            raise self._diverged(f"it ends before position {self._held_end}, where the log ends")
-        self._cut_off(f"{self._file} ends within a transaction")
+        if wanted is not None and self._pos < self._log_end:
+            raise self._diverged(f"it ends before position {self._log_end}, where the log ends")
+        self._discard_incomplete(f"{self._file} ends within a transaction")
         self._builder.close_whole()
         self._file = self._builder.source_name = self._known_name = name
         self._builder.file_id += 1
         self._served = served_name(name, self._served)
-        self._held_end, self._closed, self._repeated, self._skip_to = 0, False, None, None
+        self._log_end, self._closed, self._repeated, self._skip_to = 0, False, None, None
         self._tracker.feed(block.buffer, block.slice(i, i + 1))
         pending = block.pending(i, i + 1, np.array([head]))
         pending.flags, pending.file = Flag.FILE_START, SourceFile(self._served, name)
@@ -625,7 +627,7 @@ class Batcher:
         if heartbeat.name == self._file and heartbeat.position > self._pos:
             self._skip_to = heartbeat.position
 
-    def _learn_base(self, before: ExecutedSet) -> None:
+    def _set_base(self, before: ExecutedSet) -> None:
         base = self._plan.base
         if isinstance(base, GtidSet) and isinstance(before, GtidSet):
             before = base | before
@@ -637,7 +639,7 @@ def _with_log_pos(event: bytes, log_pos: int) -> bytes:
     return event[:_LOG_POS] + log_pos.to_bytes(4, "little") + event[_LOG_POS + 4 :]
 
 
-def _without_changes(event: bytes) -> bytes:
+def _stable_fields(event: bytes) -> bytes:
     """Return a FORMAT_DESCRIPTION without the fields that a dump changes: position, flags, creation time, checksum."""
     changed = bytearray(event[:-CHECKSUM_LENGTH])
     changed[_LOG_POS:HEADER_LENGTH] = bytes(6)  # log_pos and the flags after it
@@ -645,7 +647,7 @@ def _without_changes(event: bytes) -> bytes:
     return bytes(changed)
 
 
-def _executed_before(event: memoryview, checked: bool) -> ExecutedSet:
+def _executed_before(event: memoryview, has_checksum: bool) -> ExecutedSet:
     if event[4] == EventType.GTID_LIST:
-        return GtidList.parse(event, checked).state
-    return PreviousGtids.parse(event, checked).gtids
+        return GtidList.parse(event, has_checksum).state
+    return PreviousGtids.parse(event, has_checksum).gtids

@@ -19,7 +19,13 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.config.schema import SourceSettings
-from kingbus_node.source.connection import NO_PRIVILEGE, UNKNOWN_VARIABLE, QueryError, Row, SourceConnection
+from kingbus_node.source.connection import (
+    ER_SPECIFIC_ACCESS_DENIED,
+    ER_UNKNOWN_SYSTEM_VARIABLE,
+    QueryError,
+    Row,
+    SourceConnection,
+)
 from kingbus_node.source.errors import Disconnected, Refused
 from kingbus_node.source.gtid_owned import parse_gtid_owned
 from kingbus_node.source.link import DumpSocket
@@ -30,7 +36,7 @@ from kingbus_node.util.wakeup import Wakeup
 MARIADB_CAPABILITY: Final = 4
 """MARIA_SLAVE_CAPABILITY_GTID: send events unchanged, including checkpoints, GTIDs and GTID lists."""
 
-_HEAD: Final = 5
+_HEAD_EVENTS: Final = 5
 """The number of events to search for a file's first GTID, which follows FORMAT_DESCRIPTION, GTID_LIST, checkpoints."""
 _FIRST_GTID = re.compile(r"(?:BEGIN )?GTID (\d+-\d+-\d+)")
 _RUNNING: Final = slice(10, 12)
@@ -46,7 +52,7 @@ IDENTITY_VARIABLES: Final = {"uuid": "server_uuid", "server_id": "server_id"}
 
 
 @dataclass(frozen=True, slots=True)
-class Replica:
+class ReplicaIdentity:
     """The cluster's identity as a replica. `uuid`: its server_uuid. `host`, `port`: for SHOW REPLICAS on the source."""
 
     server_id: int
@@ -65,7 +71,7 @@ class SourceInfo:
     `executed`: the committed GTIDs (MariaDB: gtid_binlog_state).
     `committing`: GTIDs that are about to commit and may have been sent; with semi-sync they await an acknowledgement.
     `applied`: MariaDB's gtid_slave_pos. Data from a backup or from replication may be missing from the binlog state.
-    `purged`: GTIDs no longer in its binlogs. MariaDB: the position before its oldest file, if `with_oldest` found it.
+    `purged`: GTIDs no longer in its binlogs. MariaDB: the position before its oldest file, if `with_purged` found it.
     `first`: the first GTID in MariaDB's binlogs, if it is at the start of the oldest file.
     `strict`: gtid_strict_mode.
     `row_metadata`: binlog_row_metadata, which clients of Kingbus query; '' if the server has no such variable.
@@ -115,18 +121,22 @@ def flavor_of(greeting: str) -> tuple[Flavor, str]:
     return Flavor.MYSQL, greeting
 
 
-def introduce(
-    connection: SourceConnection, settings: SourceSettings, replica: Replica, heartbeat: float, known: Flavor | None
+def check_and_register(
+    connection: SourceConnection,
+    settings: SourceSettings,
+    replica: ReplicaIdentity,
+    heartbeat: float,
+    log_flavor: Flavor | None,
 ) -> SourceInfo:
     """Check the source, register as its replica, and negotiate checksums, heartbeats and semi-sync.
-    `heartbeat`: its period in seconds. `known`: the flavor of the log. Raises Refused or Disconnected.
+    `heartbeat`: its period in seconds. `log_flavor`: the flavor of the log. Raises Refused or Disconnected.
     """
-    with _understood(connection):
-        return _introduce(connection, settings, replica, heartbeat, known)
+    with _refusing_bad_replies(connection):
+        return _check_and_register(connection, settings, replica, heartbeat, log_flavor)
 
 
 @contextlib.contextmanager
-def _understood(connection: SourceConnection) -> Iterator[None]:
+def _refusing_bad_replies(connection: SourceConnection) -> Iterator[None]:
     try:
         yield
     except BinlogError as error:
@@ -135,29 +145,33 @@ def _understood(connection: SourceConnection) -> Iterator[None]:
         raise Refused(f"unexpected reply from the source at {connection.endpoint}: {error}") from error
 
 
-def with_oldest(connection: SourceConnection, info: SourceInfo) -> SourceInfo:
+def with_purged(connection: SourceConnection, info: SourceInfo) -> SourceInfo:
     """Return `info` with the GTIDs that a MariaDB source has purged. MariaDB blocks these queries while two commits
     wait for a semi-sync acknowledgement, so a caller that must acknowledge them should ask only if necessary.
     """
     if info.flavor is Flavor.MYSQL:
         return info
-    with _understood(connection):
+    with _refusing_bad_replies(connection):
         purged, first = _mariadb_oldest(connection)
     return replace(info, purged=purged, first=first)
 
 
-def _introduce(
-    connection: SourceConnection, settings: SourceSettings, replica: Replica, heartbeat: float, known: Flavor | None
+def _check_and_register(
+    connection: SourceConnection,
+    settings: SourceSettings,
+    replica: ReplicaIdentity,
+    heartbeat: float,
+    log_flavor: Flavor | None,
 ) -> SourceInfo:
-    flavor, version = flavor_of(connection.greeting)
-    for wanted, why in ((settings.flavor, "source.flavor is"), (known, "the log holds binlogs of")):
+    flavor, version = flavor_of(connection.server_version)
+    for wanted, why in ((settings.flavor, "source.flavor is"), (log_flavor, "the log holds binlogs of")):
         if wanted not in (None, "auto", flavor):
             raise Refused(f"{connection.endpoint} is {flavor} ({version}), but {why} {wanted}")
     clock_offset = clock_offset_of(connection)
     if flavor is Flavor.MYSQL:
         server_id = int(_value(connection, "SELECT @@GLOBAL.SERVER_ID"))
     else:
-        server_id = int(_shown(connection, "SERVER_ID") or 0)
+        server_id = int(_show_variable(connection, "SERVER_ID") or 0)
     if server_id == settings.server_id:
         raise Refused(
             f"the source at {connection.endpoint} has server_id {server_id}, the same as this cluster. "
@@ -183,11 +197,11 @@ def clock_offset_of(connection: SourceConnection) -> float:
     return int(float(_value(connection, "SELECT UNIX_TIMESTAMP()"))) - (before + time.monotonic()) / 2
 
 
-def _refuse_replica(connection: SourceConnection, flavor: Flavor, replica: Replica) -> bool:
+def _refuse_replica(connection: SourceConnection, flavor: Flavor, replica: ReplicaIdentity) -> bool:
     """Return whether the source is a running replica. Refuse a replica of this cluster, and one that does not log
     replicated transactions: those would never arrive, and no GTID would reveal the gap.
     """
-    sources = _replicated(connection, flavor)
+    sources = _running_channels(connection, flavor)
     if flavor is Flavor.MYSQL and replica.uuid and any(replica.uuid in status for status in sources):
         raise Refused(f"the source at {connection.endpoint} {OWN_REPLICA}")
     if sources and "0" in (_variable(connection, "log_replica_updates"), _variable(connection, "log_slave_updates")):
@@ -199,26 +213,26 @@ def _refuse_replica(connection: SourceConnection, flavor: Flavor, replica: Repli
     return bool(sources)
 
 
-def _replicated(connection: SourceConnection, flavor: Flavor) -> Sequence[Row]:
+def _running_channels(connection: SourceConnection, flavor: Flavor) -> Sequence[Row]:
     try:
         if flavor is Flavor.MARIADB:  # SHOW SLAVE STATUS would name its source, but needs another privilege
             return [row for row in connection.query("SHOW GLOBAL STATUS LIKE 'Slaves_running'") if row[1] != "0"]
-        word = "REPLICA" if version_number(connection.greeting) >= _REPLICA_KEYWORD_SINCE else "SLAVE"
-        return [row for row in connection.query(f"SHOW {word} STATUS") if "Yes" in row[_RUNNING]]
+        keyword = "REPLICA" if version_number(connection.server_version) >= _REPLICA_KEYWORD_SINCE else "SLAVE"
+        return [row for row in connection.query(f"SHOW {keyword} STATUS") if "Yes" in row[_RUNNING]]
     except (QueryError, Refused):  # the account may lack REPLICATION CLIENT
         return ()
 
 
-def _clusters(connection: SourceConnection, replica: Replica) -> str:
+def _clusters(connection: SourceConnection, replica: ReplicaIdentity) -> str:
     """Return `SourceInfo.clusters`. Raises Refused if this cluster is in the chain, which would be circular."""
     clusters = _variable(connection, "kingbus_clusters") or ""
     if not clusters:
         return ""
     first, *others = clusters.split(",")
     if replica.uuid in (first, *others):
-        who = "is this cluster itself" if first == replica.uuid else "replicates from this cluster"
+        problem = "is this cluster itself" if first == replica.uuid else "replicates from this cluster"
         raise Refused(
-            f"the source at {connection.endpoint} {who}, so it has no new transactions. Run `kingbus source switch` "
+            f"the source at {connection.endpoint} {problem}, so it has no new transactions. Run `kingbus source switch` "
             "with the server that clients write to"
         )
     # The source ends the dump when its chain changes, forcing a new check: two clusters may close a circle at once.
@@ -229,7 +243,7 @@ def _clusters(connection: SourceConnection, replica: Replica) -> str:
 def _query_mysql(
     connection: SourceConnection,
     settings: SourceSettings,
-    replica: Replica,
+    replica: ReplicaIdentity,
     heartbeat: int,
     version: str,
     server_id: int,
@@ -254,7 +268,7 @@ def _query_mysql(
         )
     connection.query(f"SET @slave_uuid = '{replica.uuid}', @replica_uuid = '{replica.uuid}'")
     connection.execute(register_slave(replica.server_id, replica.host, replica.port))
-    warnings = connection.warnings + _warn_of_format(_variable(connection, "binlog_format"))
+    warnings = connection.warnings + _format_warnings(_variable(connection, "binlog_format"))
     # Read gtid_owned before gtid_executed, so that a transaction that commits in between is not missed.
     owned = parse_gtid_owned(_value(connection, "SELECT @@GLOBAL.GTID_OWNED"))
     executed = GtidSet.parse(_value(connection, "SELECT @@GLOBAL.GTID_EXECUTED"))
@@ -288,7 +302,7 @@ def _query_mysql(
 def _query_mariadb(
     connection: SourceConnection,
     settings: SourceSettings,
-    replica: Replica,
+    replica: ReplicaIdentity,
     heartbeat: int,
     version: str,
     server_id: int,
@@ -299,9 +313,9 @@ def _query_mariadb(
     checksum = _checksum(_value(connection, "SELECT @master_binlog_checksum"))
     connection.query(f"SET @mariadb_slave_capability={MARIADB_CAPABILITY}")
     state = MariadbState.parse(_value(connection, "SELECT @@GLOBAL.gtid_binlog_state"))
-    warnings = _warn_of_format(_variable(connection, "binlog_format"))
+    warnings = _format_warnings(_variable(connection, "binlog_format"))
     connection.execute(register_slave(replica.server_id, replica.host, replica.port))
-    semi_sync = settings.semi_sync and _shown(connection, "rpl_semi_sync_master_enabled") == "ON"
+    semi_sync = settings.semi_sync and _show_variable(connection, "rpl_semi_sync_master_enabled") == "ON"
     if semi_sync:
         connection.query("SET @rpl_semi_sync_slave= 1")
     return SourceInfo(
@@ -323,10 +337,10 @@ def _query_mariadb(
     )
 
 
-def dump_beside(
+def open_extra_dump(
     endpoint: Address,
     settings: SourceSettings,
-    replica: Replica,
+    replica: ReplicaIdentity,
     heartbeat: float,
     flavor: Flavor | None,
     wakeups: tuple[Wakeup, Wakeup],
@@ -336,7 +350,7 @@ def dump_beside(
     """Open an additional dump, without semi-sync. `wakeups`: one for the login, one for the dump."""
     settings = settings.model_copy(update={"semi_sync": False})
     with contextlib.closing(SourceConnection.open(endpoint, settings, wakeups[0])) as connection:
-        introduce(connection, settings, replica, heartbeat, flavor)
+        check_and_register(connection, settings, replica, heartbeat, flavor)
         if connect_state is not None:
             set_connect_state(connection, connect_state)
         return connection.start_dump(command, wakeups[1])
@@ -364,7 +378,7 @@ def _mariadb_oldest(connection: SourceConnection) -> tuple[MariadbState, Mariadb
     try:
         rows = connection.query("SHOW BINARY LOGS")
     except Refused as error:
-        if error.code == NO_PRIVILEGE:
+        if error.code == ER_SPECIFIC_ACCESS_DENIED:
             return MariadbState(), None
         raise
     oldest = rows[0][0] if rows and rows[0] else None
@@ -372,7 +386,7 @@ def _mariadb_oldest(connection: SourceConnection) -> tuple[MariadbState, Mariadb
     if oldest is None or before is None:
         return MariadbState(), None
     try:
-        events = connection.query(f"SHOW BINLOG EVENTS IN '{_escaped(oldest)}' LIMIT {_HEAD}")
+        events = connection.query(f"SHOW BINLOG EVENTS IN '{_escaped(oldest)}' LIMIT {_HEAD_EVENTS}")
     except (QueryError, Refused):
         return before, None  # the first GTID is optional
     found = next((match for event in events if (match := _FIRST_GTID.match(event[-1] or ""))), None)
@@ -391,12 +405,12 @@ def _variable(connection: SourceConnection, name: str) -> str | None:
     try:
         return _value(connection, f"SELECT @@GLOBAL.{name}")
     except QueryError as error:
-        if error.code == UNKNOWN_VARIABLE:
+        if error.code == ER_UNKNOWN_SYSTEM_VARIABLE:
             return None
         raise
 
 
-def _shown(connection: SourceConnection, name: str) -> str | None:
+def _show_variable(connection: SourceConnection, name: str) -> str | None:
     rows = connection.query(f"SHOW VARIABLES LIKE '{name}'")
     return rows[0][1] if rows and len(rows[0]) > 1 else None
 
@@ -408,7 +422,7 @@ def _checksum(name: str) -> ChecksumAlgorithm:
         raise Refused(f"the source's binlog_checksum is {name!r}: expected CRC32 or NONE") from None
 
 
-def _warn_of_format(binlog_format: str | None) -> tuple[str, ...]:
+def _format_warnings(binlog_format: str | None) -> tuple[str, ...]:
     if binlog_format in (None, "ROW"):
         return ()
     warning = (

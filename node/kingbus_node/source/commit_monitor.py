@@ -13,13 +13,13 @@ from collections.abc import Callable
 from typing import Final
 
 from kingbus_node.config.schema import SourceSettings
-from kingbus_node.source.connection import Line, SourceConnection
+from kingbus_node.source.connection import Interrupter, SourceConnection
 from kingbus_node.source.errors import Refused, SourceError
 from kingbus_node.util.wakeup import Wakeup
 
 logger = logging.getLogger(__name__)
 
-STALLED: Final = 3.0
+STALLED_AFTER: Final = 3.0
 """Seconds without an acknowledgement after which waiting commits are reported. A leader change takes less."""
 _INTERVAL: Final = 1.0
 _AFTER_REFUSAL: Final = 30.0  # failed logins can lock an account
@@ -43,7 +43,7 @@ class CommitMonitor:
         self._target = target
         self._stopping = False
         self._wakeup = Wakeup()
-        self._interrupter = Line()
+        self._interrupter = Interrupter()
         self._connection: SourceConnection | None = None
         self._finished: tuple[int, int] | None = None  # the source's commit counters when a commit was last waiting
         self._since = 0.0
@@ -58,7 +58,7 @@ class CommitMonitor:
         """Stop polling. Does not wait for a source that hangs."""
         self._stopping = True
         self._wakeup.set()
-        self._interrupter.end()
+        self._interrupter.stop()
 
     def _run(self) -> None:
         while not self._stopping:
@@ -66,22 +66,22 @@ class CommitMonitor:
             try:
                 settings = self._target()
                 if settings is None:
-                    self._forget()
+                    self._reset()
                 else:
                     self._poll(settings)
             except Exception as error:  # noqa: BLE001 - whatever the source answers, the node must go on
                 logger.debug("cannot check whether commits are waiting on the source: %s", error)
-                self._forget()
+                self._reset()
                 pause = _AFTER_REFUSAL if isinstance(error, Refused) else _INTERVAL
             self._wakeup.wait(pause)
-        self._forget()
+        self._reset()
 
     def _poll(self, settings: SourceSettings) -> None:
         endpoint = settings.endpoints[0]
         if self._connection is None or self._connection.endpoint != endpoint:
             self._disconnect()
             self._connection = SourceConnection.open(
-                endpoint, settings, self._wakeup, self._interrupter.opened, _TIMEOUT
+                endpoint, settings, self._wakeup, self._interrupter.track, _TIMEOUT
             )
             self._connection.set_timeout(_TIMEOUT)
         rows = self._connection.query(_STATUS)
@@ -102,7 +102,7 @@ class CommitMonitor:
             self._finished, self._since = finished, now
         self.waiting_seconds = round(now - self._since, 1)
 
-    def _forget(self) -> None:
+    def _reset(self) -> None:
         self._disconnect()
         self.waiting_seconds = self._finished = None
 
@@ -110,4 +110,4 @@ class CommitMonitor:
         if self._connection is not None:
             self._connection.close()
             self._connection = None
-        self._interrupter.hang_up()
+        self._interrupter.close()

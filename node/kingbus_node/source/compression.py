@@ -21,10 +21,10 @@ FLAGS: Final = {Algorithm.ZLIB: Capability.COMPRESS, Algorithm.ZSTD: Capability.
 LEVEL: Final = bytes((ZSTD_LEVEL,))
 """The zstd level for the server to use, appended to the handshake response."""
 
-_RECEIVE: Final = 256 << 10
+_RECEIVE_SIZE: Final = 256 << 10
 
 
-def choose(allowed: Sequence[str], capabilities: int) -> Algorithm | None:
+def choose_algorithm(allowed: Sequence[str], capabilities: int) -> Algorithm | None:
     """Return the first of `allowed` (as in SOURCE_COMPRESSION_ALGORITHMS) that the source offers; None if uncompressed.
     Raises Refused if there is none. The handshake does not show whether the source requires compression.
     """
@@ -44,8 +44,8 @@ class CompressedStream:
     def __init__(self, algorithm: Algorithm) -> None:
         self.algorithm = algorithm
         self._compression = Compression(algorithm)
-        self._received = memoryview(bytearray(_RECEIVE))
-        self._piece = memoryview(b"")
+        self._received = memoryview(bytearray(_RECEIVE_SIZE))
+        self._inflated = memoryview(b"")
 
     def receive_into(self, buffer: memoryview, receive: Callable[[memoryview], int]) -> int:
         """Fill `buffer` with the available decompressed bytes, and return their number.
@@ -53,18 +53,18 @@ class CompressedStream:
         """
         done = 0
         while done < len(buffer):
-            if not self._piece:
-                self._piece = memoryview(self._inflate())
-            if not self._piece:
+            if not self._inflated:
+                self._inflated = memoryview(self._inflate())
+            if not self._inflated:
                 # Return the bytes already in `buffer` first: `receive` may raise at the end of the stream.
                 count = 0 if done else receive(self._received)
                 if not count:
                     break
-                self._piece = memoryview(self._inflate(bytes(self._received[:count])))
+                self._inflated = memoryview(self._inflate(bytes(self._received[:count])))
                 continue
-            count = min(len(buffer) - done, len(self._piece))
-            buffer[done : done + count] = self._piece[:count]
-            self._piece = self._piece[count:]
+            count = min(len(buffer) - done, len(self._inflated))
+            buffer[done : done + count] = self._inflated[:count]
+            self._inflated = self._inflated[count:]
             done += count
         return done
 

@@ -29,10 +29,10 @@ from pymysql.constants import CLIENT, COMMAND, CR, ER
 from pymysql.protocol import MysqlPacket
 
 from kingbus_node.config.schema import SourceSettings, SourceTls
-from kingbus_node.source.compression import FLAGS, LEVEL, CompressedStream, choose
+from kingbus_node.source.compression import FLAGS, LEVEL, CompressedStream, choose_algorithm
 from kingbus_node.source.errors import Disconnected, Refused, SourceError, Stopped
 from kingbus_node.source.link import DumpSocket
-from kingbus_node.source.login import CachingSha2, Forgotten, Parsec, Sha256
+from kingbus_node.source.login import CachingSha2, NotCachedError, Parsec, Sha256
 from kingbus_node.util import pem, text_files
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.tls_errors import forget_tls_errors
@@ -52,8 +52,8 @@ MAX_REPLY: Final = 32 << 20
 PACKET_COST: Final = 256
 """Bytes that each packet counts toward `MAX_REPLY` on top of its length: its minimum memory overhead."""
 
-_WRONG_COMPRESSION: Final = 3922
-_FOR_ANOTHER: Final = (62, 64)
+_ER_WRONG_COMPRESSION_ALGORITHM: Final = 3922
+_NAME_MISMATCH: Final = (62, 64)
 """X509_V_ERR_HOSTNAME_MISMATCH and X509_V_ERR_IP_ADDRESS_MISMATCH."""
 _COLLATION_AT: Final = 8
 """Offset of the collation id in the handshake response and in the TLS request."""
@@ -61,18 +61,18 @@ _TLS_REQUEST: Final = 32
 """Length of the TLS request, which is a prefix of the longer handshake response."""
 
 Row = tuple[str | None, ...]
-Opened = Callable[[socket.socket], None]
+OnConnect = Callable[[socket.socket], None]
 
-UNKNOWN_VARIABLE: Final = 1193
-NO_PRIVILEGE: Final = 1227
+ER_UNKNOWN_SYSTEM_VARIABLE: Final = 1193
+ER_SPECIFIC_ACCESS_DENIED: Final = 1227
 
-_NEEDS_SOMEBODY: Final = frozenset(
+_PERMANENT_ERRORS: Final = frozenset(
     {
         1044,  # ER_DBACCESS_DENIED_ERROR
         1045,  # ER_ACCESS_DENIED_ERROR
         1129,  # ER_HOST_IS_BLOCKED
         1130,  # ER_HOST_NOT_PRIVILEGED
-        NO_PRIVILEGE,
+        ER_SPECIFIC_ACCESS_DENIED,
         1251,  # ER_NOT_SUPPORTED_AUTH_MODE
         1524,  # ER_PLUGIN_IS_NOT_LOADED
         1698,  # ER_ACCESS_DENIED_NO_PASSWORD_ERROR
@@ -107,7 +107,7 @@ class QueryError(SourceError):
         self.text = text
 
 
-class _NeverInClear:
+class _RefuseCleartext:
     """A replacement for PyMySQL's plugins that send the password unprotected. It refuses to log in."""
 
     def __init__(self, _connection: object) -> None:
@@ -121,7 +121,7 @@ class _NeverInClear:
 
 
 _PLUGINS: Final[dict[str, Callable[[Any], object]]] = {
-    **dict.fromkeys(("mysql_clear_password", "mysql_old_password", "dialog"), _NeverInClear),
+    **dict.fromkeys(("mysql_clear_password", "mysql_old_password", "dialog"), _RefuseCleartext),
     "caching_sha2_password": CachingSha2,
     "sha256_password": Sha256,
     "parsec": Parsec,
@@ -175,7 +175,7 @@ class _Client(Connection):
         context = tls_context(tls)
         self.stream: CompressedStream | None = None
         self.warnings: tuple[str, ...] = ()
-        self._level: bytes | None = None
+        self._zstd_level: bytes | None = None
         self._left, self._deadline = 0, 0.0
         super().__init__(
             host=host,
@@ -227,10 +227,10 @@ class _Client(Connection):
             self.client_flag |= self._login.flags
         if self._auth_plugin_name == "sha256_password":
             self._auth_plugin_name = "caching_sha2_password"  # reveals no password; the server can switch back
-        algorithm = choose(self.settings.compression, self.server_capabilities)
+        algorithm = choose_algorithm(self.settings.compression, self.server_capabilities)
         if algorithm is not None:
             self.client_flag |= FLAGS[algorithm]
-        self._level = LEVEL if algorithm is Algorithm.ZSTD else None
+        self._zstd_level = LEVEL if algorithm is Algorithm.ZSTD else None
         super()._request_authentication()  # type: ignore[misc]
         sock, reader = self._sock, self._rfile
         if algorithm is not None and sock is not None and reader is not None:
@@ -262,9 +262,9 @@ class _Client(Connection):
         if self._login is not None and not self._handshake_sent:
             payload = payload[:_COLLATION_AT] + bytes((self._login.collation,)) + payload[_COLLATION_AT + 1 :]
             self._handshake_sent = len(payload) > _TLS_REQUEST
-        if self._level is not None and len(payload) > _TLS_REQUEST:
-            payload += self._level
-            self._level = None
+        if self._zstd_level is not None and len(payload) > _TLS_REQUEST:
+            payload += self._zstd_level
+            self._zstd_level = None
         super().write_packet(payload)
 
     def _write_bytes(self, data: bytes) -> None:
@@ -321,33 +321,33 @@ class _Client(Connection):
         return sock
 
 
-class Line:
-    """A handle with which another thread interrupts a connection. Pass `opened` to `SourceConnection.open`."""
+class Interrupter:
+    """A handle with which another thread interrupts a connection. Pass `track` to `SourceConnection.open`."""
 
     def __init__(self) -> None:
-        self._ended = False
+        self._stopped = False
         self._socket: socket.socket | None = None
 
-    def opened(self, sock: socket.socket) -> None:
-        """Track `sock` in place of the previous socket. Raises Stopped after `end`."""
-        former, self._socket = self._socket, sock.dup()
-        if former is not None:
-            former.close()
-        if self._ended:
+    def track(self, sock: socket.socket) -> None:
+        """Track `sock` in place of the previous socket. Raises Stopped after `stop`."""
+        previous, self._socket = self._socket, sock.dup()
+        if previous is not None:
+            previous.close()
+        if self._stopped:
             raise Stopped("stopped while connecting")
 
-    def cut(self) -> None:
+    def interrupt(self) -> None:
         """Shut down the socket, which interrupts any wait for the server."""
-        connected = self._socket  # another thread may call `hang_up` meanwhile
+        connected = self._socket  # another thread may call `close` meanwhile
         if connected is not None:
             with contextlib.suppress(OSError):
                 connected.shutdown(socket.SHUT_RDWR)
 
-    def end(self) -> None:
-        self._ended = True
-        self.cut()
+    def stop(self) -> None:
+        self._stopped = True
+        self.interrupt()
 
-    def hang_up(self) -> None:
+    def close(self) -> None:
         """Close the duplicate socket. Call this when closing the connection."""
         if self._socket is not None:
             self._socket.close()
@@ -357,14 +357,14 @@ class Line:
 class SourceConnection:
     """A logged-in connection.
 
-    `greeting`: the version in the server's handshake. `warnings`: messages for the user.
+    `server_version`: the version in the server's handshake. `warnings`: messages for the user.
     `tls`, `compression`: the protocol version and the algorithm in use, or None.
     """
 
     def __init__(self, client: _Client, endpoint: Address) -> None:
         self._client = client
         self.endpoint = endpoint
-        self.greeting = client.server_version
+        self.server_version = client.server_version
         self.tls = client.tls_version
         self.warnings = client.warnings
         self.compression = None if client.stream is None else client.stream.algorithm
@@ -375,28 +375,28 @@ class SourceConnection:
         endpoint: Address,
         settings: SourceSettings,
         wakeup: Wakeup,
-        on_connect: Opened | None = None,
+        on_connect: OnConnect | None = None,
         timeout: float = CONNECT_TIMEOUT,
         login: ClientLogin | None = None,
     ) -> SourceConnection:
         """Connect and log in. Raises Disconnected, Refused, or Stopped if `wakeup` is set during the TCP connect.
 
-        `on_connect`: receives each connected socket (up to three, see `Forgotten`); a shutdown interrupts later waits.
+        `on_connect`: receives each connected socket (up to three, see `NotCachedError`); a shutdown interrupts later waits.
         `timeout`: the timeout in seconds for the TCP connect and for each reply.
         """
-        with contextlib.suppress(Forgotten):
+        with contextlib.suppress(NotCachedError):
             return cls._open(endpoint, settings, wakeup, on_connect, timeout, login)
         refusal: Refused | None = None
         try:
-            without = settings.model_copy(update={"tls": SourceTls(mode="disabled")})
-            cls._open(endpoint, without, wakeup, on_connect, timeout, login).close()
+            no_tls = settings.model_copy(update={"tls": SourceTls(mode="disabled")})
+            cls._open(endpoint, no_tls, wakeup, on_connect, timeout, login).close()
         except Refused as error:
             if error.code is None:
                 raise
             refusal = error  # perhaps refused only for lack of TLS
         try:
             return cls._open(endpoint, settings, wakeup, on_connect, timeout, login)
-        except Forgotten as error:
+        except NotCachedError as error:
             raise refusal or error from None
 
     @classmethod
@@ -405,7 +405,7 @@ class SourceConnection:
         endpoint: Address,
         settings: SourceSettings,
         wakeup: Wakeup,
-        on_connect: Opened | None,
+        on_connect: OnConnect | None,
         timeout: float,
         login: ClientLogin | None,
     ) -> SourceConnection:
@@ -446,7 +446,7 @@ class SourceConnection:
         names, rows = self._fetch(sql)
         return [dict(zip(names, row, strict=True)) for row in rows]
 
-    def allow_several(self) -> None:
+    def enable_multi_statements(self) -> None:
         """Enable multiple statements per query (COM_SET_OPTION), which `run` needs."""
         self.execute(b"\x1b\0\0")
 
@@ -629,15 +629,15 @@ def _translated(error: pymysql.err.MySQLError, what: str) -> SourceError:
     code, text = _code(error), _text(error)
     cause = getattr(error, "original_exception", None)
     if isinstance(cause, ssl.SSLCertVerificationError):
-        another = cause.verify_code in _FOR_ANOTHER
-        help_ = "use the certificate's host name in source.endpoints" if another else "check source.tls.ca"
-        return Refused(f"{what}: certificate verification failed: {cause.verify_message} ({help_})", code=code)
-    if code == _WRONG_COMPRESSION:
+        mismatch = cause.verify_code in _NAME_MISMATCH
+        advice = "use the certificate's host name in source.endpoints" if mismatch else "check source.tls.ca"
+        return Refused(f"{what}: certificate verification failed: {cause.verify_message} ({advice})", code=code)
+    if code == _ER_WRONG_COMPRESSION_ALGORITHM:
         return Refused(
             f"{what}: {text} (error {code}). Set source.compression to one of the server's "
             "protocol_compression_algorithms",
             code=code,
         )
-    if code in _NEEDS_SOMEBODY:
+    if code in _PERMANENT_ERRORS:
         return Refused(f"{what}: {text} (error {code})", code=code)
     return Disconnected(f"{what}: {text}" + (f" (error {code})" if code else ""))

@@ -22,7 +22,7 @@ class PendingEntry:
     `start_pos`, `end_pos`: their range in the source's file `source_name`. `timestamp`: that of the last event.
     `events`: how many start here. `transactions`: how many end here; `deltas` has their GTIDs.
     `ack`: the end position of the last event that needs a semi-sync acknowledgement.
-    `file`: set if a binlog file starts here. `file_id`, `flags`: as in `Entry`. `sound`: as in `Frame`.
+    `file`: set if a binlog file starts here. `file_id`, `flags`: as in `Entry`. `verified`: as in `Frame`.
     """
 
     start: int
@@ -39,13 +39,13 @@ class PendingEntry:
     file_id: int = 0
     source_name: str = ""
     flags: int = 0
-    sound: bool = False
+    verified: bool = False
 
     @property
     def size(self) -> int:
         return self.end - self.start
 
-    def absorb(self, other: PendingEntry) -> None:
+    def append(self, other: PendingEntry) -> None:
         """Append `other`, which must follow directly."""
         if other.start != self.end or other.start_pos != self.end_pos:
             raise AssertionError("piles must be adjacent")
@@ -56,13 +56,13 @@ class PendingEntry:
         self.packets += other.packets
         self.deltas += other.deltas
         self.ack = self.ack if other.ack is None else other.ack
-        self.sound = self.sound and other.sound
+        self.verified = self.verified and other.verified
 
-    def moved(self, by: int) -> None:
-        """Adjust the offsets after the buffer's contents have moved down by `by` bytes."""
-        self.start -= by
-        self.end -= by
-        self.packets = [packets - np.uint32(by) for packets in self.packets]
+    def shift(self, shift: int) -> None:
+        """Adjust the offsets after the buffer's contents have moved down by `shift` bytes."""
+        self.start -= shift
+        self.end -= shift
+        self.packets = [packets - np.uint32(shift) for packets in self.packets]
 
     def entry(self, payload: Buffer, flavor: Flavor) -> Entry:
         packets = self.packets[0] if len(self.packets) == 1 else np.concatenate(self.packets)
@@ -74,16 +74,18 @@ class PendingEntry:
             timestamp=self.timestamp,
             start_pos=self.start_pos,
             end_pos=self.end_pos,
-            meta=Meta(gtids=_joined(self.deltas, flavor), file=self.file) if self.deltas or self.file else NO_META,
+            meta=Meta(gtids=_merge_deltas(self.deltas, flavor), file=self.file)
+            if self.deltas or self.file
+            else NO_META,
             packets=packets,
             payload=payload,
             event_count=self.events,
             transaction_count=self.transactions,
-            sound=self.sound,
+            sound=self.verified,
         )
 
 
-def _joined(deltas: list[bytes], flavor: Flavor) -> bytes:
+def _merge_deltas(deltas: list[bytes], flavor: Flavor) -> bytes:
     if len(deltas) <= 1:
         return deltas[0] if deltas else b""
     total = executed_set(flavor)
@@ -94,14 +96,14 @@ def _joined(deltas: list[bytes], flavor: Flavor) -> bytes:
 
 class FrameEvents:
     """The events of one frame, with the offsets needed to split them into pending entries.
-    `missing`: bytes of the last event that are still to come, or `COMPLETE`. `sound`: as in `Frame`.
+    `missing`: bytes of the last event that are still to come, or `COMPLETE`. `verified`: as in `Frame`.
     """
 
-    __slots__ = ("_acks", "buffer", "end", "events", "missing", "packets", "sound")
+    __slots__ = ("_acks", "buffer", "end", "events", "missing", "packets", "verified")
 
     def __init__(self, buffer: memoryview, frame: Frame, events: Events) -> None:
         self.buffer = buffer
-        self.sound = frame.sound
+        self.verified = frame.verified
         self.packets = frame.packets
         self.end = frame.end
         self.events = events
@@ -122,7 +124,7 @@ class FrameEvents:
         starts = self.events.start[low + 1 : high] - (PACKET_HEADER + 1)
         return np.append(starts, self.start_of(high))
 
-    def is_cut(self, high: int) -> bool:
+    def is_partial(self, high: int) -> bool:
         return high == len(self.events) and self.missing != COMPLETE
 
     def acked(self, low_packet: int, high_packet: int) -> int | None:
@@ -133,9 +135,9 @@ class FrameEvents:
     def pending(self, low: int, high: int, ends: Ints, delta: bytes = b"", transactions: int = 0) -> PendingEntry:
         """Return events `low` to `high - 1` as a pending entry. `ends`: their end positions in the source's file."""
         events = self.events
-        begin, behind = self.packet_of(low), self.packet_of(high)
-        end_pos, whole = int(ends[-1]), behind
-        if self.is_cut(high):
+        begin, end = self.packet_of(low), self.packet_of(high)
+        end_pos, whole = int(ends[-1]), end
+        if self.is_partial(high):
             end_pos -= self.missing
             whole = self.packet_of(high - 1)  # an incomplete event cannot be acknowledged yet
         acked = self.acked(begin, whole)
@@ -148,10 +150,10 @@ class FrameEvents:
             timestamp=int(events.timestamp[high - 1]),
             events=high - low,
             transactions=transactions,
-            packets=[self.packets[begin:behind]],
+            packets=[self.packets[begin:end]],
             deltas=[delta] if delta else [],
             ack=ack,
-            sound=self.sound,
+            verified=self.verified,
         )
 
     def slice(self, low: int, high: int) -> Events:
@@ -173,14 +175,14 @@ class FrameEvents:
 
     def close_gap(self, event: int) -> None:
         """Adjust the offsets after `event` was removed from the buffer."""
-        by = self.start_of(event + 1) - self.start_of(event)
-        self.events.start[event + 1 :] -= by
-        self.packets[self.packet_of(event + 1) :] -= np.uint32(by)
-        self.end -= by
+        shift = self.start_of(event + 1) - self.start_of(event)
+        self.events.start[event + 1 :] -= shift
+        self.packets[self.packet_of(event + 1) :] -= np.uint32(shift)
+        self.end -= shift
 
 
 @dataclass(slots=True)
-class Tally:
+class IngestCounters:
     """Totals for the metrics."""
 
     events: int = 0
@@ -192,13 +194,13 @@ class Tally:
 
 @dataclass(slots=True)
 class Batch:
-    """Entries to propose together. `place` (source file and position) may be acknowledged once the entry `ahead` places
+    """Entries to propose together. `ack_position` (source file and position) may be acknowledged once the entry `after_ack` places
     before the last is committed. One position is enough, because it acknowledges all earlier ones.
     """
 
     entries: Sequence[Entry]
-    ahead: int = 0
-    place: tuple[str, int] | None = None
+    after_ack: int = 0
+    ack_position: tuple[str, int] | None = None
 
 
 class EntryBuilder:
@@ -206,7 +208,7 @@ class EntryBuilder:
     incomplete transaction, fragmented at `target` bytes). `file_id`, `source_name`: the current binlog file.
     """
 
-    def __init__(self, target: int, tally: Tally) -> None:
+    def __init__(self, target: int, counters: IngestCounters) -> None:
         self.file_id = 0
         self.source_name = ""
         self.whole: PendingEntry | None = None
@@ -215,7 +217,7 @@ class EntryBuilder:
         """Whether part of the open transaction has already become an entry."""
         self.ready: list[PendingEntry | Entry] = []
         self._target = target
-        self._tally = tally
+        self._counters = counters
 
     @property
     def waiting(self) -> bool:
@@ -226,19 +228,19 @@ class EntryBuilder:
         if self.whole is None:
             self.whole = pending
         else:
-            self.whole.absorb(pending)
+            self.whole.append(pending)
 
     def add_open(self, pending: PendingEntry) -> None:
         self._count(pending)
         if self.open is None:
             self.open = pending
         else:
-            self.open.absorb(pending)
+            self.open.append(pending)
 
     def _count(self, pending: PendingEntry) -> None:
-        self._tally.transactions += pending.transactions
-        self._tally.ack_requests += pending.ack is not None
-        self._tally.timestamp = pending.timestamp or self._tally.timestamp
+        self._counters.transactions += pending.transactions
+        self._counters.ack_requests += pending.ack is not None
+        self._counters.timestamp = pending.timestamp or self._counters.timestamp
 
     def complete(self) -> None:
         if self.open is None:
@@ -246,19 +248,19 @@ class EntryBuilder:
         if self.whole is None:
             self.whole = self.open
         else:
-            self.whole.absorb(self.open)
+            self.whole.append(self.open)
         self.open = None
 
     def close_whole(self, flags: int = 0) -> None:
         if self.whole is not None:
             self.whole.flags |= WHOLE | flags
-            self._hand_out(self.whole)
+            self._finish(self.whole)
             self.whole = None
 
     def close_open(self, *, last: bool) -> None:
         if self.open is not None:
             self.open.flags = (0 if self.fragmented else Flag.FIRST) | (Flag.LAST if last else 0)
-            self._hand_out(self.open)
+            self._finish(self.open)
             self.open = None
             self.fragmented = not last
 
@@ -267,7 +269,7 @@ class EntryBuilder:
             self.close_whole()
             self.close_open(last=False)
 
-    def give_up_open(self) -> None:
+    def discard_open(self) -> None:
         """Discard the open transaction, with a CANCEL entry if it has fragments."""
         self.close_whole()
         self.open = None
@@ -275,7 +277,7 @@ class EntryBuilder:
             self.ready.append(Entry(Kind.CANCEL))
             self.fragmented = False
 
-    def _hand_out(self, pending: PendingEntry) -> None:
+    def _finish(self, pending: PendingEntry) -> None:
         pending.file_id, pending.source_name = self.file_id, self.source_name
         self.ready.append(pending)
 
@@ -293,9 +295,9 @@ class EntryBuilder:
         )
         for pending in (self.whole, self.open):
             if pending is not None:
-                pending.moved(keep)
-        entries = [made if isinstance(made, Entry) else made.entry(next(payloads), flavor) for made in ready]
-        for ahead, made in enumerate(reversed(ready)):
-            if isinstance(made, PendingEntry) and made.ack is not None:
-                return Batch(entries, ahead, (made.source_name, made.ack))
+                pending.shift(keep)
+        entries = [item if isinstance(item, Entry) else item.entry(next(payloads), flavor) for item in ready]
+        for after_ack, item in enumerate(reversed(ready)):
+            if isinstance(item, PendingEntry) and item.ack is not None:
+                return Batch(entries, after_ack, (item.source_name, item.ack))
         return Batch(entries)

@@ -34,7 +34,7 @@ class PositionGone(SourceError):
     """A source that no longer has the file in which the log ends. Resume by GTID instead of by position."""
 
 
-class SourceEnd(SourceError):
+class DumpError(SourceError):
     """An ERR packet that ended a dump, with the `code`, `sqlstate` and `text` that the source sent."""
 
     def __init__(self, code: int, sqlstate: str, text: str) -> None:
@@ -48,5 +48,5 @@ class Stopped(SourceError):
     """A stop request that interrupted a wait."""
 
 
-class LateError(SourceError):
+class DeadlineMissedError(SourceError):
     """A change missed its deadline and was not made, because another node may be the leader by now."""

@@ -31,22 +31,22 @@ from kingbus_node.binlog.scan import (
     is_continued,
     packet_offsets,
 )
-from kingbus_node.source.errors import Disconnected, SourceEnd, SourceError, StreamError
+from kingbus_node.source.errors import Disconnected, DumpError, SourceError, StreamError
 from kingbus_node.source.semisync import PREFIX as SEMI_SYNC_PREFIX
 from kingbus_node.source.semisync import PrefixStripper
 from kingbus_node.util.crc import combine, crc32
 
 BLOCK: Final = 10 << 20
 """The usual buffer size in bytes: the largest read, plus unfinished data from earlier reads."""
-PORTION: Final = 4 << 20
+READ_SIZE: Final = 4 << 20
 """Maximum bytes per read, unless a packet is longer: as many small events as fit the CPU caches."""
-BIG_PORTION: Final = 8 << 20
+MAX_READ_SIZE: Final = 8 << 20
 """Maximum bytes per read for large events. Each read costs a millisecond of Python, whatever its size."""
-_EVENTS: Final = 40_000
-"""The target number of events per read, within the limits `PORTION` and `BIG_PORTION`."""
-SPARE: Final = 8
+_EVENTS_PER_READ: Final = 40_000
+"""The target number of events per read, within the limits `READ_SIZE` and `MAX_READ_SIZE`."""
+MAX_SPARE: Final = 8
 MIN_FREE: Final = 256 << 10
-SUM_FROM: Final = 16 << 10
+EARLY_CRC_FROM: Final = 16 << 10
 """The average event size in bytes from which checksums are computed on arrival (`Framer.received`)."""
 COPY_BELOW: Final = 128 << 10
 """Released ranges with fewer bytes than this in total are copied, instead of giving the whole buffer away."""
@@ -61,13 +61,13 @@ class Frame:
     """The packets received since the last frame. They are contiguous in `Framer.buffer`, and end at `end`.
 
     `acks`: ascending indexes of the packets whose events need a semi-sync acknowledgement.
-    `sound`: every packet is known to be one event with a correct CRC32.
+    `verified`: every packet is known to be one event with a correct CRC32.
     """
 
     packets: Offsets
     end: int
     acks: Sequence[int]
-    sound: bool = False
+    verified: bool = False
 
 
 class Buffers:
@@ -79,9 +79,9 @@ class Buffers:
         self.size = size
         self._free: list[mmap.mmap] = []
 
-    def get(self, least: int) -> memoryview:
-        if least > self.size:
-            return np.empty(least, dtype=np.uint8).data
+    def get(self, size: int) -> memoryview:
+        if size > self.size:
+            return np.empty(size, dtype=np.uint8).data
         memory = self._free.pop() if self._free else self._map()
         array = np.frombuffer(memory, dtype=np.uint8)
         # The array is freed with its last view, which may happen in any thread.
@@ -96,7 +96,7 @@ class Buffers:
 
 
 def _keep(free: list[mmap.mmap], memory: mmap.mmap) -> None:
-    if len(free) < SPARE:
+    if len(free) < MAX_SPARE:
         free.append(memory)
 
 
@@ -112,10 +112,10 @@ class Framer:
         self._raw = 0  # start of the unprocessed bytes: `_done` plus the stripper's unfinished packet
         self._fill = 0
         self._continued = False
-        self._sum: int | None = None  # CRC-32 of the bytes from `_raw` on, while events are large
+        self._crc: int | None = None  # CRC-32 of the bytes from `_raw` on, while events are large
         self._before = EVENT_AT + (SEMI_SYNC_PREFIX if semi_sync else 0)
         self._end: SourceError | None = None
-        self.portion = PORTION
+        self.read_size = READ_SIZE
         """The number of bytes to read at once, based on the size of recent events."""
 
     @property
@@ -141,7 +141,7 @@ class Framer:
         self._fill -= count
         if self._fill:
             self.buffer[: self._fill] = self.buffer[count : count + self._fill]
-        self._sum = None
+        self._crc = None
 
     def free_space(self) -> memoryview:
         """Return the space to receive into. It is large enough for the rest of the current packet."""
@@ -153,7 +153,7 @@ class Framer:
             grown = self._buffers.get(max(wanted + MIN_FREE, self._buffers.size))
             grown[: self._fill] = self.buffer[: self._fill]
             self.buffer = grown
-        return self.buffer[self._fill : self._fill + max(wanted - self._fill, self.portion)]
+        return self.buffer[self._fill : self._fill + max(wanted - self._fill, self.read_size)]
 
     def received(self, count: int) -> None:
         """Record that `count` bytes were received into `free_space()`.
@@ -161,8 +161,8 @@ class Framer:
         Large events are checksummed here, while the bytes are in the CPU cache, which is three times as fast as doing
         it later. One CRC covers all of them, because its expected value follows from their lengths.
         """
-        if self._sum is not None:
-            self._sum = crc32(self.buffer[self._fill : self._fill + count], self._sum)
+        if self._crc is not None:
+            self._crc = crc32(self.buffer[self._fill : self._fill + count], self._crc)
         self._fill += count
 
     def frame(self) -> Frame:
@@ -178,9 +178,9 @@ class Framer:
             self._fill = end
             if not len(packets):
                 return Frame(packets, begin, ())
-        sound = self._check_sum(packets, end)
+        verified = self._check_crc(packets, end)
         self._continued = is_continued(self.buffer, packets, self._continued)
-        self.portion = min(BIG_PORTION, max(PORTION, (end - begin) // len(packets) * _EVENTS))
+        self.read_size = min(MAX_READ_SIZE, max(READ_SIZE, (end - begin) // len(packets) * _EVENTS_PER_READ))
         acks: Sequence[int] = ()
         if self._stripper is None:
             self._done = self._raw = end
@@ -191,17 +191,17 @@ class Framer:
             self._done, self._raw = written - self._stripper.pending, written
         bytes_ = np.frombuffer(self.buffer, dtype=np.uint8)
         bytes_[(packets & np.uint32(OFFSET_MASK)).astype(np.int64) + 3] = 0  # sequence numbers
-        return Frame(packets, self._done, acks, sound)
+        return Frame(packets, self._done, acks, verified)
 
-    def _check_sum(self, packets: Offsets, end: int) -> bool:
+    def _check_crc(self, packets: Offsets, end: int) -> bool:
         """Return whether the raw `packets` are known to be events with a correct CRC32; False if an event spans several
         packets. If events are large, start the CRC of the bytes after `end`.
         """
-        crc = self._sum
-        self._sum = None
-        if combine is None or (end - self._raw) // len(packets) < SUM_FROM:
+        crc = self._crc
+        self._crc = None
+        if combine is None or (end - self._raw) // len(packets) < EARLY_CRC_FROM:
             return False
-        rest = self._sum = crc32(self.buffer[end : self._fill])
+        rest = self._crc = crc32(self.buffer[end : self._fill])
         if crc is None or int(packets.max()) >= CONTINUATION or is_continued(self.buffer, packets):
             return False
         at = packets.astype(np.int64)
@@ -225,13 +225,13 @@ class Framer:
         first = np.flatnonzero(packets < CONTINUATION)
         status = packets[first].astype(np.int64) + PACKET_HEADER
         # An empty packet has no status byte, so this may read past the received bytes. Such a packet is invalid anyway.
-        odd = np.frombuffer(self.buffer, dtype=np.uint8)[np.minimum(status, len(self.buffer) - 1)]
-        if not odd.any():
+        status_bytes = np.frombuffer(self.buffer, dtype=np.uint8)[np.minimum(status, len(self.buffer) - 1)]
+        if not status_bytes.any():
             return None
-        i = int(np.argmax(odd != 0))
+        i = int(np.argmax(status_bytes != 0))
         start = int(status[i])
         length = _HEADER.unpack_from(self.buffer, start - PACKET_HEADER)[0] & MAX_PACKET
-        self._end = _meaning(bytes(self.buffer[start : start + min(length, 4096)]))
+        self._end = _error_of(bytes(self.buffer[start : start + min(length, 4096)]))
         return int(first[i])
 
     def drop(self, start: int, end: int) -> None:
@@ -242,36 +242,36 @@ class Framer:
         self._raw -= count
         self._fill -= count
 
-    def release(self, stretches: Sequence[tuple[int, int]], keep: int) -> list[memoryview]:
+    def release(self, ranges: Sequence[tuple[int, int]], keep: int) -> list[memoryview]:
         """Return permanent views of the ascending `(start, end)` ranges of the buffer.
 
         Everything before `keep`, which is at or after the end of the last range, is discarded, and `keep` becomes
         offset 0. The views never change.
         """
-        total = sum(end - start for start, end in stretches)
+        total = sum(end - start for start, end in ranges)
         old = self.buffer
         if total < COPY_BELOW:
-            taken = [memoryview(bytes(old[start:end])) for start, end in stretches]
+            views = [memoryview(bytes(old[start:end])) for start, end in ranges]
             self.drop(0, keep)
-            return taken
-        taken = [old[start:end].toreadonly() for start, end in stretches]
+            return views
+        views = [old[start:end].toreadonly() for start, end in ranges]
         rest = self._fill - keep
         self.buffer = self._buffers.get(max(self._buffers.size, rest + MIN_FREE))
         self.buffer[:rest] = old[keep : self._fill]
         self._done -= keep
         self._raw -= keep
         self._fill = rest
-        return taken
+        return views
 
 
-def _meaning(payload: bytes) -> SourceError:
+def _error_of(payload: bytes) -> SourceError:
     if payload[:1] == bytes([_ERR]) and len(payload) >= 3:
         code = int.from_bytes(payload[1:3], "little")
         text = payload[3:]
         state = "HY000"
         if text[:1] == b"#" and len(text) >= 6:
             state, text = text[1:6].decode("ascii", "replace"), text[6:]
-        return SourceEnd(code, state, text.decode("utf-8", "replace"))
+        return DumpError(code, state, text.decode("utf-8", "replace"))
     if payload[:1] == bytes([_EOF]) and len(payload) <= 5:
         return Disconnected("the source ended the stream; it may be shutting down")
     if not payload:

@@ -12,20 +12,20 @@ from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.binlog.scan import event_of, format_checksum
 from kingbus_node.source.checks import SourceInfo
 from kingbus_node.source.errors import Diverged, Refused
-from kingbus_node.source.metadata import known_identity
+from kingbus_node.source.metadata import source_identity
 from kingbus_node.store.entry import Entry, Kind
 from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.state import KEY_SOURCE, LogState
 
 
-def forgotten(log: ReadableLog) -> frozenset[int]:
+def deleted_domains(log: ReadableLog) -> frozenset[int]:
     """Return the domains that a MariaDB source has deleted (DELETE_DOMAIN_ID), judging by its last file. The log has
     all their transactions, and the source no longer expects them from a replica. A domain that the source never knew,
     as on a server built from a backup, is not deleted: see `inherited_state`.
     """
     state, stored = log.state, log.state.metadata.get(KEY_SOURCE)
     log_gtids, inherited = state.executed, stored.get("inherited") if isinstance(stored, dict) else None
-    if known_identity(state) is None or not isinstance(log_gtids, MariadbState) or not isinstance(inherited, str):
+    if source_identity(state) is None or not isinstance(log_gtids, MariadbState) or not isinstance(inherited, str):
         return frozenset()
     assert state.file is not None
     listed = gtid_list(map(log.read, range(state.file.start_index, state.index + 1)))
@@ -42,7 +42,7 @@ def forgotten(log: ReadableLog) -> frozenset[int]:
 
 def gtid_list(entries: Iterable[Entry]) -> MariadbState | None:
     """Return the GTID_LIST of the binlog file that starts with `entries`, or None if it was not sent."""
-    checked = False
+    has_checksum = False
     for entry in entries:
         if entry.kind != Kind.DATA:
             continue
@@ -50,15 +50,15 @@ def gtid_list(entries: Iterable[Entry]) -> MariadbState | None:
         for packet in entry.packets.tolist():
             event = event_of(view, packet)
             if event[4] == EventType.FORMAT_DESCRIPTION:
-                checked = format_checksum(event) is ChecksumAlgorithm.CRC32
+                has_checksum = format_checksum(event) is ChecksumAlgorithm.CRC32
             elif event[4] == EventType.GTID_LIST:
-                return GtidList.parse(event, checked).state
+                return GtidList.parse(event, has_checksum).state
             elif event[4] == EventType.MARIADB_GTID:
                 return None
     return None
 
 
-def known_to(info: SourceInfo, log_gtids: MariadbState) -> str:
+def connect_state_for(info: SourceInfo, log_gtids: MariadbState) -> str:
     """Return the log's position in GTIDs that a MariaDB source knows, since it rejects unknown ones.
 
     It also knows a GTID that it applied without logging it. A domain that it has never seen is omitted: all of it will
@@ -70,10 +70,10 @@ def known_to(info: SourceInfo, log_gtids: MariadbState) -> str:
     parts = []
     for newest in log_gtids.position().values():
         if source_gtids.has(newest):
-            theirs_newest = source_gtids.newest(newest.domain)
-            all_held = all(log_gtids.has(gtid) for gtid in source_gtids if gtid.domain == newest.domain)
+            source_newest = source_gtids.newest(newest.domain)
+            all_in_log = all(log_gtids.has(gtid) for gtid in source_gtids if gtid.domain == newest.domain)
             # transactions replayed to the source come later in its binlog
-            parts.append(str(theirs_newest if all_held else newest))
+            parts.append(str(source_newest if all_in_log else newest))
             continue
         if newest == info.applied.newest(newest.domain):
             parts.append(str(newest))
@@ -98,14 +98,14 @@ def refuse_skipped_errant(state: LogState, info: SourceInfo) -> None:
     assert isinstance(source_gtids, MariadbState)
     log_purged = state.purged if isinstance(state.purged, MariadbState) else MariadbState()
     for newest in log_gtids.position().values():
-        own, before = source_gtids.last_sequence(newest.domain, info.server_id), log_purged.newest(newest.domain)
+        sequence, before = source_gtids.last_sequence(newest.domain, info.server_id), log_purged.newest(newest.domain)
         if (
-            own is None
+            sequence is None
             or not source_gtids.has(newest)
-            or log_gtids.has(gtid := newest._replace(server=info.server_id, sequence=own))
+            or log_gtids.has(gtid := newest._replace(server=info.server_id, sequence=sequence))
         ):
             continue
-        if (0 if before is None else before.sequence) < own < newest.sequence:
+        if (0 if before is None else before.sequence) < sequence < newest.sequence:
             raise Diverged(
                 f"the source has errant transactions up to {gtid}, written before it received {newest}, which "
                 "replicas would never get. Switch to another server, reset the log with --reset-log, or skip them "
@@ -114,9 +114,9 @@ def refuse_skipped_errant(state: LogState, info: SourceInfo) -> None:
             )
 
 
-def lacking(log_gtids: ExecutedSet, info: SourceInfo, accepted: str = "", deleted: Collection[int] = ()) -> str:
+def missing_gtids(log_gtids: ExecutedSet, info: SourceInfo, accepted: str = "", deleted: Collection[int] = ()) -> str:
     """Return the GTIDs of `log_gtids` that the source lacks, except those in `accepted`, as text; '' if there are none.
-    `deleted`: the MariaDB domains that the previous source deleted (`forgotten`).
+    `deleted`: the MariaDB domains that the previous source deleted (`deleted_domains`).
     """
     source_gtids = info.executed
     if isinstance(log_gtids, GtidSet) and isinstance(source_gtids, GtidSet):
@@ -161,7 +161,7 @@ def position_in(log_gtids: ExecutedSet, info: SourceInfo) -> str:
     return ",".join(map(str, found))
 
 
-def purged_at(log_gtids: MariadbState, info: SourceInfo) -> MariadbState:
+def purged_position(log_gtids: MariadbState, info: SourceInfo) -> MariadbState:
     """Return the position up to which a MariaDB source has no binlogs; it would silently skip those transactions.
     For the log's domains this includes transactions that it applied without logging, and those removed by RESET MASTER,
     after which the first file has an empty GTID_LIST although the sequence numbers continue.
@@ -180,7 +180,7 @@ def purged_at(log_gtids: MariadbState, info: SourceInfo) -> MariadbState:
     return purged
 
 
-def purged_behind(log_gtids: MariadbState, purged: MariadbState) -> str:
+def describe_purged(log_gtids: MariadbState, purged: MariadbState) -> str:
     """Describe the GTIDs that a MariaDB source has purged and that `log_gtids` lacks; '' if there are none.
     MariaDB has no notation for a range, and only the ends are known: "domain 0: after 0-1-10, up to 0-1-25".
     """

@@ -9,7 +9,7 @@ from the source. One is enough: if any were lost, so was the newest. The origina
 - MariaDB keeps each event's original timestamp, in seconds. The GTID event may have that of any event in the
   transaction.
 
-A transaction that the source has purged, never logged, or does not send in time is assumed to match. `given_again`
+A transaction that the source has purged, never logged, or does not send in time is assumed to match. `find_reuse_risk`
 predicts reuse that has not happened yet, from the GTID sets alone.
 """
 
@@ -36,7 +36,7 @@ from kingbus_node.source import requests
 from kingbus_node.source.checks import SourceInfo
 from kingbus_node.source.errors import Diverged, SourceError, Stopped
 from kingbus_node.source.framing import Buffers, Framer
-from kingbus_node.source.gtid_gaps import domains_behind, known_to
+from kingbus_node.source.gtid_gaps import connect_state_for, domains_behind
 from kingbus_node.source.link import DumpSocket
 from kingbus_node.store.readable import ReadableLog, written
 from kingbus_node.wire.commands import DumpFlag
@@ -44,19 +44,19 @@ from kingbus_node.wire.commands import DumpFlag
 logger = logging.getLogger(__name__)
 
 _TIMEOUT: Final = 30.0
-_ENTRIES: Final = 256
+_MAX_ENTRIES: Final = 256
 """The number of entries to search backward, as for the preceding transaction, after which a MariaDB dump starts."""
 _BLOCK: Final = 1 << 20
-_AT_ONCE: Final = 1_000_000
+_MAX_CLOCK_SKEW: Final = 1_000_000
 """The maximum difference between group members' commit times for one transaction, in microseconds."""
-_BEGINNINGS: Final = (EventType.GTID, EventType.GTID_TAGGED, EventType.MARIADB_GTID)
+_GTID_EVENTS: Final = (EventType.GTID, EventType.GTID_TAGGED, EventType.MARIADB_GTID)
 
 OpenDump = Callable[[bytes, str | None], DumpSocket]
 """A function that opens a separate dump, given the command and MariaDB's ``@slave_connect_state``."""
 
 
 @dataclass(frozen=True, slots=True)
-class _Known:
+class _Transaction:
     """A transaction of the log. `committed`: microseconds; for MariaDB, its latest event timestamp in seconds."""
 
     gtid: Gtid | MariadbGtidEvent
@@ -70,26 +70,26 @@ class _DumpRequest:
     connect_state: str | None = None
 
 
-def refuse_unlike(
+def refuse_reused_gtid(
     log: ReadableLog, head: bytes, info: SourceInfo, server_id: int, open_dump: OpenDump, stopping: threading.Event
 ) -> None:
     """Raise Diverged if the source has reused the log's newest GTID, or Stopped soon after `stopping` is set.
     `head`: the FORMAT_DESCRIPTION event of the log's last file.
     """
-    checked = format_checksum(head) is ChecksumAlgorithm.CRC32
-    known, before = _newest(log, checked)
+    has_checksum = format_checksum(head) is ChecksumAlgorithm.CRC32
+    known, before = _newest(log, has_checksum)
     request = None if known is None else _dump_request(known.gtid, before, info, log, server_id)
     if known is None or request is None:
         return
     try:
         with closing(open_dump(request.command, request.connect_state)) as link:
-            committed = _committed(link, request.gtid, stopping)
+            committed = _fetch_commit_time(link, request.gtid, stopping)
     except Stopped:
         raise
     except (SourceError, BinlogError) as error:
         logger.info("cannot compare the log's newest transaction with the source: %s", error)
         return
-    if committed is None or _alike(known, committed):
+    if committed is None or _same_commit_time(known, committed):
         return
     raise Diverged(
         f"the source has reused {request.gtid} for a different transaction: it was written to after a restore, or "
@@ -103,26 +103,26 @@ def find_reused_gtid(log: ReadableLog, info: SourceInfo, server_id: int, open_du
     """Return a GTID that was reused by a MySQL server that lacks part of the log; '' if none is found.
     This must be checked before the missing transactions are replayed to the server, which would hide the reuse.
     """
-    newest = _first_lacking(log, info)
-    for index in range(newest, max(log.first_index, newest - _ENTRIES) - 1, -1):
+    newest = _first_missing(log, info)
+    for index in range(newest, max(log.first_index, newest - _MAX_ENTRIES) - 1, -1):
         entry = log.read(index)
         events = [
             event_of(memoryview(entry.payload), packet) for packet in entry.packets.tolist() if packet < CONTINUATION
         ]
-        checked = bool(events) and _is_checked(log, index)
+        has_checksum = bool(events) and _has_checksums(log, index)
         for event in reversed(events):
-            parsed = _parse(event, checked) if event[4] in _BEGINNINGS else None
+            parsed = _parse(event, has_checksum) if event[4] in _GTID_EVENTS else None
             request = _dump_request(parsed, None, info, log, server_id) if isinstance(parsed, Gtid) else None
             if request is None or not isinstance(parsed, Gtid):
                 continue  # the newest common transaction is older
             with closing(open_dump(request.command, None)) as link:
-                committed = _committed(link, request.gtid, threading.Event())
-            known = _Known(parsed, parsed.original_commit_timestamp)
-            return "" if committed is None or _alike(known, committed) else request.gtid
+                committed = _fetch_commit_time(link, request.gtid, threading.Event())
+            known = _Transaction(parsed, parsed.original_commit_timestamp)
+            return "" if committed is None or _same_commit_time(known, committed) else request.gtid
     return ""
 
 
-def _first_lacking(log: ReadableLog, info: SourceInfo) -> int:
+def _first_missing(log: ReadableLog, info: SourceInfo) -> int:
     low, high = log.first_index, log.state.index
     while low < high:
         middle = (low + high) // 2
@@ -134,7 +134,7 @@ def _first_lacking(log: ReadableLog, info: SourceInfo) -> int:
     return low
 
 
-def _is_checked(log: ReadableLog, index: int) -> bool:
+def _has_checksums(log: ReadableLog, index: int) -> bool:
     file = log.state_at(index).file
     assert file is not None
     entry = log.read(file.start_index)
@@ -142,31 +142,31 @@ def _is_checked(log: ReadableLog, index: int) -> bool:
     return head[4] == EventType.FORMAT_DESCRIPTION and format_checksum(head) is ChecksumAlgorithm.CRC32
 
 
-def _newest(log: ReadableLog, checked: bool) -> tuple[_Known | None, MariadbGtid | None]:
+def _newest(log: ReadableLog, has_checksum: bool) -> tuple[_Transaction | None, MariadbGtid | None]:
     """Return the log's newest transaction and, for MariaDB, the preceding GTID in the same domain."""
-    known: _Known | None = None
-    latest, of_group = 0, False
+    known: _Transaction | None = None
+    latest, view_change = 0, False
     for event in _backwards(log):
         header = EventHeader.parse(event)
         latest = max(latest, header.timestamp)
-        of_group = of_group or header.type == EventType.VIEW_CHANGE
-        if header.type not in _BEGINNINGS:
+        view_change = view_change or header.type == EventType.VIEW_CHANGE
+        if header.type not in _GTID_EVENTS:
             continue
-        if of_group:
-            of_group = False
+        if view_change:
+            view_change = False
             continue
-        parsed = _parse(event, checked)
+        parsed = _parse(event, has_checksum)
         if isinstance(parsed, Gtid):
-            return _Known(parsed, parsed.original_commit_timestamp), None
+            return _Transaction(parsed, parsed.original_commit_timestamp), None
         if known is None:
-            known = _Known(parsed, latest)
+            known = _Transaction(parsed, latest)
         elif parsed.gtid.domain == cast("MariadbGtidEvent", known.gtid).gtid.domain:
             return known, parsed.gtid
     return known, None
 
 
 def _backwards(log: ReadableLog) -> Iterator[memoryview]:
-    for _, entry in itertools.islice(written(log, log.state), _ENTRIES):
+    for _, entry in itertools.islice(written(log, log.state), _MAX_ENTRIES):
         view = memoryview(entry.payload)
         for packet in reversed(entry.packets.tolist()):
             if packet < CONTINUATION:
@@ -194,7 +194,7 @@ def _dump_request(
     assert isinstance(source_gtids, MariadbState)
     assert isinstance(log_gtids, MariadbState)
     assert isinstance(info.purged, MariadbState)
-    wanted, position = newest.gtid, MariadbState.parse(known_to(info, log_gtids)).position()
+    wanted, position = newest.gtid, MariadbState.parse(connect_state_for(info, log_gtids)).position()
     if not source_gtids.has(wanted):
         # The source applied it as a replica without logging it. Its own transactions are older, unless its binlogs were
         # reset and it counts from 1 again.
@@ -210,10 +210,10 @@ def _dump_request(
     return _DumpRequest(str(wanted), requests.binlog_dump("", FIRST_POSITION, flags, server_id), state)
 
 
-def _committed(link: DumpSocket, gtid: str, stopping: threading.Event) -> int | None:
+def _fetch_commit_time(link: DumpSocket, gtid: str, stopping: threading.Event) -> int | None:
     """Return the commit time of `gtid` from the dump, or None if it does not arrive in time."""
     framer = Framer(semi_sync=False, buffers=Buffers(_BLOCK))
-    checked = False
+    has_checksum = False
     deadline = time.monotonic() + _TIMEOUT
     while time.monotonic() < deadline:
         if stopping.is_set():
@@ -226,8 +226,8 @@ def _committed(link: DumpSocket, gtid: str, stopping: threading.Event) -> int | 
             if packet >= CONTINUATION or len(event) < HEADER_LENGTH:
                 continue
             if event[4] == EventType.FORMAT_DESCRIPTION:
-                checked = format_checksum(event) is ChecksumAlgorithm.CRC32
-            elif event[4] in _BEGINNINGS and _name(parsed := _parse(event, checked)) == gtid:
+                has_checksum = format_checksum(event) is ChecksumAlgorithm.CRC32
+            elif event[4] in _GTID_EVENTS and _gtid_text(parsed := _parse(event, has_checksum)) == gtid:
                 return parsed.original_commit_timestamp if isinstance(parsed, Gtid) else parsed.header.timestamp
         framer.drop(0, frame.end)
         framer.check_end()
@@ -236,17 +236,17 @@ def _committed(link: DumpSocket, gtid: str, stopping: threading.Event) -> int | 
     return None
 
 
-def _parse(event: memoryview, checked: bool) -> Gtid | MariadbGtidEvent:
-    return (MariadbGtidEvent if event[4] == EventType.MARIADB_GTID else Gtid).parse(event, checked)
+def _parse(event: memoryview, has_checksum: bool) -> Gtid | MariadbGtidEvent:
+    return (MariadbGtidEvent if event[4] == EventType.MARIADB_GTID else Gtid).parse(event, has_checksum)
 
 
-def _alike(known: _Known, committed: int) -> bool:
+def _same_commit_time(known: _Transaction, committed: int) -> bool:
     if isinstance(known.gtid, Gtid):
-        return abs(committed - known.committed) < _AT_ONCE
+        return abs(committed - known.committed) < _MAX_CLOCK_SKEW
     return committed <= known.committed
 
 
-def _name(parsed: Gtid | MariadbGtidEvent) -> str:
+def _gtid_text(parsed: Gtid | MariadbGtidEvent) -> str:
     if isinstance(parsed, MariadbGtidEvent):
         return str(parsed.gtid)
     single = GtidSet()
@@ -254,7 +254,7 @@ def _name(parsed: Gtid | MariadbGtidEvent) -> str:
     return str(single)
 
 
-def came_again(gtids: GtidSet) -> Diverged:
+def reappeared_error(gtids: GtidSet) -> Diverged:
     """Return the error for a MySQL source that now has GTIDs that it lacked at a forced switch.
     If asked to skip them, it would do so silently, even if they are different transactions.
     """
@@ -266,7 +266,7 @@ def came_again(gtids: GtidSet) -> Diverged:
     )
 
 
-def sent_again(gtid: MariadbGtid) -> Diverged:
+def duplicate_error(gtid: MariadbGtid) -> Diverged:
     """Return the error for a MariaDB source that sends a GTID that the log got from an earlier source."""
     return Diverged(
         f"the source sent {gtid}, which the log already holds. If you replayed lost transactions to it, run "
@@ -277,14 +277,14 @@ def sent_again(gtid: MariadbGtid) -> Diverged:
 
 
 @dataclass(frozen=True, slots=True)
-class Again:
+class ReuseRisk:
     """GTIDs of the log that a server would reuse, as text, and the SQL statement that prevents this."""
 
     gtids: str
     remedy: str
 
 
-def given_again(log_gtids: ExecutedSet, info: SourceInfo, deleted: Collection[int] = ()) -> Again | None:
+def find_reuse_risk(log_gtids: ExecutedSet, info: SourceInfo, deleted: Collection[int] = ()) -> ReuseRisk | None:
     """Return the GTIDs of the log that a restored or reset server would reuse for its next writes, or None.
 
     MySQL uses the first free number of its server_uuid. MariaDB uses its server_id and the next sequence number of the
@@ -294,31 +294,31 @@ def given_again(log_gtids: ExecutedSet, info: SourceInfo, deleted: Collection[in
     source_gtids = info.executed
     if isinstance(log_gtids, GtidSet) and isinstance(source_gtids, GtidSet):
         own = (log_gtids - source_gtids - info.committing).only(uuid.UUID(info.server_uuid).bytes)
-        return Again(str(own), f"SET GLOBAL gtid_purged = '+{own}'") if own else None
+        return ReuseRisk(str(own), f"SET GLOBAL gtid_purged = '+{own}'") if own else None
     assert isinstance(log_gtids, MariadbState)
     assert isinstance(source_gtids, MariadbState)
     numbered = [gtid for gtid in log_gtids if gtid.server == info.server_id]
     if numbered and not source_gtids:
         # After a binlog reset it counts from 1, unless gtid_slave_pos was set since, which cannot be detected.
-        return Again(f"1 to {', '.join(map(str, numbered))}", f"SET GLOBAL gtid_binlog_state = '{log_gtids}'")
+        return ReuseRisk(f"1 to {', '.join(map(str, numbered))}", f"SET GLOBAL gtid_binlog_state = '{log_gtids}'")
     highest: dict[int, MariadbGtid] = {}
     for gtid in (*source_gtids, *info.applied):
         highest[gtid.domain] = max(gtid, highest.get(gtid.domain, gtid), key=lambda g: g.sequence)
     unknown = {gtid.domain for gtid in domains_behind(log_gtids, info, deleted)}
-    again = []
+    ranges = []
     for gtid in log_gtids:
         last = highest.get(gtid.domain)
-        begins = 1 if last is None else last.sequence + 1
+        next_sequence = 1 if last is None else last.sequence + 1
         if (
             (gtid.server == info.server_id or info.strict)
-            and gtid.sequence >= begins
+            and gtid.sequence >= next_sequence
             and (last or gtid.domain in unknown)
         ):
-            again.append(f"{gtid._replace(sequence=begins)} to {gtid}")
+            ranges.append(f"{gtid._replace(sequence=next_sequence)} to {gtid}")
             newest = log_gtids.newest(gtid.domain) or gtid
             highest[gtid.domain] = max(newest, gtid, key=lambda g: g.sequence)
-    if not again:
+    if not ranges:
         return None
     # List all domains: in strict mode the server rejects a partial position.
     position = ",".join(str(highest[domain]) for domain in sorted(highest))
-    return Again(", ".join(again), f"SET GLOBAL gtid_slave_pos = '{position}'")
+    return ReuseRisk(", ".join(ranges), f"SET GLOBAL gtid_slave_pos = '{position}'")

@@ -60,7 +60,7 @@ class DumpSocket:
             self._wakeup.clear()
         return bool(ready)
 
-    def more(self, timeout: float) -> bool:
+    def has_data(self, timeout: float) -> bool:
         """Return whether data arrives within `timeout` seconds. Ignores the wake-up."""
         return bool(self._arrivals.poll(timeout * 1000))
 

@@ -8,7 +8,7 @@
    in the node's configuration file) or by its key (``source.public_key_file``), or if ``source.get_public_key`` trusts
    any server. ``verify-ca`` is not enough: the CA that MySQL generates also signs a client certificate.
 3. Over TLS a server accepts only the cleartext password, so its key is of no use. But a login without TLS fills its
-   cache (in MySQL 9.7 even if it is then refused for lack of TLS). So after `Forgotten` the caller logs in without TLS,
+   cache (in MySQL 9.7 even if it is then refused for lack of TLS). So after `NotCachedError` the caller logs in without TLS,
    and then again with it. A man in the middle could hijack the first connection, but also the second if certificates
    are not verified. If they are verified, no login without TLS is attempted.
 """
@@ -36,19 +36,19 @@ from kingbus_node.wire.auth import FAST_AUTH_OK, REQUEST_PUBLIC_KEY, sha2_respon
 from kingbus_node.wire.handshake import SCRAMBLE_LENGTH
 
 _PEM: Final = re.compile(rb"-----BEGIN PUBLIC KEY-----.*?-----END PUBLIC KEY-----", re.DOTALL)
-_ASKS: Final = (
+_UNVERIFIED: Final = (
     "asks for the password itself, as MySQL does after a restart, but Kingbus cannot verify the server's identity."
 )
-_REMEMBERS: Final = (
+_CACHED_WARNING: Final = (
     "accepted the login from its authentication cache. After its next restart the login will fail, because Kingbus "
     "cannot verify the server's identity."
 )
-_PROVES_ITSELF: Final = (  # the operator replaces the phrase "name the copy in source.public_key_file"
+_KEY_ADVICE: Final = (  # the operator replaces the phrase "name the copy in source.public_key_file"
     "Copy public_key.pem from its data directory (or from SHOW STATUS LIKE 'Caching_sha2_password_rsa_public_key') "
     "and name the copy in source.public_key_file. Or list the server in source.endpoints of the configuration file, "
     "with source.tls.mode: verify-identity or, on a trusted network, source.get_public_key: true"
 )
-_WITHIN_TLS: Final = (
+_TLS_ADVICE: Final = (
     "asks for the password over TLS, as MySQL does after a restart, and source.public_key_file does not apply to "
     "TLS. List the server in source.endpoints of the configuration file, with source.tls.mode: verify-identity or, to "
     "trust every certificate from source.tls.ca, source.get_public_key: true"
@@ -60,7 +60,7 @@ _PARSEC_MAX_COST: Final = 10
 """Limits the key derivation to about a million iterations, since an unverified server chooses their number."""
 
 
-class Forgotten(Refused):
+class NotCachedError(Refused):
     """A request for the password over TLS, from a server that is trusted only by its public key."""
 
 
@@ -80,7 +80,7 @@ class Client(Protocol):
         """Send `response`, unless it is None, and return the server's next packet."""
 
 
-class _AsksForPassword:
+class _FullAuthPlugin:
     """A replacement for PyMySQL's plugins, which send the password to any server. One instance per login."""
 
     request: ClassVar[bytes]
@@ -99,7 +99,7 @@ class _AsksForPassword:
             return client.exchange(self._encrypted(data))
         if data == bytes((FAST_AUTH_OK,)):
             if not self._trusts():
-                client.warnings = (f"{client.host} {_REMEMBERS} {_PROVES_ITSELF}",)
+                client.warnings = (f"{client.host} {_CACHED_WARNING} {_KEY_ADVICE}",)
             return client.exchange(None)
         return client.exchange(self.password())
 
@@ -110,14 +110,14 @@ class _AsksForPassword:
         """Return the password, or a request for the key to encrypt it with. Raises Refused for an untrusted server."""
         client = self._client
         if not self._trusts():
-            raise Refused(f"{client.host} {_ASKS} {_PROVES_ITSELF}")
+            raise Refused(f"{client.host} {_UNVERIFIED} {_KEY_ADVICE}")
         if client.tls_version is None:
             self._key_requested = True
             return self.request
         verified = client.settings.tls.mode.startswith("verify")
         if client.settings.get_public_key and (verified or client.settings.public_key_file is None):
             return client.password + b"\0"
-        raise (Refused if verified else Forgotten)(f"{client.host} {_WITHIN_TLS}")
+        raise (Refused if verified else NotCachedError)(f"{client.host} {_TLS_ADVICE}")
 
     def _trusts(self) -> bool:
         """Return whether the settings allow any way of sending the password to this server."""
@@ -128,24 +128,24 @@ class _AsksForPassword:
         """Encrypt the password for the server's key `pem`: append NUL, XOR with the scramble, then RSA-OAEP."""
         client = self._client
         file = client.settings.public_key_file
-        shown = _keys(pem)
-        if not shown or (file is not None and shown[0] not in pinned_keys(file)):
+        keys = _keys(pem)
+        if not keys or (file is not None and keys[0] not in pinned_keys(file)):
             raise Refused(
                 f"{client.host} has a public key that is not in source.public_key_file. If it is the right server, "
                 "add its public_key.pem to that file, which may hold several keys"
             )
         clear = bytes(a ^ b for a, b in zip(client.password + b"\0", itertools.cycle(client.salt), strict=False))
-        return shown[0].encrypt(clear, padding.OAEP(padding.MGF1(hashes.SHA1()), hashes.SHA1(), None))
+        return keys[0].encrypt(clear, padding.OAEP(padding.MGF1(hashes.SHA1()), hashes.SHA1(), None))
 
 
-class CachingSha2(_AsksForPassword):
+class CachingSha2(_FullAuthPlugin):
     request = REQUEST_PUBLIC_KEY
 
     def scramble_response(self) -> bytes:
         return sha2_response(self._client.password, self._client.salt)
 
 
-class Sha256(_AsksForPassword):
+class Sha256(_FullAuthPlugin):
     request = b"\x01"
 
     def scramble_response(self) -> bytes:

@@ -43,7 +43,7 @@ def source_metadata(
     }
 
 
-def known_identity(state: LogState) -> str | None:
+def source_identity(state: LogState) -> str | None:
     """Return the identity of the source that wrote the log's last file, if it is recorded."""
     stored = state.metadata.get(KEY_SOURCE)
     if not isinstance(stored, dict):
@@ -73,7 +73,7 @@ def inherited_state(state: LogState) -> MariadbState:
     return MariadbState.parse(inherited) if isinstance(inherited, str) else MariadbState()
 
 
-def never_logged(state: LogState) -> GtidSet:
+def unlogged_gtids(state: LogState) -> GtidSet:
     """Return the GTIDs that a MySQL source marked as executed without logging them, as when a dump is loaded.
     No binlog contains them, so it does not matter if another source lists them as purged.
     """

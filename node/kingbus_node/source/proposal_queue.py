@@ -152,9 +152,9 @@ class ProposalQueue:
     def proposed(self, batch: Batch, last: int) -> None:
         """Record that `batch` is in the log, and ends with entry `last`. Others may call it only while `empty`."""
         self._last = last
-        if batch.place is not None:
-            committed_at = _commit_time(batch.entries[-1 - batch.ahead]) or time.time()
-            self._acks.append(Acknowledgement(last - batch.ahead, batch.place, committed_at))
+        if batch.ack_position is not None:
+            committed_at = _commit_time(batch.entries[-1 - batch.after_ack]) or time.time()
+            self._acks.append(Acknowledgement(last - batch.after_ack, batch.ack_position, committed_at))
 
     def _run(self) -> None:
         while True:

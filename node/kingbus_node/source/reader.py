@@ -34,37 +34,37 @@ from kingbus_node.config.schema import SourceSettings
 from kingbus_node.raft.errors import ConsensusError, NoSpaceError, NotLeaderError
 from kingbus_node.source.batch import TARGET, Batcher
 from kingbus_node.source.checks import (
-    Replica,
+    ReplicaIdentity,
     SourceInfo,
-    dump_beside,
+    check_and_register,
     flavor_of,
     gtid_position,
-    introduce,
+    open_extra_dump,
     set_connect_state,
-    with_oldest,
+    with_purged,
 )
 from kingbus_node.source.compression import UNCOMPRESSED
 from kingbus_node.source.connection import QueryError, SourceConnection
-from kingbus_node.source.entry_builder import Tally
+from kingbus_node.source.entry_builder import IngestCounters
 from kingbus_node.source.errors import (
     Disconnected,
     Diverged,
+    DumpError,
     PositionGone,
     Refused,
-    SourceEnd,
     SourceError,
     Stopped,
     StreamError,
 )
 from kingbus_node.source.framing import Buffers, Framer
-from kingbus_node.source.gtid_gaps import purged_behind
-from kingbus_node.source.gtid_reuse import refuse_unlike
+from kingbus_node.source.gtid_gaps import describe_purged
+from kingbus_node.source.gtid_reuse import refuse_reused_gtid
 from kingbus_node.source.link import DumpSocket
 from kingbus_node.source.live import Lender, LiveIngest
-from kingbus_node.source.metadata import KEY_SEMI_SYNC, known_identity, source_metadata, unlogged_after_switch
+from kingbus_node.source.metadata import KEY_SEMI_SYNC, source_identity, source_metadata, unlogged_after_switch
 from kingbus_node.source.names import following
 from kingbus_node.source.proposal_queue import ProposalQueue, Proposer
-from kingbus_node.source.refusals import meaning_of
+from kingbus_node.source.refusals import classify
 from kingbus_node.source.requests import semi_sync_ack
 from kingbus_node.source.resume import Plan, make_plan
 from kingbus_node.source.scalar import SCALAR_BYTES
@@ -108,19 +108,19 @@ _WRONG_PASSWORD: Final = (
 )
 _LAG_GRACE: Final = 5.0
 """Seconds after the start of a dump before a nonzero lag is reported."""
-_UNASKED: Final = 10.0
+_ASYNC_AFTER: Final = 10.0
 """Seconds of transactions without an acknowledgement request, after which the source counts as asynchronous."""
-FIRST_WORD: Final = 30.0
+FIRST_EVENT_TIMEOUT: Final = 30.0
 """Seconds that the source may take to find the first binlog file."""
 TRICKLE: Final = 1024
 """Bytes of an incomplete packet that count as activity. A large packet may be slow, but must make progress."""
-SEARCH: Final = 120.0
+SEARCH_TIMEOUT: Final = 120.0
 """Seconds of silence allowed while MariaDB skips to the start position, as it sends no heartbeats then."""
 
 
 _TRIES: Final = 8
 _FREE_SPACE_INTERVAL: Final = 1.0  # seconds between checks for free space
-_LONGEST_WAIT: Final = 3600.0
+_MAX_RETRY_DELAY: Final = 3600.0
 """The maximum retry delay in seconds. Each retry of a large transaction that is corrupt near its end writes its first
 part to disk again, so after `_TRIES` such attempts in a row the delay doubles each time.
 """
@@ -128,7 +128,7 @@ STRIDE: Final = 1_000_000
 """The spacing of the server_ids that one cluster presents to MariaDB."""
 _STRIDES: Final = 4_000
 _IDS: Final = 1 << 32
-"""The number of possible server_ids: see `SourceReader._presented`. With id 0, a dump stops at the binlog's end."""
+"""The number of possible server_ids: see `SourceReader._replica_identity`. With id 0, a dump stops at the binlog's end."""
 
 
 class SourceState(StrEnum):
@@ -171,7 +171,7 @@ class SourceStatus:
 
 
 @dataclass(frozen=True, slots=True)
-class _Standing:
+class _Health:
     """The fields of `SourceStatus` that change together, in one object so that other threads see them atomically."""
 
     state: SourceState
@@ -196,7 +196,7 @@ class SourceReader:
         settings: SourceSettings,
         log: ReadableLog,
         consensus: Proposer,
-        replica: Replica,
+        replica: ReplicaIdentity,
         *,
         heartbeat: float = HEARTBEAT,
         entry_bytes: int = TARGET,
@@ -235,11 +235,11 @@ class SourceReader:
         self._thread: threading.Thread | None = None
         self._stopping = threading.Event()
         self._stop_signal = Wakeup()
-        self._notice = Wakeup()
+        self._wakeup = Wakeup()
         self._socket: socket.socket | None = None
         # For `status`; written by the thread.
-        self._tally = Tally()
-        self._standing = _Standing(SourceState.STOPPED)
+        self._counters = IngestCounters()
+        self._health = _Health(SourceState.STOPPED)
         self._endpoint = settings.endpoints[0]
         self._info: SourceInfo | None = None
         self.clock_offset = 0.0
@@ -248,19 +248,19 @@ class SourceReader:
         self._connections = 0
         self._acks = 0
         self._last_contact: float | None = None
-        self._all_here = False
-        self._newest_came = 0.0
-        self._before = 0  # transactions received on earlier connections
+        self._drained = False
+        self._last_event_at = 0.0
+        self._earlier_transactions = 0  # transactions received on earlier connections
         self._earlier_ack_requests = 0  # acknowledgements that were requested on former connections
         self._started_at = 0.0
-        self._unasked_since: float | None = None
-        self._newest_whole = 0.0
-        self._counted = Tally()  # the tally as `_record_progress` saw it last
+        self._async_since: float | None = None
+        self._last_commit_at = 0.0
+        self._counted = IngestCounters()  # the tally as `_record_progress` saw it last
         # Used only by the thread.
         self._failures: dict[Address, _Failure] = {}
-        self._gone: tuple[str, int] | None = None
+        self._purged_file: tuple[str, int] | None = None
         self._corrupt = False  # the last connection ended on corrupt data
-        self._in_vain = 0  # consecutive failed attempts that left part of a large transaction in the log
+        self._wasted_attempts = 0  # consecutive failed attempts that left part of a large transaction in the log
         self._skip_variables = False
         self._commit_index = 0
         self._buffers = Buffers()
@@ -274,7 +274,7 @@ class SourceReader:
                 return
             self._stopping.clear()
             self._stop_signal.clear()
-            self._standing = replace(self._standing, state=SourceState.CONNECTING)
+            self._health = replace(self._health, state=SourceState.CONNECTING)
             thread = threading.Thread(target=self._run, name="source-reader", daemon=True)
             thread.start()
             self._thread = thread
@@ -285,7 +285,7 @@ class SourceReader:
             thread = self._thread
             self._stopping.set()
             self._stop_signal.set()
-            self._notice.set()
+            self._wakeup.set()
             self._returned.set()
             if self._socket is not None:
                 with contextlib.suppress(OSError):
@@ -298,7 +298,7 @@ class SourceReader:
     def committed(self, index: int) -> None:
         """Report that entries up to `index` are committed and may be acknowledged. Fast and thread-safe."""
         self._commit_index = index
-        self._notice.set()
+        self._wakeup.set()
 
     @property
     def connections(self) -> int:
@@ -309,40 +309,42 @@ class SourceReader:
         return ("", 0) if self._batcher is None else self._batcher.position
 
     @property
-    def passed(self) -> tuple[str, int]:
-        return ("", 0) if self._batcher is None else self._batcher.passed
+    def skipped_to(self) -> tuple[str, int]:
+        return ("", 0) if self._batcher is None else self._batcher.skipped_to
 
     def status(self) -> SourceStatus:
         """Return the current status. Thread-safe."""
-        standing, info, batcher, tally = self._standing, self._info, self._batcher, self._tally
+        health, info, batcher, counters = self._health, self._info, self._batcher, self._counters
         file, position = batcher.position if batcher is not None else (None, None)
-        connected = standing.state is SourceState.CONNECTED
+        connected = health.state is SourceState.CONNECTED
         return SourceStatus(
-            state=standing.state,
-            error=standing.error,
-            missing=standing.missing,
+            state=health.state,
+            error=health.error,
+            missing=health.missing,
             endpoint=self._endpoint,
             version=None if info is None else info.version,
             identity=None if info is None else info.identity,
             tls=info.tls if info is not None and connected else None,
             compression=info.compression if info is not None and connected else None,
             semi_sync=info is not None and connected and self._uses_semi_sync(info),
-            source_waits=self._unasked_since is None or self._newest_whole - self._unasked_since < _UNASKED,
+            source_waits=self._async_since is None or self._last_commit_at - self._async_since < _ASYNC_AFTER,
             warnings=() if info is None else info.warnings,
             file=file or None,
             position=position if file else None,
             lag_seconds=self._lag(connected),
             clock=None if info is None else time.monotonic() + self.clock_offset,
-            events=tally.events,
-            bytes=tally.bytes,
-            transactions=tally.transactions,
+            events=counters.events,
+            bytes=counters.bytes,
+            transactions=counters.transactions,
             reconnects=max(0, self._connections - 1),
             acks=self._acks,
         )
 
     def _uses_semi_sync(self, info: SourceInfo) -> bool:
         """Return whether the source has had semi-sync enabled at some time during this connection."""
-        return info.semi_sync and (not info.semi_sync_dormant or self._tally.ack_requests > self._earlier_ack_requests)
+        return info.semi_sync and (
+            not info.semi_sync_dormant or self._counters.ack_requests > self._earlier_ack_requests
+        )
 
     def _lag(self, connected: bool) -> float | None:
         info, last_contact = self._info, self._last_contact
@@ -350,56 +352,58 @@ class SourceReader:
             return None
         if not connected:
             return time.monotonic() - last_contact
-        if self._batcher is None or not self._batcher.steady:
+        if self._batcher is None or not self._batcher.positioned:
             return None  # the source is still searching for the start position, and the backlog may be hours
-        if not self._tally.timestamp:
+        if not self._counters.timestamp:
             return 0.0
         now = time.monotonic()
         # On a slow link the socket may be empty although hours of backlog remain. So an event that was old on arrival
         # counts as the last one only after a period of silence.
-        if self._all_here and (self._is_fresh() or now - self._newest_came > self._heartbeat):
+        if self._drained and (self._is_fresh() or now - self._last_event_at > self._heartbeat):
             return 0.0
-        if self._tally.transactions == self._before or now - self._started_at < _LAG_GRACE:
+        if self._counters.transactions == self._earlier_transactions or now - self._started_at < _LAG_GRACE:
             return None  # the first events may be old even though there is no backlog
-        return max(0.0, now + self.clock_offset - self._tally.timestamp)
+        return max(0.0, now + self.clock_offset - self._counters.timestamp)
 
     def _is_fresh(self) -> bool:
         """Return whether the newest event arrived within a heartbeat period of being written."""
-        return self._newest_came + self.clock_offset - self._tally.timestamp <= self._heartbeat
+        return self._last_event_at + self.clock_offset - self._counters.timestamp <= self._heartbeat
 
     # The thread
 
     def _run(self) -> None:
         backoff = Backoff(self._settings.retry.initial, self._settings.retry.max)
-        turn = 0 if self._switch is None else self._settings.endpoints.index(self._switch.endpoint)
+        index = 0 if self._switch is None else self._settings.endpoints.index(self._switch.endpoint)
         error: str | None = None
         try:
             while not self._stopping.is_set():
-                self._endpoint = self._settings.endpoints[turn]
+                self._endpoint = self._settings.endpoints[index]
                 if not self._has_free_space():
                     self._stop_signal.wait(_FREE_SPACE_INTERVAL)
                     continue
-                began, connections, transactions = time.monotonic(), self._connections, self._tally.transactions
-                again = self._round()
-                if again or self._stopping.is_set():
+                started, connections, transactions = time.monotonic(), self._connections, self._counters.transactions
+                retry = self._attempt()
+                if retry or self._stopping.is_set():
                     continue
-                turn = (turn + 1) % len(self._settings.endpoints)
+                index = (index + 1) % len(self._settings.endpoints)
                 if self._connections > connections:
-                    lasted = time.monotonic() - began > self._settings.retry.max
-                    if lasted or self._tally.transactions > transactions:
-                        turn = 0
+                    lasted = time.monotonic() - started > self._settings.retry.max
+                    if lasted or self._counters.transactions > transactions:
+                        index = 0
                         backoff.reset()
-                if self._tally.transactions > transactions:
-                    self._in_vain = 0
-                if turn == 0:
-                    self._stop_signal.wait(min(backoff.next() * (1 << max(0, self._in_vain - _TRIES)), _LONGEST_WAIT))
+                if self._counters.transactions > transactions:
+                    self._wasted_attempts = 0
+                if index == 0:
+                    self._stop_signal.wait(
+                        min(backoff.next() * (1 << max(0, self._wasted_attempts - _TRIES)), _MAX_RETRY_DELAY)
+                    )
         except NotLeaderError:
             logger.info("replication from the source stopped: this node is no longer the leader")
-        except ConsensusError as problem:
-            logger.info("replication from the source stopped: %s", problem)
-            error = str(problem)
+        except ConsensusError as failure:
+            logger.info("replication from the source stopped: %s", failure)
+            error = str(failure)
         finally:
-            self._standing = replace(self._standing, state=SourceState.STOPPED, error=error)
+            self._health = replace(self._health, state=SourceState.STOPPED, error=error)
             self._on_end()
 
     def _has_free_space(self) -> bool:
@@ -410,7 +414,7 @@ class SourceReader:
             return False
         return True
 
-    def _round(self) -> bool:
+    def _attempt(self) -> bool:
         """Run one connection until it ends. Return True to retry at once. `ConsensusError` ends the thread."""
         try:
             self._session(self._endpoint)
@@ -419,10 +423,10 @@ class SourceReader:
         except PositionGone as error:
             logger.info("%s; resuming by GTID", error)
             state = self._log.state
-            self._gone = (self._info.identity, state.file_id) if self._info is not None else None
+            self._purged_file = (self._info.identity, state.file_id) if self._info is not None else None
             return True
         except Diverged as error:
-            self._fail(SourceState.REFUSED, error if error.missing else self._way_out(error), error.missing)
+            self._fail(SourceState.REFUSED, error if error.missing else self._with_advice(error), error.missing)
         except Refused as error:
             # MySQL sends the same error after the login, if the account lacks REPLICATION SLAVE.
             at_login = error.code == ErrorCode.ACCESS_DENIED and str(error).startswith("cannot log in")
@@ -447,7 +451,7 @@ class SourceReader:
                     self._socket = None
         return False
 
-    def _way_out(self, error: Diverged) -> Diverged:
+    def _with_advice(self, error: Diverged) -> Diverged:
         """Add advice to an error about binlog files and positions that differ from the log's.
         The GTIDs may still match, but only an administrator can tell whether they denote the same transactions.
         """
@@ -466,32 +470,32 @@ class SourceReader:
         self._failures[self._endpoint] = failure
         known = [(item, self._failures[item]) for item in self._settings.endpoints if item in self._failures]
         refused = [item for _, item in known if item.state is SourceState.REFUSED]
-        self._standing = _Standing(
+        self._health = _Health(
             SourceState.REFUSED if refused else state,
-            "; ".join(f"{item}: {what.text}" if len(known) > 1 else what.text for item, what in known),
+            "; ".join(f"{item}: {failed.text}" if len(known) > 1 else failed.text for item, failed in known),
             next((item.missing for item in refused if item.missing), None),
         )
 
     def _session(self, endpoint: Address) -> None:
         """Connect, check the source and run a dump. Always ends by raising an exception."""
-        self._settle()
-        connection = SourceConnection.open(endpoint, self._settings, self._stop_signal, self._opened)
+        self._commit_pending()
+        connection = SourceConnection.open(endpoint, self._settings, self._stop_signal, self._track_socket)
         link: DumpSocket | None = None
         try:
-            replica = self._presented(flavor_of(connection.greeting)[0])
+            replica = self._replica_identity(flavor_of(connection.server_version)[0])
             known = self._log.state.flavor
-            info = introduce(connection, self._settings, replica, self._heartbeat, known)
-            same = known_identity(self._log.state) == info.identity and self._open_switch() is None
+            info = check_and_register(connection, self._settings, replica, self._heartbeat, known)
+            same = source_identity(self._log.state) == info.identity and self._pending_switch() is None
             if not same:
-                info = with_oldest(connection, info)
+                info = with_purged(connection, info)
             plan = self._plan(connection, info, replica.server_id)
             if same and plan.position is None:  # the source has purged a file; a refusal must name the missing GTIDs
-                info = with_oldest(connection, info)
-            self._compare(info, plan)
+                info = with_purged(connection, info)
+            self._check_gtid_reuse(info, plan)
             variables = self._new_variables(connection, info, same=same)
             if plan.connect_state is not None:
                 set_connect_state(connection, plan.connect_state)
-            link = connection.start_dump(plan.command, self._notice)
+            link = connection.start_dump(plan.command, self._wakeup)
             self._dump(link, info, plan, variables)
         finally:
             if link is not None:
@@ -515,7 +519,7 @@ class SourceReader:
         self._skip_variables = False
         return variables
 
-    def _presented(self, flavor: Flavor) -> Replica:
+    def _replica_identity(self, flavor: Flavor) -> ReplicaIdentity:
         """Return the replica identity to present to the source.
         MariaDB first ends any dump with the same server_id, and blocks logins until it has ended. A hung leader or a
         half-open connection could block them for a long time, so each MariaDB connection uses a new server_id.
@@ -525,7 +529,7 @@ class SourceReader:
         server_id = self._replica.server_id + STRIDE * random.randrange(1, _STRIDES)
         return replace(self._replica, server_id=server_id % _IDS or STRIDE)
 
-    def _opened(self, sock: socket.socket) -> None:
+    def _track_socket(self, sock: socket.socket) -> None:
         with self._lock:
             if self._socket is not None:
                 self._socket.close()
@@ -533,12 +537,12 @@ class SourceReader:
             if self._stopping.is_set():
                 raise Stopped("stopped while connecting")
 
-    def _settle(self) -> None:
+    def _commit_pending(self) -> None:
         """Wait for all proposals to commit and cancel any open transaction, so that the end of the log is known."""
         self._wait_committed(self._consensus.last_index)
         if self._log.state.open_index is not None:
             self._wait_committed(self._consensus.propose([Entry(Kind.CANCEL)]))
-            self._in_vain = min(self._in_vain + self._corrupt, _TRIES + 16)
+            self._wasted_attempts = min(self._wasted_attempts + self._corrupt, _TRIES + 16)
 
     def _wait_committed(self, index: int) -> None:
         while not self._consensus.wait_committed(index, time.monotonic() + 0.5):
@@ -555,63 +559,76 @@ class SourceReader:
             info,
             server_id,
             self._settings.start,
-            file_is_gone=self._gone == (info.identity, self._log.state.file_id),
+            file_is_gone=self._purged_file == (info.identity, self._log.state.file_id),
             gtid_position=partial(gtid_position, connection),
-            switch=self._open_switch(),
+            switch=self._pending_switch(),
         )
 
-    def _compare(self, info: SourceInfo, plan: Plan) -> None:
+    def _check_gtid_reuse(self, info: SourceInfo, plan: Plan) -> None:
         """Before a dump by GTID alone, refuse a source that has reused the log's GTIDs for other transactions."""
-        switch = self._open_switch()
-        if plan.held is not None and plan.position is None and not (switch is not None and switch.forced):
-            replica = self._presented(info.flavor)
-            wakeups, flavor = (self._stop_signal, self._notice), self._log.state.flavor
-            open_dump = partial(dump_beside, self._endpoint, self._settings, replica, self._heartbeat, flavor, wakeups)
-            refuse_unlike(self._log, plan.held.format, info, replica.server_id, open_dump, self._stopping)
+        switch = self._pending_switch()
+        if plan.last_file is not None and plan.position is None and not (switch is not None and switch.forced):
+            replica = self._replica_identity(info.flavor)
+            wakeups, flavor = (self._stop_signal, self._wakeup), self._log.state.flavor
+            open_dump = partial(
+                open_extra_dump, self._endpoint, self._settings, replica, self._heartbeat, flavor, wakeups
+            )
+            refuse_reused_gtid(self._log, plan.last_file.format, info, replica.server_id, open_dump, self._stopping)
 
-    def _open_switch(self) -> Switch | None:
+    def _pending_switch(self) -> Switch | None:
         """Return this reader's source switch, unless the log already records it."""
-        return None if self._switch is None or self._switch.is_made(self._log.state.metadata) else self._switch
+        return None if self._switch is None or self._switch.is_committed(self._log.state.metadata) else self._switch
 
     # The dump
 
     def _dump(self, link: DumpSocket, info: SourceInfo, plan: Plan, variables: SourceVariables | None = None) -> None:
         state = self._log.state
         framer = Framer(semi_sync=info.semi_sync, buffers=self._buffers)
-        repeated = plan.held.overlap.chunks(self._log) if plan.held is not None and plan.position is not None else None
+        repeated = (
+            plan.last_file.overlap.chunks(self._log)
+            if plan.last_file is not None and plan.position is not None
+            else None
+        )
         file_id, served = (0, None) if state.file is None else (state.file.id, state.file.name)
-        behind_gap = state.flavor is not None and file_id + 1 in accepted_purged(state.flavor, state.metadata)
-        if served is not None and (plan.base is not None or plan.held is None or behind_gap):
+        after_gap = state.flavor is not None and file_id + 1 in accepted_purged(state.flavor, state.metadata)
+        if served is not None and (plan.base is not None or plan.last_file is None or after_gap):
             # A replica that got the last ROTATE will ask for the next name. Skip it: the new file does not follow on.
             served = next(following(served, 1), served)
         batcher = Batcher(
-            framer, info, plan, repeated, file_id=file_id, served=served, tally=self._tally, target=self._entry_bytes
+            framer,
+            info,
+            plan,
+            repeated,
+            file_id=file_id,
+            served=served,
+            counters=self._counters,
+            target=self._entry_bytes,
         )
-        changes = _changes(state, info, plan, self._open_switch())
+        changes = _changes(state, info, plan, self._pending_switch())
         if variables is not None and (KEY_SOURCE in changes or variables != stored_variables(state.metadata)):
             changes[KEY_VARIABLES] = variables.to_metadata(info.identity)
         self._batcher = batcher
-        self._before, self._started_at = self._tally.transactions, time.monotonic()
-        self._earlier_ack_requests = self._tally.ack_requests
-        with ProposalQueue(self._consensus, self._notice.set) as queue:
+        self._earlier_transactions, self._started_at = self._counters.transactions, time.monotonic()
+        self._earlier_ack_requests = self._counters.ack_requests
+        with ProposalQueue(self._consensus, self._wakeup.set) as queue:
             try:
                 self._receive(link, framer, batcher, queue, changes, searching=plan.connect_state is not None)
-            except SourceEnd as end:
-                self._pass_on(batcher, queue, changes, everything=True)
+            except DumpError as end:
+                self._propose(batcher, queue, changes, everything=True)
                 queue.drain()
                 by_position = _unconfirmed(plan, batcher)
-                raise meaning_of(end, by_position=by_position, purged=_purged(state, info, plan)) from end
+                raise classify(end, by_position=by_position, purged=_purged(state, info, plan)) from end
             except StreamError as error:
-                if plan.held is None or not _unconfirmed(plan, batcher):
+                if plan.last_file is None or not _unconfirmed(plan, batcher):
                     raise
                 raise Diverged(
-                    f"the log has an event at position {plan.position} of {plan.held.file.source_name}, but the source "
+                    f"the log has an event at position {plan.position} of {plan.last_file.file.source_name}, but the source "
                     "does not: its file is different or corrupt. Was the source reset, or restored from a backup? "
                     f"({error})"
                 ) from error
             except (Disconnected, Stopped):
                 # Keep the complete transactions received so far: the source may never return.
-                self._pass_on(batcher, queue, changes, everything=True)
+                self._propose(batcher, queue, changes, everything=True)
                 queue.drain()
                 raise
 
@@ -627,37 +644,37 @@ class SourceReader:
     ) -> None:
         """Receive events until an exception ends the dump. `searching`: the source skips without heartbeats."""
         self._last_contact = time.monotonic()
-        timeout = SEARCH if searching else FIRST_WORD
-        unheard, lend = 0, self._lend
+        timeout = SEARCH_TIMEOUT if searching else FIRST_EVENT_TIMEOUT
+        trickled, lend = 0, self._lend
         while True:
             if self._stopping.is_set():
                 raise Stopped("stopped")
-            count = self._take(link, framer)
+            count = self._read(link, framer)
             if count:
                 frame = framer.frame()
-                unheard += count
-                if len(frame.packets) or unheard >= TRICKLE:
+                trickled += count
+                if len(frame.packets) or trickled >= TRICKLE:
                     self._last_contact = time.monotonic()
-                    unheard = 0
+                    trickled = 0
                 batcher.feed(frame)
                 self._record_progress()
                 if batcher.position[0]:
-                    self._arrived(batcher)
-                if batcher.steady or (batcher.position[0] and not searching):
+                    self._mark_connected(batcher)
+                if batcher.positioned or (batcher.position[0] and not searching):
                     timeout = self._heartbeat * MISSED_HEARTBEATS
-            self._all_here = count == 0
+            self._drained = count == 0
             queue.check()
-            self._pass_on(batcher, queue, changes, everything=queue.idle)
+            self._propose(batcher, queue, changes, everything=queue.idle)
             self._acknowledge(link, batcher, queue)
             framer.check_end()
             caught_up = count < SCALAR_BYTES and not framer.waiting and not changes
-            if lend is not None and caught_up and queue.empty and batcher.at_rest and self._silence() < timeout:
+            if lend is not None and caught_up and queue.empty and batcher.is_idle and self._silence() < timeout:
                 if not self._go_live(lend, link, framer, batcher, queue, timeout):
                     lend = None
-                self._pass_on(batcher, queue, changes, everything=queue.idle)
+                self._propose(batcher, queue, changes, everything=queue.idle)
                 self._acknowledge(link, batcher, queue)
                 continue
-            if count and not unheard:
+            if count and not trickled:
                 continue
             silence = self._silence()
             if silence >= timeout:
@@ -673,19 +690,19 @@ class SourceReader:
 
     def _record_progress(self) -> None:
         """Update what the status says about lag and semi-sync, after the batcher has taken events."""
-        tally, counted = self._tally, self._counted
-        if tally.transactions != counted.transactions:  # only the end of a transaction is ever acknowledged
-            self._newest_whole = self._newest_came = self._last_contact = time.monotonic()
-            if tally.ack_requests > counted.ack_requests:
-                self._unasked_since = None
-            elif self._unasked_since is None and self._is_fresh():  # a source never asks for old transactions
-                self._unasked_since = self._newest_came
-        elif tally.timestamp != counted.timestamp:
-            self._newest_came = time.monotonic()
+        counters, counted = self._counters, self._counted
+        if counters.transactions != counted.transactions:  # only the end of a transaction is ever acknowledged
+            self._last_commit_at = self._last_event_at = self._last_contact = time.monotonic()
+            if counters.ack_requests > counted.ack_requests:
+                self._async_since = None
+            elif self._async_since is None and self._is_fresh():  # a source never asks for old transactions
+                self._async_since = self._last_event_at
+        elif counters.timestamp != counted.timestamp:
+            self._last_event_at = time.monotonic()
         counted.transactions, counted.timestamp, counted.ack_requests = (
-            tally.transactions,
-            tally.timestamp,
-            tally.ack_requests,
+            counters.transactions,
+            counters.timestamp,
+            counters.ack_requests,
         )
 
     def _go_live(
@@ -709,7 +726,7 @@ class SourceReader:
         live = LiveIngest(
             link, framer, batcher, queue, acknowledge=acknowledge, on_batch=self._record_progress, returned=returned
         )
-        self._all_here = True
+        self._drained = True
         with lend(live):
             while not self._stopping.is_set() and (left := timeout - self._silence()) > 0 and not returned.wait(left):
                 pass
@@ -728,15 +745,15 @@ class SourceReader:
         return not rejected
 
     @staticmethod
-    def _take(link: DumpSocket, framer: Framer) -> int:
+    def _read(link: DumpSocket, framer: Framer) -> int:
         """Receive the available data, up to about one portion, and return its size. During catch-up the overhead of
         small reads would dominate, so bulk data is collected until none has come for `LINGER` seconds, and for at most
         `MAX_COLLECT_TIME` in total, because an endless trickle may follow a burst.
         """
         total = 0
-        portion = framer.portion
+        read_size = framer.read_size
         deadline: float | None = None
-        while total < portion:
+        while total < read_size:
             try:
                 count = link.receive_into(framer.free_space())
             except Disconnected:
@@ -748,19 +765,19 @@ class SourceReader:
                     break
                 now = time.monotonic()
                 deadline = now + MAX_COLLECT_TIME if deadline is None else deadline
-                if now >= deadline or not link.more(LINGER):
+                if now >= deadline or not link.has_data(LINGER):
                     break
                 continue
             framer.received(count)
             total += count
         return total
 
-    def _arrived(self, batcher: Batcher) -> None:
-        if self._standing.state is SourceState.CONNECTED:
+    def _mark_connected(self, batcher: Batcher) -> None:
+        if self._health.state is SourceState.CONNECTED:
             return
         self._connections += 1
         self._failures.clear()
-        self._standing = _Standing(SourceState.CONNECTED)
+        self._health = _Health(SourceState.CONNECTED)
         self._on_connect()
         info = self._info
         if info is not None:
@@ -776,7 +793,7 @@ class SourceReader:
                 *batcher.position,
             )
 
-    def _pass_on(self, batcher: Batcher, queue: ProposalQueue, changes: dict[str, Json], *, everything: bool) -> None:
+    def _propose(self, batcher: Batcher, queue: ProposalQueue, changes: dict[str, Json], *, everything: bool) -> None:
         """Propose the finished entries, preceded by the metadata `changes`, which are then cleared."""
         base = batcher.take_base()
         if base is not None:
@@ -794,8 +811,8 @@ class SourceReader:
 
     def _acknowledge(self, link: DumpSocket, batcher: Batcher, queue: ProposalQueue) -> None:
         """Acknowledge events that are now committed, or that the log already had."""
-        settled, committed = batcher.take_settled(), queue.committed(self._commit_index)
-        if (position := committed or settled) is not None:
+        repeated, committed = batcher.take_pending_ack(), queue.committed(self._commit_index)
+        if (position := committed or repeated) is not None:
             link.send(semi_sync_ack(*position))
             self._acks += 1
         if committed is not None:
@@ -804,14 +821,14 @@ class SourceReader:
 
 def _unconfirmed(plan: Plan, batcher: Batcher) -> bool:
     """Return whether a dump by position has yet to deliver an event that confirms its start position."""
-    return plan.position is not None and not batcher.steady and batcher.position[1] <= plan.position
+    return plan.position is not None and not batcher.positioned and batcher.position[1] <= plan.position
 
 
 def _purged(state: LogState, info: SourceInfo, plan: Plan) -> str:
     log_gtids = state.executed if state.file is not None else plan.base
     if not isinstance(info.purged, MariadbState):
         return ""
-    return purged_behind(log_gtids if isinstance(log_gtids, MariadbState) else MariadbState(), info.purged)
+    return describe_purged(log_gtids if isinstance(log_gtids, MariadbState) else MariadbState(), info.purged)
 
 
 def _changes(state: LogState, info: SourceInfo, plan: Plan, switch: Switch | None) -> dict[str, Json]:
@@ -828,24 +845,24 @@ def _changes(state: LogState, info: SourceInfo, plan: Plan, switch: Switch | Non
     if state.metadata.get(KEY_SOURCE) != stored:
         changes[KEY_SOURCE] = dict(stored)
         unlogged = state.metadata.get(KEY_UNLOGGED)
-        if isinstance(unlogged, str) and known_identity(state) != info.identity:
+        if isinstance(unlogged, str) and source_identity(state) != info.identity:
             changes[KEY_UNLOGGED] = None  # they belonged to the previous source
         elif isinstance(unlogged, dict) and (left := unlogged_after_switch(unlogged, info)) != unlogged:
             changes[KEY_UNLOGGED] = dict(left) or None
     if switch is not None and (switch.reset_log or KEY_DISCARDED in state.metadata):
-        changes[KEY_DISCARDED] = _given_up(state, info, switch)
+        changes[KEY_DISCARDED] = _abandoned_gtids(state, info, switch)
     if reset_log:
         logger.warning("resetting the log, as requested with --reset-log: all its transactions are discarded")
         changes |= {KEY_RESET: state.file_id + 1, KEY_ACCEPTED_PURGED: None, KEY_UNLOGGED: None}
     if plan.base is not None and not plan.base_in_file:
         changes[KEY_PURGED] = plan.base.to_json()
-        if plan.held is not None:
+        if plan.last_file is not None:
             logger.warning("marking %s as executed and purged, as requested with --accept-purged", plan.base)
             changes[KEY_ACCEPTED_PURGED] = _with_gap(state, plan.base)
     return changes
 
 
-def _given_up(state: LogState, info: SourceInfo, switch: Switch) -> str | None:
+def _abandoned_gtids(state: LogState, info: SourceInfo, switch: Switch) -> str | None:
     """Return the GTIDs that the log once held and the source lacks. For MariaDB, a replica's position suffices."""
     if not isinstance(state.executed, GtidSet) or not isinstance(info.executed, GtidSet):
         return None

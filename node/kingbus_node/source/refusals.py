@@ -9,61 +9,61 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from kingbus_node.source.errors import Disconnected, Diverged, PositionGone, Refused, SourceEnd, SourceError
+from kingbus_node.source.errors import Disconnected, Diverged, DumpError, PositionGone, Refused, SourceError
 
 FATAL_READING_BINLOG: Final = 1236
 
-_COMES_BACK: Final = frozenset({1040, 1053, 1158, 1159, 1160, 1161, 1317, 1927, 2006, 2013, 4031})
+_TRANSIENT_ERRORS: Final = frozenset({1040, 1053, 1158, 1159, 1160, 1161, 1317, 1927, 2006, 2013, 4031})
 """Transient errors: shutdown, killed connection, network errors, too many connections and timeouts."""
 
 _MISSING = re.compile(r"the missing transactions are '([^']*)'")
 
 
-def meaning_of(end: SourceEnd, *, by_position: bool, purged: str = "") -> SourceError:
-    """Convert `end` to the error class for its remedy. `by_position`: the dump was requested by file and position.
+def classify(error: DumpError, *, by_position: bool, purged: str = "") -> SourceError:
+    """Convert `error` to the error class for its remedy. `by_position`: the dump was requested by file and position.
     `purged`: the GTIDs to report as missing after a purge. MySQL's error lists them, but MariaDB's does not.
     """
-    text = end.text
-    if end.code in _COMES_BACK:
-        return Disconnected(f"the source ended the dump: {end}")
+    text = error.text
+    if error.code in _TRANSIENT_ERRORS:
+        return Disconnected(f"the source ended the dump: {error}")
     if "anonymous transaction" in text:
         return Refused(
             "the source has transactions without a GTID, written while gtid_mode was not ON, which cannot be "
-            f"replicated by GTID. See docs/operations.md, KingbusSourceRefused. Source error: {end}",
-            code=end.code,
+            f"replicated by GTID. See docs/operations.md, KingbusSourceRefused. Source error: {error}",
+            code=error.code,
         )
-    if end.code != FATAL_READING_BINLOG:
-        return Refused(f"the source refuses to send its binlog: {end}", code=end.code)
+    if error.code != FATAL_READING_BINLOG:
+        return Refused(f"the source refuses to send its binlog: {error}", code=error.code)
     if by_position:
         if "Could not find first log file name" in text:
-            return PositionGone(f"the source no longer has the binlog file in which the log ends: {end}")
+            return PositionGone(f"the source no longer has the binlog file in which the log ends: {error}")
         if any(part in text for part in ("position > file size", "impossible position")):
             return Diverged(
                 "the source's binlog file is shorter than the copy in the log: the source was reset, or lost its "
-                f"newest transactions in a crash. Source error: {end}",
-                code=end.code,
+                f"newest transactions in a crash. Source error: {error}",
+                code=error.code,
             )
         if any(part in text for part in ("bogus data", "exceeded max_allowed_packet", "truncated in the middle")):
             return Diverged(
                 "the source's binlog file has different event boundaries than the copy in the log: the source may "
-                f"have been reset or restored from a backup. Source error: {end}",
-                code=end.code,
+                f"have been reset or restored from a backup. Source error: {error}",
+                code=error.code,
             )
     if "more GTIDs than the" in text or "is not in the master's binlog" in text:
-        return Diverged(f"the source lacks transactions that are in the log: {end}", code=end.code)
+        return Diverged(f"the source lacks transactions that are in the log: {error}", code=error.code)
     if "purged" in text:
         found = _MISSING.search(text)
         missing = (found[1] if found else purged) or None
         known = f" (missing: {missing})" if missing else ""
         return Refused(
-            f"the source has purged binary logs that Kingbus needs{known}. Source error: {end}",
-            code=end.code,
+            f"the source has purged binary logs that Kingbus needs{known}. Source error: {error}",
+            code=error.code,
             missing=missing,
         )
     if "same server_uuid/server_id" in text or "same server_id" in text or "same server_uuid" in text:
         return Refused(
             "another replica of the source uses this cluster's server_id or server_uuid. Make source.server_id "
-            f"unique. Source error: {end}",
-            code=end.code,
+            f"unique. Source error: {error}",
+            code=error.code,
         )
-    return Refused(f"the source cannot send its binlog: {end}", code=end.code)
+    return Refused(f"the source cannot send its binlog: {error}", code=error.code)

@@ -35,17 +35,17 @@ from kingbus_node.source import requests
 from kingbus_node.source.checks import SourceInfo, version_number
 from kingbus_node.source.errors import Diverged, Refused
 from kingbus_node.source.gtid_gaps import (
-    forgotten,
-    known_to,
-    lacking,
-    purged_at,
-    purged_behind,
+    connect_state_for,
+    deleted_domains,
+    describe_purged,
+    missing_gtids,
     purged_ends,
+    purged_position,
     refuse_purged,
     refuse_skipped_errant,
 )
-from kingbus_node.source.gtid_reuse import came_again, given_again
-from kingbus_node.source.metadata import inherited_state, known_identity, never_logged
+from kingbus_node.source.gtid_reuse import find_reuse_risk, reappeared_error
+from kingbus_node.source.metadata import inherited_state, source_identity, unlogged_gtids
 from kingbus_node.source.names import following
 from kingbus_node.source.settings import Switch, accepted_missing
 from kingbus_node.store.entry import Flag, Json
@@ -81,7 +81,7 @@ class Overlap:
 
 
 @dataclass(frozen=True, slots=True)
-class Held:
+class LastFile:
     """The binlog file in which the log ends. `format`: its stored FORMAT_DESCRIPTION event, without packet header."""
 
     file: CurrentFile
@@ -94,32 +94,32 @@ class Plan:
     """A dump request, and what to expect from it.
 
     `command`: the encoded command. `connect_state`: MariaDB's @slave_connect_state; None for a dump by position.
-    `position`: where the stream resumes in `held.file`; None if it starts at the beginning of a file.
+    `position`: where the stream resumes in `last_file.file`; None if it starts at the beginning of a file.
     `skips`: the source skips transactions, so positions may jump forward between transactions.
     `same_source`: the source wrote the log's last file.
     `base`: GTIDs that count as executed but are not in the log. `base_in_file`: so do those before the first file.
-    `taken`: GTIDs in the log that must not arrive again. For MySQL, those that a forced switch allows the source to
+    `forbidden`: GTIDs in the log that must not arrive again. For MySQL, those that a forced switch allows the source to
     lack (it is asked to skip the others). For MariaDB, all GTIDs up to these.
     """
 
     command: bytes
     connect_state: str | None
-    held: Held | None
+    last_file: LastFile | None
     position: int | None
     skips: bool
     same_source: bool
     base: ExecutedSet | None = None
     base_in_file: bool = False
-    taken: tuple[MariadbGtid, ...] | GtidSet = ()
+    forbidden: tuple[MariadbGtid, ...] | GtidSet = ()
 
 
-def held_file(log: ReadableLog) -> Held | None:
+def read_last_file(log: ReadableLog) -> LastFile | None:
     """Return the log's last binlog file, or None if the log is empty or has been reset."""
     state = log.state
     if state.file is None or state.file.id < state.oldest_file:
         return None
     event = bytes(event_of(memoryview(log.read(state.file.start_index).payload), 0))
-    return Held(state.file, event, _overlap(log, state))
+    return LastFile(state.file, event, _overlap(log, state))
 
 
 def _overlap(log: ReadableLog, state: LogState) -> Overlap:
@@ -158,47 +158,57 @@ def make_plan(
     `start`: source.start. `file_is_gone`: the source has already reported that it lacks the log's last file.
     `gtid_position`: calls BINLOG_GTID_POS on MariaDB. `switch`: the uncommitted switch to this source, if any.
     """
-    held = None if switch is not None and switch.reset_log else held_file(log)
-    if held is None:
+    last_file = None if switch is not None and switch.reset_log else read_last_file(log)
+    if last_file is None:
         return _first_plan(info, server_id, start)
     settings = log.state.metadata if switch is None else {KEY_SETTINGS: dict(switch.settings)}
-    same = switch is None and known_identity(log.state) == info.identity
+    same = switch is None and source_identity(log.state) == info.identity
     by_position = same and not file_is_gone
     log_gtids, flags = log.state.executed, int(DumpFlag.MARIADB_ANNOTATE_ROWS)
-    taken: tuple[MariadbGtid, ...] = ()
+    forbidden: tuple[MariadbGtid, ...] = ()
     if isinstance(log_gtids, MariadbState):
-        taken = tuple(inherited_state(log.state) if same else log_gtids)
+        forbidden = tuple(inherited_state(log.state) if same else log_gtids)
     if by_position and isinstance(log_gtids, MariadbState):
         try:
-            confirmed = _is_confirmed(log_gtids, info, held.file, gtid_position)
+            confirmed = _is_confirmed(log_gtids, info, last_file.file, gtid_position)
         except Diverged:
-            _refuse_lacking(log, info, settings)  # its message is more specific
+            _refuse_missing(log, info, settings)  # its message is more specific
             raise
         if confirmed:  # even if the source has deleted domains since
-            position = held.overlap.position
-            command = requests.binlog_dump(held.file.source_name, position, flags, server_id)
-            return Plan(command, None, held, position, skips=False, same_source=True, taken=taken)
-    _refuse_lacking(log, info, settings)
+            position = last_file.overlap.position
+            command = requests.binlog_dump(last_file.file.source_name, position, flags, server_id)
+            return Plan(command, None, last_file, position, skips=False, same_source=True, forbidden=forbidden)
+    _refuse_missing(log, info, settings)
     accept_purged = switch is not None and switch.accept_purged
     if info.flavor is Flavor.MYSQL:
         accepted = GtidSet.parse(accepted_missing(settings))
-        return _continue_mysql(log, info, server_id, held, same, by_position, accepted, accept_purged=accept_purged)
+        return _mysql_plan(log, info, server_id, last_file, same, by_position, accepted, accept_purged=accept_purged)
     assert isinstance(log_gtids, MariadbState)
-    next_file = _next_file(log_gtids, held.file, gtid_position) if same else None
+    next_file = _next_file(log_gtids, last_file.file, gtid_position) if same else None
     if next_file is not None:
         command = requests.binlog_dump(next_file, FIRST_POSITION, flags, server_id)
-        return Plan(command, None, held, None, skips=False, same_source=True, taken=taken)
+        return Plan(command, None, last_file, None, skips=False, same_source=True, forbidden=forbidden)
     command = requests.binlog_dump("", FIRST_POSITION, flags, server_id)
     if same:
-        return Plan(command, known_to(info, log_gtids), held, None, skips=True, same_source=True, taken=taken)
-    purged = purged_at(log_gtids, info)
+        return Plan(
+            command,
+            connect_state_for(info, log_gtids),
+            last_file,
+            None,
+            skips=True,
+            same_source=True,
+            forbidden=forbidden,
+        )
+    purged = purged_position(log_gtids, info)
     if not accept_purged:
-        refuse_purged(purged_behind(log_gtids, purged), log_gtids)
+        refuse_purged(describe_purged(log_gtids, purged), log_gtids)
     if switch is None or not switch.forced:
         refuse_skipped_errant(log.state, info)
     base = MariadbState(purged_ends(log_gtids, purged))
-    connect_state = known_to(info, MariadbState([*log_gtids, *base]))
-    return Plan(command, connect_state, held, None, skips=True, same_source=False, base=base or None, taken=taken)
+    connect_state = connect_state_for(info, MariadbState([*log_gtids, *base]))
+    return Plan(
+        command, connect_state, last_file, None, skips=True, same_source=False, base=base or None, forbidden=forbidden
+    )
 
 
 def _first_plan(info: SourceInfo, server_id: int, start: str) -> Plan:
@@ -230,11 +240,11 @@ def _mysql_flags(info: SourceInfo) -> int:
     return DumpFlag.MYSQL_HEARTBEAT_V2 | (DumpFlag.MYSQL_SKIP_TAGGED_GTIDS if old else 0)
 
 
-def _continue_mysql(
+def _mysql_plan(
     log: ReadableLog,
     info: SourceInfo,
     server_id: int,
-    held: Held,
+    last_file: LastFile,
     same: bool,
     by_position: bool,
     accepted: GtidSet,
@@ -245,21 +255,25 @@ def _continue_mysql(
     assert isinstance(log_gtids, GtidSet)
     assert isinstance(purged, GtidSet)
     assert isinstance(info.executed, GtidSet)
-    taken = accepted - purged
-    if taken.overlaps(info.executed):
-        raise came_again(taken & info.executed)
+    forbidden = accepted - purged
+    if forbidden.overlaps(info.executed):
+        raise reappeared_error(forbidden & info.executed)
     if by_position:
         repeated = GtidSet()
-        for delta in held.overlap.gtids:
+        for delta in last_file.overlap.gtids:
             repeated.apply_delta(delta)
-        file, position = held.file.source_name, held.overlap.position
-        command = requests.binlog_dump_gtid(file, position, flags, server_id, (log_gtids - repeated - taken).encode())
-        return Plan(command, None, held, position, skips=True, same_source=True, taken=taken)
-    missing = purged - log_gtids - never_logged(log.state)
+        file, position = last_file.file.source_name, last_file.overlap.position
+        command = requests.binlog_dump_gtid(
+            file, position, flags, server_id, (log_gtids - repeated - forbidden).encode()
+        )
+        return Plan(command, None, last_file, position, skips=True, same_source=True, forbidden=forbidden)
+    missing = purged - log_gtids - unlogged_gtids(log.state)
     if not accept_purged:
         refuse_purged(missing, log_gtids)
-    command = requests.binlog_dump_gtid("", FIRST_POSITION, flags, server_id, ((log_gtids | purged) - taken).encode())
-    return Plan(command, None, held, None, skips=True, same_source=same, base=missing or None, taken=taken)
+    command = requests.binlog_dump_gtid(
+        "", FIRST_POSITION, flags, server_id, ((log_gtids | purged) - forbidden).encode()
+    )
+    return Plan(command, None, last_file, None, skips=True, same_source=same, base=missing or None, forbidden=forbidden)
 
 
 def _is_confirmed(
@@ -310,23 +324,23 @@ def _next_file(
     return None
 
 
-def _refuse_lacking(log: ReadableLog, info: SourceInfo, settings: Mapping[str, Json]) -> None:
+def _refuse_missing(log: ReadableLog, info: SourceInfo, settings: Mapping[str, Json]) -> None:
     """Raise Diverged if the source lacks more of the log than a forced switch allows, or would reuse its GTIDs."""
     log_gtids = log.state.executed
     if log_gtids is None:
         return
-    deleted = forgotten(log) if lacking(log_gtids, info) else frozenset()
-    missing = lacking(log_gtids, info, accepted_missing(settings), deleted)
+    deleted = deleted_domains(log) if missing_gtids(log_gtids, info) else frozenset()
+    missing = missing_gtids(log_gtids, info, accepted_missing(settings), deleted)
     if missing:
         raise Diverged(
             f"the source lacks {missing}, which the log holds. It was reset, lost its newest transactions in a crash, "
             "or is the wrong server",
             missing=missing,
         )
-    again = given_again(log_gtids, info, deleted)
-    if again is not None:
+    risk = find_reuse_risk(log_gtids, info, deleted)
+    if risk is not None:
         raise Diverged(
-            f"the source would reuse GTIDs that the log holds for other transactions: {again.gtids}. Before clients "
-            f"write to it, run {again.remedy} on it, and switch to it again",
-            missing=again.gtids,
+            f"the source would reuse GTIDs that the log holds for other transactions: {risk.gtids}. Before clients "
+            f"write to it, run {risk.remedy} on it, and switch to it again",
+            missing=risk.gtids,
         )

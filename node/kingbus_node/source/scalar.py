@@ -76,12 +76,12 @@ class Transactions(NamedTuple):
 class ScalarParser:
     """The scalar parser of one dump. It keeps no state between calls."""
 
-    def __init__(self, flavor: Flavor, taken: tuple[MariadbGtid, ...] | GtidSet, *, semi_sync: bool) -> None:
-        """`taken`: GTIDs that the log holds and that must not come again; see `resume.Plan`."""
-        self._taken = taken if isinstance(taken, GtidSet) and taken else None
-        self._taken_sequences: dict[tuple[int, int], int] = {}
-        for gtid in sorted(taken) if isinstance(taken, tuple) else ():
-            self._taken_sequences[gtid.domain, gtid.server] = gtid.sequence
+    def __init__(self, flavor: Flavor, forbidden: tuple[MariadbGtid, ...] | GtidSet, *, semi_sync: bool) -> None:
+        """`forbidden`: GTIDs that the log holds and that must not come again; see `resume.Plan`."""
+        self._forbidden = forbidden if isinstance(forbidden, GtidSet) and forbidden else None
+        self._forbidden_sequences: dict[tuple[int, int], int] = {}
+        for gtid in sorted(forbidden) if isinstance(forbidden, tuple) else ():
+            self._forbidden_sequences[gtid.domain, gtid.server] = gtid.sequence
         self._flavor = flavor
         self._mariadb = flavor is Flavor.MARIADB
         self._header = _SEMI_SYNC if semi_sync else _PLAIN
@@ -172,7 +172,7 @@ class ScalarParser:
         if isinstance(gtids, MariadbState):
             sequence, domain, _ = _MARIADB_GTID.unpack_from(event, HEADER_LENGTH)
             gtids.update(domain, server, sequence)
-            return bool(sequence > self._taken_sequences.get((domain, server), 0))
+            return bool(sequence > self._forbidden_sequences.get((domain, server), 0))
         uuid, number, tag = mysql_gtid(event, trailer)
         gtids.add(uuid, number, tag)
-        return self._taken is None or not self._taken.has(uuid, number, tag)
+        return self._forbidden is None or not self._forbidden.has(uuid, number, tag)

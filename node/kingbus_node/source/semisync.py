@@ -24,7 +24,7 @@ from kingbus_node.source.requests import SEMI_SYNC_MAGIC
 PREFIX: Final = 2
 """Bytes between the status byte and the event."""
 _MOVE_FROM: Final = 4096  # the average packet size in bytes from which packets are moved individually
-_LEAST: Final = 1 + PREFIX + 13  # up to and including the event's size field
+_MIN_PACKET: Final = 1 + PREFIX + 13  # up to and including the event's size field
 _SIZE = Struct("<I")
 _SIZE_AT: Final = EVENT_AT + PREFIX + 9
 
@@ -62,7 +62,7 @@ class PrefixStripper:
         low = 0
         while low < len(at):
             if long[low]:
-                write = self._long(buf, int(packets[low]), int(lengths[low]), write, out, acks)
+                write = self._strip_long(buf, int(packets[low]), int(lengths[low]), write, out, acks)
                 low += 1
                 continue
             ahead = np.flatnonzero(long[low:])
@@ -75,7 +75,9 @@ class PrefixStripper:
             low = high
         return np.array(out, dtype=np.uint32), acks, write
 
-    def _long(self, buf: memoryview, packet: int, length: int, write: int, out: list[int], acks: list[int]) -> int:
+    def _strip_long(
+        self, buf: memoryview, packet: int, length: int, write: int, out: list[int], acks: list[int]
+    ) -> int:
         """Process one packet of a multi-packet event. Returns the new write offset."""
         at = packet & OFFSET_MASK
         read, stop = at + PACKET_HEADER, at + PACKET_HEADER + length
@@ -94,16 +96,16 @@ class PrefixStripper:
             read = at + EVENT_AT + PREFIX
         if stop - read > self._left:
             raise StreamError(f"expected {self._left} more bytes of an event, found {stop - read}")
-        while read < stop or (self._written and self._written == self._whole(buf, write)):
+        while read < stop or (self._written and self._written == self._packet_size(buf, write)):
             if not self._written:
                 write = self._begin(buf, write)
-            count = min(stop - read, self._whole(buf, write) - self._written)
+            count = min(stop - read, self._packet_size(buf, write) - self._written)
             if count and write != read:
                 buf[write : write + count] = buf[read : read + count]
             read, write = read + count, write + count
             self._written += count
             self._left -= count
-            if self._written == self._whole(buf, write):
+            if self._written == self._packet_size(buf, write):
                 write = self._finish(buf, write, out, acks)
         return write
 
@@ -112,7 +114,7 @@ class PrefixStripper:
         self._written = PACKET_HEADER
         return write + PACKET_HEADER
 
-    def _whole(self, buf: memoryview, write: int) -> int:
+    def _packet_size(self, buf: memoryview, write: int) -> int:
         length: int = _SIZE.unpack_from(buf, write - self._written)[0] & MAX_PACKET
         return PACKET_HEADER + length
 
@@ -134,13 +136,13 @@ class PrefixStripper:
 def _compact(buf: memoryview, at: Ints, lengths: Ints, end: int, write: int) -> tuple[Offsets, Ints]:
     """Move one-packet events, from `at[0]` to `end`, to `write`, each without its prefix. Returns packets and flags."""
     raw = np.frombuffer(buf, dtype=np.uint8)
-    if lengths.min() < _LEAST:
+    if lengths.min() < _MIN_PACKET:
         i = int(np.argmin(lengths))
         raise StreamError(f"a semi-sync packet of {int(lengths[i])} bytes has no room for a prefix and an event header")
     flags = raw[at + EVENT_AT + 1]
     wrong = (raw[at + EVENT_AT] != SEMI_SYNC_MAGIC) | (flags > 1)
     if wrong.any():
-        _check_prefix(buf, int(at[int(np.argmax(wrong))]), _LEAST)
+        _check_prefix(buf, int(at[int(np.argmax(wrong))]), _MIN_PACKET)
     first = int(at[0])
     if end - first >= _MOVE_FROM * len(at):
         _move(buf, [*at.tolist(), end], write)
@@ -168,7 +170,7 @@ def _move(buf: memoryview, edges: list[int], write: int) -> None:
 
 
 def _check_prefix(buf: memoryview, at: int, length: int) -> None:
-    if length < _LEAST:
+    if length < _MIN_PACKET:
         raise StreamError(f"a semi-sync packet of {length} bytes has no room for a prefix and an event header")
     magic, flag = buf[at + EVENT_AT], buf[at + EVENT_AT + 1]
     if magic != SEMI_SYNC_MAGIC or flag > 1:

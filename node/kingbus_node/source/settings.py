@@ -2,7 +2,7 @@
 
 1. The ``source`` section of the first leader's configuration file initializes them (`seed`). After that, the same keys
    in a node's file are ignored (`ignored` lists the differences).
-2. They are stored under ``source_settings``: the keys in `KEYS`, `GIVEN_UP`, and three more that no file has:
+2. They are stored under ``source_settings``: the keys in `KEYS`, `KEY_ABANDONED`, and three more that no file has:
    ``stopped``: an administrator has stopped replication; this survives restarts and leader changes.
    ``accept_missing``: the GTIDs that a forced switch allows the source to lack.
    ``switches``: the number of switches, which makes each one distinct, even to the same server.
@@ -27,7 +27,7 @@ from kingbus_node.store.entry import Json
 from kingbus_node.store.state import KEY_SETTINGS
 from kingbus_node.util.addresses import Address
 
-GIVEN_UP: Final = "given_up"
+KEY_ABANDONED: Final = "given_up"
 
 KEYS: Final = ("endpoints", "flavor", "user", "server_id", "semi_sync", "compression", "tls", "start", "retry")
 """The keys of `config.SourceSettings` that the cluster metadata stores; of ``tls`` only the mode."""
@@ -53,7 +53,7 @@ class Switch:
     reset_log: bool = False
     forced: bool = False
 
-    def is_made(self, metadata: Metadata) -> bool:
+    def is_committed(self, metadata: Metadata) -> bool:
         return metadata.get(KEY_SETTINGS) == self.settings
 
 
@@ -68,7 +68,7 @@ def is_seeded(metadata: Metadata) -> bool:
 
 def first_endpoint(config: Config, metadata: Metadata) -> Address:
     """Return the source's first endpoint according to the cluster metadata; this node's file may be outdated."""
-    return _held(config, metadata).endpoints[0]
+    return _stored_settings(config, metadata).endpoints[0]
 
 
 def effective(config: Config, metadata: Metadata) -> SourceSettings:
@@ -78,15 +78,15 @@ def effective(config: Config, metadata: Metadata) -> SourceSettings:
     file, which allows that or verifies the server's identity.
     Raises ConfigError if the settings conflict with the rest of this node's configuration.
     """
-    local, held = config.source, _held(config, metadata)
-    mode = local.tls.mode if _is_laxer(held, local) else held.tls.mode
+    local, stored = config.source, _stored_settings(config, metadata)
+    mode = local.tls.mode if _is_laxer(stored, local) else stored.tls.mode
     tls = local.tls.model_copy(update={"mode": mode})
-    named = set(held.endpoints) <= set(local.servers)
+    named = set(stored.endpoints) <= set(local.servers)
     trusted = named and (local.get_public_key or mode == "verify-identity")
     update: dict[str, object] = {"tls": tls, "get_public_key": trusted}
     if local.failover.mode != "off":  # the other servers are replicas of this cluster
-        update["endpoints"] = held.endpoints[:1]
-    return held.model_copy(update=update)
+        update["endpoints"] = stored.endpoints[:1]
+    return stored.model_copy(update=update)
 
 
 def managed(config: Config, metadata: Metadata) -> SourceSettings:
@@ -98,16 +98,16 @@ def managed(config: Config, metadata: Metadata) -> SourceSettings:
 
 
 def wants_semi_sync(metadata: Metadata) -> bool:
-    return _known(metadata).get("semi_sync") is True
+    return _stored(metadata).get("semi_sync") is True
 
 
 def is_stopped(metadata: Metadata) -> bool:
-    return _known(metadata).get("stopped") is True
+    return _stored(metadata).get("stopped") is True
 
 
 def accepted_missing(metadata: Metadata) -> str:
     """Return the GTIDs of the log that the source is allowed to lack, as text; usually ''."""
-    value = _known(metadata).get("accept_missing")
+    value = _stored(metadata).get("accept_missing")
     return value if isinstance(value, str) else ""
 
 
@@ -121,7 +121,7 @@ def changed(config: Config, metadata: Metadata, changes: Mapping[str, Json]) -> 
     tls = changes.get("tls")
     if tls is not None and (not isinstance(tls, dict) or set(tls) - {"mode"}):
         raise ConfigError("source settings", ["tls: expected only mode; its files are in each node's configuration"])
-    known = _known(metadata)
+    known = _stored(metadata)
     base: dict[str, Json] = {key: known[key] for key in KEYS if key in known}
     settings = with_source(config, {**base, **_merged(base, changes)})
     if tls is not None and _is_laxer(settings, config.source):
@@ -137,35 +137,31 @@ def switched(
     config: Config, metadata: Metadata, changes: Mapping[str, Json], accept_missing: str = ""
 ) -> dict[str, Json]:
     """Return the stored settings after a source switch, which also resumes replication. Raises like `changed`."""
-    once_more: dict[str, Json] = {
-        "stopped": False,
-        "accept_missing": accept_missing,
-        "switches": _switches(metadata) + 1,
-    }
-    return changed(config, metadata, changes) | once_more
+    update: dict[str, Json] = {"stopped": False, "accept_missing": accept_missing, "switches": _switches(metadata) + 1}
+    return changed(config, metadata, changes) | update
 
 
-def given_up(metadata: Metadata) -> list[Json]:
+def abandoned_gtids(metadata: Metadata) -> list[Json]:
     """Return, for each forced switch to a MariaDB server, the GTIDs that it lacked and the log's state at the time.
     Only the last GTID of each domain is compared, so the same gap could not be detected on a later source.
     """
-    value = _known(metadata).get(GIVEN_UP)
+    value = _stored(metadata).get(KEY_ABANDONED)
     return value if isinstance(value, list) else []
 
 
 def stopped(config: Config, metadata: Metadata, value: bool) -> dict[str, Json]:
-    return _to_stored(_held(config, metadata), metadata) | {"stopped": value}
+    return _to_stored(_stored_settings(config, metadata), metadata) | {"stopped": value}
 
 
 def ignored(config: Config, metadata: Metadata) -> list[str]:
     """Return a startup warning for each key in this node's file that the cluster metadata overrides."""
     if not is_seeded(metadata):
         return []
-    local, known = seed(config), _known(metadata)
-    if _is_laxer(_held(config, metadata), config.source):
+    local, known = seed(config), _stored(metadata)
+    if _is_laxer(_stored_settings(config, metadata), config.source):
         known = {**known, "tls": local["tls"]}
     return [
-        f"source.{key} is {_shown(local[key])} in the configuration file, but the cluster uses {_shown(known[key])}. "
+        f"source.{key} is {_format(local[key])} in the configuration file, but the cluster uses {_format(known[key])}. "
         f"The file applies only to new clusters: use `kingbus source {'switch' if key == 'endpoints' else 'set'}`"
         for key in KEYS
         if key in known and known[key] != local[key] and not (key == "endpoints" and _was_promoted(config, known[key]))
@@ -174,22 +170,24 @@ def ignored(config: Config, metadata: Metadata) -> list[str]:
 
 def _was_promoted(config: Config, endpoints: Json) -> bool:
     """Return whether failover is on and `endpoints` are all managed servers in this node's file."""
-    may_be = {str(server) for server in config.source.servers}
-    return config.source.failover.mode != "off" and isinstance(endpoints, list) and may_be >= {*map(str, endpoints)}
+    managed_names = {str(server) for server in config.source.servers}
+    return (
+        config.source.failover.mode != "off" and isinstance(endpoints, list) and managed_names >= {*map(str, endpoints)}
+    )
 
 
-def shown(config: Config, metadata: Metadata) -> dict[str, Json]:
+def for_display(config: Config, metadata: Metadata) -> dict[str, Json]:
     return _to_stored(effective(config, metadata), metadata)
 
 
 def _switches(metadata: Metadata) -> int:
-    value = _known(metadata).get("switches")
+    value = _stored(metadata).get("switches")
     return value if isinstance(value, int) else 0
 
 
-def _held(config: Config, metadata: Metadata) -> SourceSettings:
+def _stored_settings(config: Config, metadata: Metadata) -> SourceSettings:
     """Return the settings from the cluster metadata, without this node's security restrictions."""
-    known = _known(metadata)
+    known = _stored(metadata)
     return with_source(config, {key: known[key] for key in KEYS if key in known})
 
 
@@ -197,7 +195,7 @@ def _is_laxer(settings: SourceSettings, other: SourceSettings) -> bool:
     return _MODES.index(settings.tls.mode) < _MODES.index(other.tls.mode)
 
 
-def _known(metadata: Metadata) -> dict[str, Json]:
+def _stored(metadata: Metadata) -> dict[str, Json]:
     value = metadata.get(KEY_SETTINGS)
     return value if isinstance(value, dict) else {}
 
@@ -225,10 +223,10 @@ def _to_stored(settings: SourceSettings, before: Metadata) -> dict[str, Json]:
         "retry": {"initial": settings.retry.initial, "max": settings.retry.max},
         "stopped": is_stopped(before),
         "accept_missing": accepted_missing(before),
-        **({GIVEN_UP: given_up(before)} if given_up(before) else {}),
+        **({KEY_ABANDONED: abandoned_gtids(before)} if abandoned_gtids(before) else {}),
         "switches": _switches(before),
     }
 
 
-def _shown(value: Json) -> str:
+def _format(value: Json) -> str:
     return ", ".join(map(str, value)) if isinstance(value, list) else str(value)

@@ -168,7 +168,7 @@ class _Verifier:
             return
         try:
             meta = Meta.decode(located.meta)
-            again = _repeated(state, meta)
+            duplicates = _repeated(state, meta)
             state.fold(header, meta)
         except (InvalidEntryError, BinlogError) as error:
             self._record(file.path, located.offset, header.index, str(error))
@@ -176,8 +176,8 @@ class _Verifier:
             return
         self._final = state
         self._report.transactions += header.transaction_count
-        if again:
-            self._record(file.path, located.offset, header.index, f"duplicate GTIDs: {again}")
+        if duplicates:
+            self._record(file.path, located.offset, header.index, f"duplicate GTIDs: {duplicates}")
 
     def _body(self, path: Path, located: Located, body: bytearray) -> None:
         header, actual = located.header, crc32(body)

@@ -186,8 +186,8 @@ def node_view(status: Mapping[str, object], settings: Mapping[str, object], host
     replicas = status.get("replicas")
     lag = dig(status, "source", "lag_seconds")
     semi_sync = dig(status, "source", "semi_sync")
-    held = dig(settings, "settings")
-    configured = dig(held, "endpoints")
+    stored = dig(settings, "settings")
+    configured = dig(stored, "endpoints")
     warnings = settings.get("warnings")
     reasons = status.get("reasons")
     state = _text(dig(status, "verdict", "state"))
@@ -199,7 +199,7 @@ def node_view(status: Mapping[str, object], settings: Mapping[str, object], host
         semi_sync=semi_sync if isinstance(semi_sync, bool) else None,
         lag_seconds=float(lag) if isinstance(lag, int | float) else None,
         configured=tuple(map(str, configured)) if isinstance(configured, list) else None,
-        settings=held if isinstance(held, Mapping) else None,
+        settings=stored if isinstance(stored, Mapping) else None,
         missing=_text(dig(settings, "missing")),
         warnings=tuple(_here(str(item)) for item in warnings) if isinstance(warnings, list) else (),
     )

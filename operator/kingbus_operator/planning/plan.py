@@ -422,11 +422,11 @@ def _source(
     """Update the source settings in the cluster metadata where the spec differs."""
     if view is None or view.node.source.configured is None:
         return
-    held, settings = view.node.source.settings, source_settings(inputs)
+    stored, settings = view.node.source.settings, source_settings(inputs)
     leader = observed.pod(view.leader)
     if leader is None or leader.template != _on_pods(statefulset, TEMPLATE_ANNOTATION):
         del settings["tls"]  # a node accepts no weaker mode than that in its own file, so restart it first
-    changes = {key: value for key, value in settings.items() if held is not None and held.get(key) != value}
+    changes = {key: value for key, value in settings.items() if stored is not None and stored.get(key) != value}
     if changes:
         yield SetSource(changes)
     wanted, present = endpoints(desired), view.node.source.configured

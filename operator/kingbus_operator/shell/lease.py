@@ -80,12 +80,12 @@ class Lease:
             await self._release()
 
     async def attempt(self) -> None:
-        began = self._monotonic()
+        started = self._monotonic()
         try:
             current = await self._api.get("Lease", self._namespace, NAME)
             if current is None:
                 await self._api.create(self._body(None, 0))
-            elif self._free(current, began):
+            elif self._free(current, started):
                 await self._api.replace(self._body(current, self._transitions(current)))
             else:
                 self._renewed = None
@@ -95,7 +95,7 @@ class Lease:
                 self._renewed = None  # another operator updated it first
             log.warning("could not acquire or renew the Lease %s/%s: %s", self._namespace, NAME, error)
             return
-        self._renewed = began
+        self._renewed = started
 
     def _free(self, current: Json, now: float) -> bool:
         holder = dig(current, "spec", "holderIdentity")

@@ -12,7 +12,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, Server
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.source.checks import Replica
+from kingbus_node.source.checks import ReplicaIdentity
 from kingbus_node.source.reader import SourceReader, SourceState, SourceStatus
 from kingbus_node.store.entry import CONTINUATION, OFFSET_MASK, Flag, Kind
 from kingbus_node.store.log import Log
@@ -61,7 +61,7 @@ class Ingest:
         node = lead_alone(log)
         values = SourceSettings.model_validate(self.settings | settings)
         reader = SourceReader(
-            values, log, node.leader_term(), Replica(4242, UUID), heartbeat=1.0, entry_bytes=self.entry_bytes
+            values, log, node.leader_term(), ReplicaIdentity(4242, UUID), heartbeat=1.0, entry_bytes=self.entry_bytes
         )
         node.add_commit_listener(reader.committed)
         reader.start()

@@ -29,7 +29,7 @@ from kingbus_node.ingest.switch import SourceSwitcher
 from kingbus_node.raft.errors import ChangeRefusedError, NotLeaderError
 from kingbus_node.serve.connections import ConnectionTable
 from kingbus_node.serve.sql.view import PurgeOutcome
-from kingbus_node.source.checks import Replica, SourceInfo
+from kingbus_node.source.checks import ReplicaIdentity, SourceInfo
 from kingbus_node.source.errors import Disconnected
 from kingbus_node.source.errors import Refused as SourceRefused
 from kingbus_node.source.reader import SourceState, SourceStatus
@@ -184,7 +184,9 @@ class Bench:
     meanwhile: Callable[[], object] = lambda: None
     """Called while the new source is being checked."""
 
-    def survey(self, settings: SourceSettings, _who: Replica, flavor: Flavor | None, *_held: object) -> Preflight:
+    def survey(
+        self, settings: SourceSettings, _who: ReplicaIdentity, flavor: Flavor | None, *_held: object
+    ) -> Preflight:
         assert flavor is Flavor.MYSQL
         self.asked.append(settings)
         self.meanwhile()

@@ -36,7 +36,7 @@ class Objects(Api):
         selector: Mapping[str, str] | None = None,  # noqa: ARG002
         prefix: str = "",
     ) -> list[Json]:
-        return [body for (held, name), body in self.held.items() if held == kind and name.startswith(prefix)]
+        return [body for (stored, name), body in self.held.items() if stored == kind and name.startswith(prefix)]
 
 
 def observe_objects(held: Mapping[tuple[str, str], Json], cluster: Cluster | None = None) -> Sight:

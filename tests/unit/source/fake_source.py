@@ -15,7 +15,7 @@ from collections.abc import Callable
 from unit.source.origin import Origin, stream
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.source.errors import SourceEnd
+from kingbus_node.source.errors import DumpError
 from kingbus_node.util.addresses import Address
 
 _GTID_POS = re.compile(r"binlog_gtid_pos\('(.*)',(\d+)\)")
@@ -175,7 +175,7 @@ class FakeSource:
         semi_sync = sock in self._negotiated
         try:
             events = list(self.origin.dump(command))
-        except SourceEnd as end:
+        except DumpError as end:
             _write(sock, 1, b"\xff" + end.code.to_bytes(2, "little") + b"#HY000" + end.text.encode())
             return
         sock.sendall(self.transform(stream(events, semi_sync=semi_sync, wanted=self.wanted)))

@@ -17,8 +17,8 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster.leader_term import CommitListener
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.raft.errors import ConsensusError
-from kingbus_node.source.checks import Replica, SourceInfo
-from kingbus_node.source.errors import Disconnected, PositionGone, SourceEnd, SourceError
+from kingbus_node.source.checks import ReplicaIdentity, SourceInfo
+from kingbus_node.source.errors import Disconnected, DumpError, PositionGone, SourceError
 from kingbus_node.source.live import LiveIngest
 from kingbus_node.source.reader import SourceReader
 from kingbus_node.source.resume import Plan, make_plan
@@ -154,7 +154,7 @@ class Script:
         self.pause = True
         return count
 
-    def more(self, timeout: float) -> bool:
+    def has_data(self, timeout: float) -> bool:
         del timeout
         return bool(self.data)
 
@@ -187,7 +187,7 @@ class Harness:
     def __init__(self, *, start: str = "earliest", entry_bytes: int = 1 << 20, live: bool = False) -> None:
         self.log = MemoryLog()
         settings = SourceSettings.model_validate({"endpoints": ["127.0.0.1:1"], "user": "repl", "start": start})
-        replica = Replica(100, "77777777-e697-11f1-8268-02fc00000001")
+        replica = ReplicaIdentity(100, "77777777-e697-11f1-8268-02fc00000001")
         lend = self._drive if live else None
         self.live_entries = 0
         self.reader = SourceReader(settings, self.log, self.log, replica, entry_bytes=entry_bytes, lend=lend)
@@ -240,7 +240,7 @@ class Harness:
         wanted: Sequence[bytes],
     ) -> SourceError:
         try:
-            self.reader._settle()
+            self.reader._commit_pending()
             info = origin.info(semi_sync=semi_sync)
             plan = self._plan(origin, info)
             self.commands.append(plan.command)
@@ -248,7 +248,7 @@ class Harness:
             end: SourceError | None = None
             try:
                 events.extend(origin.dump(plan.command, plan.connect_state))
-            except SourceEnd as error:
+            except DumpError as error:
                 end = error
             data = stream(events, semi_sync=semi_sync, wanted=wanted)
             corrupted = corrupt(data)
@@ -271,7 +271,7 @@ class Harness:
             self.start,
             file_is_gone=gone,
             gtid_position=origin.gtid_position,
-            switch=self.reader._open_switch(),
+            switch=self.reader._pending_switch(),
         )
 
     def length(self, origin: Origin) -> int:

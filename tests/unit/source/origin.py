@@ -24,7 +24,7 @@ from kingbus_node.binlog.constants import ChecksumAlgorithm, EventType, Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.source.checks import SourceInfo
-from kingbus_node.source.errors import SourceEnd
+from kingbus_node.source.errors import DumpError
 from kingbus_node.wire.commands import Command, DumpKind, DumpRequest, parse_binlog_dump, parse_binlog_dump_gtid
 
 UUID = uuid.UUID("3091a0af-e696-11f1-9062-02fc00000001")
@@ -244,7 +244,7 @@ class Origin:
         return None
 
     def dump(self, command: bytes, connect_state: str | None = None) -> Iterator[bytes]:
-        """Return the events of a dump, including artificial ones. Raises SourceEnd where a server would refuse."""
+        """Return the events of a dump, including artificial ones. Raises DumpError where a server would refuse."""
         if command[0] == Command.BINLOG_DUMP_GTID:
             request = parse_binlog_dump_gtid(command[1:])
         else:
@@ -257,18 +257,18 @@ class Origin:
         for i, file in enumerate(self.files):
             if name in ("", file.name):
                 return i
-        raise SourceEnd(1236, "HY000", "Could not find first log file name in binary log index file")
+        raise DumpError(1236, "HY000", "Could not find first log file name in binary log index file")
 
     def _open(self, first: int, position: int, *, gtid: bool) -> Iterator[bytes]:
         file = self.files[first]
         if position > file.end:
-            raise SourceEnd(1236, "HY000", "Client requested source to start replication from position > file size")
+            raise DumpError(1236, "HY000", "Client requested source to start replication from position > file size")
         yield rotate_event(file.name, server_id=self.server_id, checksum=self.checksum, position=position)
         middle = position > 4
         format_event = file.events[0].data
         yield fix_format_description(format_event, zero_log_pos=middle and not gtid, zero_create_timestamp=middle)
         if middle and position != file.end and all(event.start != position for event in file.events):
-            raise SourceEnd(1236, "HY000", "bogus data in log event; the first event 'binlog.000002' at 300")
+            raise DumpError(1236, "HY000", "bogus data in log event; the first event 'binlog.000002' at 300")
 
     def _dump_mysql(self, request: DumpRequest) -> Iterator[bytes]:
         exclude = GtidSet()
@@ -282,10 +282,10 @@ class Origin:
             if not exclude >= self.purged:
                 missing = self.purged - exclude
                 text = f"purged required binary logs. ... and the missing transactions are '{missing}'"
-                raise SourceEnd(1236, "HY000", text)
+                raise DumpError(1236, "HY000", text)
             assert isinstance(self.executed, GtidSet)
             if not self.executed >= exclude.only(self.server_uuid.bytes):
-                raise SourceEnd(
+                raise DumpError(
                     1236, "HY000", "Replica has more GTIDs than the source has, using the source's SERVER_UUID."
                 )
             first = max(
@@ -336,10 +336,10 @@ class Origin:
                 text = (
                     f"Error: connecting slave requested to start from GTID {gtid}, which is not in the master's binlog"
                 )
-                raise SourceEnd(1236, "HY000", text)
+                raise DumpError(1236, "HY000", text)
         candidates = [i for i, file in enumerate(self.files) if self._begins_before(file, wanted)]
         if not candidates:
-            raise SourceEnd(
+            raise DumpError(
                 1236, "HY000", "Could not find GTID state requested by slave in any binlog files. ... purged."
             )
         first = candidates[-1]

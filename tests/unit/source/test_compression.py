@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kingbus_node.source.compression import CompressedStream, choose
+from kingbus_node.source.compression import CompressedStream, choose_algorithm
 from kingbus_node.source.errors import Disconnected, Refused, StreamError
 from kingbus_node.wire.capabilities import Capability
 from kingbus_node.wire.compression import Algorithm, Compression
@@ -58,14 +58,14 @@ def read(stream: CompressedStream, receive: Callable[[memoryview], int], room: i
     ],
 )
 def test_the_first_that_is_offered_is_chosen(allowed: list[str], offered: int, chosen: Algorithm | None) -> None:
-    assert choose(allowed, offered) is chosen
+    assert choose_algorithm(allowed, offered) is chosen
 
 
 def test_nothing_that_is_allowed_is_a_refusal_that_names_both_sides() -> None:
     with pytest.raises(Refused, match="allows zstd, but the source offers zlib and uncompressed only"):
-        choose(["zstd"], ZLIB)
+        choose_algorithm(["zstd"], ZLIB)
     with pytest.raises(Refused, match="allows zstd, zlib, but the source offers uncompressed only"):
-        choose(["zstd", "zlib"], 0)
+        choose_algorithm(["zstd", "zlib"], 0)
 
 
 @pytest.mark.fuzz

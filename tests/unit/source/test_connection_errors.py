@@ -19,4 +19,4 @@ def test_only_a_failed_registration_mentions_the_replication_privilege() -> None
     with pytest.raises(Disconnected, match=r"^cannot register as a replica .*REPLICATION SLAVE.*: Lost connection"):
         connection.execute(register_slave(100, "", 0))
     with pytest.raises(Disconnected, match=r"^a command failed: Lost connection"):
-        connection.allow_several()
+        connection.enable_multi_statements()

@@ -13,7 +13,7 @@ from unit.source.origin import frame_with_prefix, stream
 from kingbus_node.binlog.build import make_event, packetize
 from kingbus_node.binlog.constants import MAX_PACKET, EventType
 from kingbus_node.binlog.scan import CONTINUATION, OFFSET_MASK
-from kingbus_node.source.errors import Disconnected, SourceEnd, StreamError
+from kingbus_node.source.errors import Disconnected, DumpError, StreamError
 from kingbus_node.source.framing import Buffers, Framer
 
 
@@ -124,7 +124,7 @@ def sound(framer: Framer, data: bytes) -> bool:
         size = min(len(room), len(left), 20_000)
         room[:size], left = left[:size], left[size:]
         framer.received(size)
-    return framer.frame().sound
+    return framer.frame().verified
 
 
 BIG = [checked(17_000 + 1000 * i, i) for i in range(5)]
@@ -213,7 +213,7 @@ def test_an_error_packet_ends_the_stream_behind_the_events_before_it() -> None:
     framer = Framer(semi_sync=False)
     payload = b"\xff\xd4\x04#HY000Could not find"
     data = packetize(event(50)) + len(payload).to_bytes(3, "little") + b"\x02" + payload
-    with pytest.raises(SourceEnd) as info:
+    with pytest.raises(DumpError) as info:
         received(framer, data, forever(7))
     assert (info.value.code, info.value.sqlstate, info.value.text) == (1236, "HY000", "Could not find")
 

@@ -58,7 +58,7 @@ def test_changed_bytes_never_reach_the_log(
 
     origin, harness = small(flavor), Harness(entry_bytes=400)
     # Large events are checksummed on arrival, small ones after each read.
-    with mock.patch.object(framing, "SUM_FROM", 1 if big else framing.SUM_FROM):
+    with mock.patch.object(framing, "EARLY_CRC_FROM", 1 if big else framing.EARLY_CRC_FROM):
         assert isinstance(
             harness.session(origin, semi_sync=semi_sync, corrupt=damage, portions=by(portion)), SourceError
         )

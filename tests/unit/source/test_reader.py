@@ -27,7 +27,7 @@ from kingbus_node.raft.errors import (
 )
 from kingbus_node.source import connection
 from kingbus_node.source import reader as reader_module
-from kingbus_node.source.checks import Replica
+from kingbus_node.source.checks import ReplicaIdentity
 from kingbus_node.source.errors import Refused
 from kingbus_node.source.framing import Framer
 from kingbus_node.source.link import DumpSocket
@@ -62,7 +62,7 @@ class Setup:
             SourceSettings.model_validate(values | settings),
             self.log,
             self.log,
-            Replica(100, OUR_UUID, "kingbus", 3306),
+            ReplicaIdentity(100, OUR_UUID, "kingbus", 3306),
             heartbeat=self.heartbeat,
         )
         self.log.add_commit_listener(reader.committed)
@@ -491,7 +491,7 @@ class Trickle:
         count, self.arrived = min(self.arrived, len(room)), 0
         return count
 
-    def more(self, timeout: float) -> bool:
+    def has_data(self, timeout: float) -> bool:
         self.clock += 0.9 * timeout
         self.arrived = 1000
         return True
@@ -500,8 +500,8 @@ class Trickle:
 def test_a_trickle_behind_a_burst_does_not_hold_the_burst_up(monkeypatch: pytest.MonkeyPatch) -> None:
     link, framer = Trickle(monkeypatch), Framer(semi_sync=False)
     begun = link.clock
-    taken = SourceReader._take(cast("DumpSocket", link), framer)
-    assert BULK < taken < framer.portion
+    taken = SourceReader._read(cast("DumpSocket", link), framer)
+    assert BULK < taken < framer.read_size
     assert link.clock - begun < MAX_COLLECT_TIME + LINGER
 
 

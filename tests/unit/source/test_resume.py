@@ -16,8 +16,8 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.source import batch, resume
 from kingbus_node.source.errors import Disconnected, Diverged, Refused, StreamError
-from kingbus_node.source.gtid_gaps import forgotten, lacking, purged_at, purged_behind
-from kingbus_node.source.gtid_reuse import given_again
+from kingbus_node.source.gtid_gaps import deleted_domains, describe_purged, missing_gtids, purged_position
+from kingbus_node.source.gtid_reuse import find_reuse_risk
 from kingbus_node.source.names import following
 from kingbus_node.source.settings import Switch
 from kingbus_node.store.entry import Entry, Flag, Kind, Meta
@@ -383,7 +383,7 @@ def test_transactions_purged_at_the_source_are_named_in_the_refusal(flavor: Flav
     ],
 )
 def test_what_a_mariadb_source_has_purged_is_told_by_domain(ours: str, purged: str, missing: str) -> None:
-    assert purged_behind(MariadbState.parse(ours), MariadbState.parse(purged)) == missing
+    assert describe_purged(MariadbState.parse(ours), MariadbState.parse(purged)) == missing
 
 
 @pytest.mark.parametrize(
@@ -394,7 +394,7 @@ def test_what_a_mariadb_source_has_purged_is_told_by_domain(ours: str, purged: s
         ("0-2-10,7-2-4", "", "0-1-10"),
         ("0-1-12", "7-2-4", ""),  # from a backup: domain 7 is in its data, and its binlogs begin later
         ("", "0-1-10,7-2-4", ""),  # exactly at the log's position, with no writes since
-        ("", "0-1-11,7-2-4", ""),  # with writes since, which are in none of its binlogs: see `purged_at`
+        ("", "0-1-11,7-2-4", ""),  # with writes since, which are in none of its binlogs: see `purged_position`
         ("0-1-12", "", "7-2-4"),  # it does not know domain 7, like a replica that stopped before that domain began
         ("0-1-12", "7-2-3", "7-2-4"),
         ("", "", "0-1-10,7-2-4"),  # an empty server has no domains
@@ -404,7 +404,7 @@ def test_what_a_mariadb_source_has_purged_is_told_by_domain(ours: str, purged: s
 def test_a_mariadb_server_has_what_a_replica_could_go_on_from(state: str, applied: str, missing: str) -> None:
     origin = Origin(Flavor.MARIADB, executed=MariadbState.parse(state))
     facts = replace(origin.info(), applied=MariadbState.parse(applied))
-    assert lacking(MariadbState.parse("0-1-10,7-2-4"), facts) == missing
+    assert missing_gtids(MariadbState.parse("0-1-10,7-2-4"), facts) == missing
 
 
 @pytest.mark.parametrize(
@@ -414,7 +414,7 @@ def test_a_mariadb_server_has_what_a_replica_could_go_on_from(state: str, applie
 def test_a_domain_that_the_source_has_deleted_need_not_be_known(state: str, applied: str, missing: str) -> None:
     origin = Origin(Flavor.MARIADB, executed=MariadbState.parse(state))
     facts = replace(origin.info(), applied=MariadbState.parse(applied))
-    assert lacking(MariadbState.parse("0-1-10,7-2-4"), facts, deleted={7}) == missing
+    assert missing_gtids(MariadbState.parse("0-1-10,7-2-4"), facts, deleted={7}) == missing
 
 
 def test_a_source_tells_at_the_head_of_a_file_which_domains_it_has_deleted() -> None:
@@ -422,18 +422,18 @@ def test_a_source_tells_at_the_head_of_a_file_which_domains_it_has_deleted() -> 
     for domain in (0, 7):
         origin.write(b"row", domain=domain)
     harness.session(origin)
-    assert forgotten(harness.log) == frozenset()
+    assert deleted_domains(harness.log) == frozenset()
     assert isinstance(origin.executed, MariadbState)
     origin.executed = MariadbState(gtid for gtid in origin.executed if gtid.domain == 0)
     origin.rotate()
     origin.write(b"in a new one", domain=8)
     harness.session(origin)
-    assert forgotten(harness.log) == {7}
+    assert deleted_domains(harness.log) == {7}
     second = Origin(Flavor.MARIADB, server_id=2, base="second", executed=MariadbState.parse("0-1-1,8-1-1"))
     harness.session(second)
     assert harness.log.state.file is not None
     assert harness.log.state.file.source_name == "second.000001"
-    assert forgotten(harness.log) == frozenset(), "that one never knew domain 7"
+    assert deleted_domains(harness.log) == frozenset(), "that one never knew domain 7"
 
 
 @pytest.mark.parametrize(
@@ -452,7 +452,7 @@ def test_a_mariadb_server_that_went_back_is_told_where_to_go_on(
     ours: str, state: str, applied: str, gtids: str, position: str
 ) -> None:
     origin = Origin(Flavor.MARIADB, server_id=1, executed=MariadbState.parse(state))
-    again = given_again(MariadbState.parse(ours), replace(origin.info(), applied=MariadbState.parse(applied)))
+    again = find_reuse_risk(MariadbState.parse(ours), replace(origin.info(), applied=MariadbState.parse(applied)))
     found = None if again is None else (again.gtids, again.remedy)
     assert found == ((gtids, f"SET GLOBAL gtid_slave_pos = '{position}'") if gtids else None)
 
@@ -534,7 +534,7 @@ def test_what_both_have_does_not_come_again_from_a_source_that_never_knew_the_la
 def test_what_a_mariadb_source_has_forgotten_to_have_purged(purged: str, first: str | None, missing: str) -> None:
     ours, origin = MariadbState.parse("0-1-17"), Origin(Flavor.MARIADB, executed=MariadbState.parse(purged))
     facts = replace(origin.info(), first=None if first is None else MariadbGtid.parse(first))
-    assert purged_behind(ours, purged_at(ours, facts)) == missing
+    assert describe_purged(ours, purged_position(ours, facts)) == missing
 
 
 @pytest.mark.parametrize("state", ["", "0-2-22"])
@@ -542,7 +542,7 @@ def test_what_a_mariadb_server_has_replicated_and_not_logged_is_in_no_binlog_eit
     ours, origin = MariadbState.parse("0-1-17"), Origin(Flavor.MARIADB, executed=MariadbState.parse(state))
     for applied, missing in (("0-1-21", "domain 0: after 0-1-17, up to 0-1-21"), ("0-1-17", ""), ("9-1-4", "")):
         facts = replace(origin.info(), applied=MariadbState.parse(applied), purged=MariadbState())
-        assert purged_behind(ours, purged_at(ours, facts)) == missing
+        assert describe_purged(ours, purged_position(ours, facts)) == missing
 
 
 def test_a_mariadb_source_that_lacks_our_newest_by_force_is_asked_for_what_follows_its_own_newest() -> None:

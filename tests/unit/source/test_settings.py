@@ -149,9 +149,9 @@ def test_one_switch_differs_from_the_next_to_the_same_source() -> None:
     known = facts(settings.seed(ours))
     first = settings.switched(ours, known, {"endpoints": ["db1:3306"]})
     second = settings.switched(ours, facts(first), {"endpoints": ["db1:3306"]})
-    assert not settings.Switch(first, DB1).is_made(known)
-    assert settings.Switch(first, DB1).is_made(facts(first))
-    assert not settings.Switch(second, DB1).is_made(facts(first))
+    assert not settings.Switch(first, DB1).is_committed(known)
+    assert settings.Switch(first, DB1).is_committed(facts(first))
+    assert not settings.Switch(second, DB1).is_committed(facts(first))
     assert settings.changed(ours, facts(second), {"user": "other"})["switches"] == 2
 
 
@@ -161,4 +161,4 @@ def test_what_a_forced_switch_allowed_is_for_its_endpoints_only() -> None:
     assert settings.accepted_missing(known) == "0-1-7"
     assert settings.accepted_missing(facts(settings.changed(ours, known, {"user": "other"}))) == "0-1-7"
     assert settings.accepted_missing(facts(settings.changed(ours, known, {"endpoints": ["db3:3306"]}))) == ""
-    assert settings.shown(ours, known)["accept_missing"] == "0-1-7"
+    assert settings.for_display(ours, known)["accept_missing"] == "0-1-7"

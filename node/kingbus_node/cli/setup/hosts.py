@@ -27,7 +27,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster.transport import certificates
 from kingbus_node.config.loader import parse, read_document
 from kingbus_node.config.schema import SourceSettings
-from kingbus_node.source.checks import Replica, introduce
+from kingbus_node.source.checks import ReplicaIdentity, check_and_register
 from kingbus_node.source.connection import QueryError, SourceConnection
 from kingbus_node.source.errors import Refused
 from kingbus_node.util import text_files
@@ -42,7 +42,7 @@ _CERTIFICATES = "certs"
 _PEER = "peer"
 _TLS = {"ca": f"{_PEER}/ca.crt", "cert": f"{_PEER}/tls.crt", "key": f"{_PEER}/tls.key"}
 _PUBLIC_KEY_QUERY = "SHOW STATUS LIKE 'Caching_sha2_password_rsa_public_key'"
-_HEARTBEAT = 30.0  # required by `introduce`, though no dump is started
+_HEARTBEAT = 30.0  # required by `check_and_register`, though no dump is started
 
 
 class SetupError(Exception):
@@ -76,7 +76,9 @@ def probe_source(endpoint: Address, user: str, password: Path, port: int) -> tup
         taken = _used_server_ids(connection)
         ids = (number for number in itertools.count(100) if number not in taken)
         settings = settings.model_copy(update={"server_id": next(ids)})
-        info = introduce(connection, settings, Replica(settings.server_id, str(uuid.uuid4())), _HEARTBEAT, None)
+        info = check_and_register(
+            connection, settings, ReplicaIdentity(settings.server_id, str(uuid.uuid4())), _HEARTBEAT, None
+        )
         connection.query("SHOW BINARY LOGS")  # checks the REPLICATION CLIENT privilege
         keys = connection.query(_PUBLIC_KEY_QUERY) if info.flavor is Flavor.MYSQL else ()
     except Refused as error:

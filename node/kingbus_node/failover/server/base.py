@@ -19,7 +19,7 @@ from kingbus_node.failover import blockers
 from kingbus_node.failover.server.status import FILTERED, AccessMode, ServerStatus, Upstream
 from kingbus_node.source.checks import version_number
 from kingbus_node.source.connection import QueryError, SourceConnection, read_user
-from kingbus_node.source.errors import Disconnected, LateError, Refused
+from kingbus_node.source.errors import DeadlineMissedError, Disconnected, Refused
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 
@@ -118,7 +118,7 @@ class ManagedServer(ABC):
     """An admin connection to a managed server. Not thread-safe. Call `close` once.
 
     Methods raise Disconnected, Refused or QueryError. Those that take `until`, a `time.monotonic` deadline or None for
-    no deadline, also raise LateError.
+    no deadline, also raise DeadlineMissedError.
     """
 
     flavor: ClassVar[Flavor]
@@ -158,14 +158,14 @@ class ManagedServer(ABC):
             # read after the server's clock, so that the deadline errs on the early side
             left = deadline - time.monotonic()
             if left <= 0:
-                raise LateError(_LATE)
+                raise DeadlineMissedError(_LATE)
             condition = f"UNIX_TIMESTAMP(NOW(6)) < {clock + left:.6f}"
             batch.insert(0, f"SET SESSION sql_mode = IF({condition}, @@SESSION.sql_mode, 'too late')")
         try:
             self._statements.run(batch)
         except QueryError as error:
             if error.code == _ER_WRONG_VALUE_FOR_VAR and "too late" in error.text:
-                raise LateError(_LATE) from error
+                raise DeadlineMissedError(_LATE) from error
             raise
 
     def _set(self, deadline: float | None, values: Mapping[str, str]) -> None:
@@ -410,7 +410,9 @@ class ManagedServer(ABC):
                 raise
             self._set(deadline, writable)
         if deadline is not None and self._access_mode(self._show_global("VARIABLES")) is not AccessMode.READ_WRITE:
-            raise LateError("the server was not made writable in time, and another node may be the leader by now")
+            raise DeadlineMissedError(
+                "the server was not made writable in time, and another node may be the leader by now"
+            )
 
     def _scheduler(self) -> str | None:
         """Return event_scheduler: ON, OFF, or DISABLED, which cannot be changed at run time."""

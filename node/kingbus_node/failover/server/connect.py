@@ -17,7 +17,7 @@ from kingbus_node.failover.server.base import (
 from kingbus_node.failover.server.mariadb import MariadbServer
 from kingbus_node.failover.server.mysql import MysqlServer
 from kingbus_node.source.checks import flavor_of, version_number
-from kingbus_node.source.connection import Opened, SourceConnection, read_user
+from kingbus_node.source.connection import OnConnect, SourceConnection, read_user
 from kingbus_node.source.errors import Refused
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
@@ -31,15 +31,15 @@ def connect_admin(
     settings: SourceSettings,
     uuid: str,
     wakeup: Wakeup | None = None,
-    on_connect: Opened | None = None,
+    on_connect: OnConnect | None = None,
 ) -> ManagedServer:
     """Log in with the admin account from `settings`. `uuid` is the cluster's UUID as a replica."""
     administrator = admin_settings(settings)
     connection = SourceConnection.open(endpoint, administrator, wakeup or Wakeup(), on_connect, RESPONSE_TIMEOUT)
     try:
         connection.set_timeout(RESPONSE_TIMEOUT)
-        connection.allow_several()
-        flavor, version = flavor_of(connection.greeting)
+        connection.enable_multi_statements()
+        flavor, version = flavor_of(connection.server_version)
         if flavor is Flavor.MYSQL and version_number(version) < _OLDEST_MYSQL:
             raise Refused(
                 f"{endpoint} is MySQL {version}, but failover needs MySQL 8.0.26 or newer: upgrade it, or set "

@@ -12,7 +12,7 @@ from typing import Final
 
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
-from kingbus_node.source.metadata import known_identity
+from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.names import comes_after, served_name
 from kingbus_node.store.errors import PurgedError
 from kingbus_node.store.reader import LogReader
@@ -53,7 +53,7 @@ class Positions:
         return served, position
 
     def _has_reached(self, state: LogState, name: str, position: int) -> bool:
-        if state.file is None or known_identity(state) != self._identity:
+        if state.file is None or source_identity(state) != self._identity:
             return False
         current = state.file.source_name
         return position <= state.end_pos if name == current else not comes_after(name, current)
@@ -67,7 +67,7 @@ class Positions:
     def _served_name(self, state: LogState, name: str) -> str:
         source = state.metadata.get(KEY_SOURCE)
         first = source.get("since_file") if isinstance(source, dict) else None
-        if state.file is not None and known_identity(state) == self._identity and isinstance(first, int):
+        if state.file is not None and source_identity(state) == self._identity and isinstance(first, int):
             if comes_after(name, state.file.source_name):
                 return served_name(name, state.file.name)
             with contextlib.suppress(PurgedError):

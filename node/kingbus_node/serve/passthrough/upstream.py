@@ -123,7 +123,7 @@ class Upstream:
             on_wait()
             received = self._receive(view[buffered:])
             if not received:
-                self._link.more(_POLL_SECONDS)
+                self._link.has_data(_POLL_SECONDS)
                 continue
             buffered += received
             try:
