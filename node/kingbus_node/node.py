@@ -189,9 +189,9 @@ class Node:
         reader = LogReader(
             directory,
             on_corruption=lambda error: self._await_repair(error.segment or 0, _REPAIR_TIMEOUT),
-            elsewhere=self._archive,
+            remote=self._archive,
         )
-        self._log.on_drop = reader.let_go
+        self._log.on_drop = reader.close_purged
         archived_files = None if self._archive is None else FileStarts(self._archive.file_start)
         binlog_index = binlog_search.BinlogIndex(reader, archived_files)
         self._cleanup.callback(reader.close)

@@ -69,7 +69,7 @@ def test_dataclasses_that_become_json_keep_their_fields(kind, fields):
 
 
 def test_archive_object_keeps_its_stored_keys():
-    file = FileInfo(id=1, name="a.1", source_name="b.1", start_index=2, end_pos=300, closed=True, left_out=4)
+    file = FileInfo(id=1, name="a.1", source_name="b.1", start_index=2, end_pos=300, closed=True, skipped=4)
     about = archive_format.ObjectMetadata(
         5, 6, 7, 8, [(5, 1000)], {"a": 1}, [file], cancelled=True, number=9, offset=10
     )

@@ -127,7 +127,7 @@ def test_a_damaged_entry_that_nobody_else_has_yet_stops_no_cluster(lab: Lab, mon
     until(lambda: leadership.progress[follower.address].full, "the other one to take nothing")
     index = leader.cluster.leader_term().propose([note("nobody else has it", 4000)])
     until(lambda: leader.log.durable_index >= index, "it is on the leader's disk")
-    file, (place, *_) = leader.log.places(index, index, 1)
+    file, (place, *_) = leader.log.locate_entries(index, index, 1)
     with file.path.open("r+b") as damaged:
         damaged.seek(place.offset + place.size - 1)
         damaged.write(b"?")

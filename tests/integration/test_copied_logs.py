@@ -18,7 +18,7 @@ from kingbus_node.store.entry import Entry
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.segment import log_path
-from kingbus_node.store.transfer import CopyError, Intake, SegmentOffer, offers
+from kingbus_node.store.transfer import CopyError, SegmentOffer, SegmentReceiver, offers
 from kingbus_node.store.verify import verify
 
 SEGMENT = 32 << 10
@@ -192,7 +192,7 @@ def test_what_a_copy_has_left_does_not_stay_when_the_log_comes_as_entries(
     whole, copied = log_transfer._read, list[SegmentOffer]()
 
     def cut(
-        connection: socket.socket, answers: BinaryIO, intake: Intake, offer: SegmentOffer, offset: int
+        connection: socket.socket, answers: BinaryIO, intake: SegmentReceiver, offer: SegmentOffer, offset: int
     ) -> Iterator[int]:
         if copied:
             raise ConnectionResetError("the leader is gone")

@@ -174,7 +174,7 @@ def endless_rows(stage: Stage) -> None:
 
 _WRONG = "does not match its checksum"
 _SIZE_FIELD = "size field"
-_LEFT_OUT = "the source skipped bytes"
+_SKIPPED = "the source skipped bytes"
 _NAME = "expected (the name of a binlog file|a file name)"
 _TOO_MUCH = "sent a reply of more than"
 
@@ -185,8 +185,8 @@ LIES = (
     Lie("an event whose packets do not end", endless_event, _SIZE_FIELD),
     Lie("a big event that is damaged", big_event, _WRONG),
     Lie("a wrong checksum", instead(lambda event: [event[:-1] + bytes((event[-1] ^ 1,))]), _WRONG),
-    Lie("positions that go back", instead(lambda event: [field(event, _LOG_POS, 200)]), _LEFT_OUT),
-    Lie("transactions that come twice", twice, _LEFT_OUT),
+    Lie("positions that go back", instead(lambda event: [field(event, _LOG_POS, 200)]), _SKIPPED),
+    Lie("transactions that come twice", twice, _SKIPPED),
     Lie("a file named ../x", file_named("../x"), _NAME),
     Lie("a file with a name of 64 KB", file_named("x" * 65536), _NAME),
     Lie("a file with a NUL in its name", file_named("binlog\0.000001"), _NAME),

@@ -85,7 +85,7 @@ class BinlogIndex:
         files = [file for file in reader.files() if file.id <= state.file_id]
         for file in reversed(files):  # the newest matter most
             summary, head = self._cache.get(file.start_index), None
-            if summary is None and time.monotonic() < deadline and file.start_index >= reader.first_here:
+            if summary is None and time.monotonic() < deadline and file.start_index >= reader.first_local_index:
                 try:
                     head = _read_head(reader, file)
                     if following is not None and after is None:
@@ -105,7 +105,7 @@ class BinlogIndex:
         return [
             replace(
                 admin_status.binlog(file, since),
-                archived=file.start_index < reader.first_here,
+                archived=file.start_index < reader.first_local_index,
                 **(summary or archived.get(file.start_index) or _Summary())._asdict(),
             )
             for file, summary in reversed(out)
@@ -117,7 +117,7 @@ class BinlogIndex:
         """Look up those of `files` (newest first) that are unknown and have left the disk, until a monotonic time."""
         if self._archived is None:
             return {}
-        local = self._reader.first_here
+        local = self._reader.first_local_index
         wanted = [
             (file, files[at - 1][0].start_index if at else None)
             for at, (file, summary) in enumerate(files)
@@ -160,7 +160,7 @@ def _summarize(
     gtids = None
     if _precedes_gap(state, file):
         pass
-    elif head and after and head.server_id == after.server_id and not file.left_out:
+    elif head and after and head.server_id == after.server_id and not file.skipped:
         gtids = _gtids_between(head.executed, after.executed)
     else:
         executed = state.executed if following is None else reader.executed_at_file_start(following.id)
@@ -171,9 +171,9 @@ def _summarize(
 def _read_head(reader: LogReader, file: FileInfo) -> _Head | None:
     """Read a file's header. Return None if it is corrupt; the next read of the file triggers the repair."""
     try:
-        first, *more = _events(reader.beginning(file.start_index, _HEADER_BYTES))
+        first, *more = _events(reader.peek_payload(file.start_index, _HEADER_BYTES))
         if not more and file.start_index < reader.visible_index:  # the entry holds only this event
-            more = _events(reader.beginning(file.start_index + 1, _HEADER_BYTES))
+            more = _events(reader.peek_payload(file.start_index + 1, _HEADER_BYTES))
         description = FormatDescription.parse(first)
         checksum = description.checksum is ChecksumAlgorithm.CRC32
         if checksum and not has_valid_crc(first):
@@ -257,7 +257,7 @@ def _find_time(reader: LogReader, when: int) -> BinlogPosition:
 
 def _last_started(reader: LogReader, files: Sequence[FileInfo], when: int) -> int:
     """Bisect the archive-only `files`, at a download per probe, for the last whose header is before `when`."""
-    low, high = 0, sum(file.start_index < reader.first_here for file in files)
+    low, high = 0, sum(file.start_index < reader.first_local_index for file in files)
     while low < high:
         middle = (low + high) // 2
         head = _read_head(reader, files[middle])

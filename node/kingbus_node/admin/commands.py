@@ -27,7 +27,7 @@ from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.source import settings
 from kingbus_node.source.reader import SourceState
 from kingbus_node.store.entry import Json
-from kingbus_node.store.errors import LaterError
+from kingbus_node.store.errors import RetryLaterError
 from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.state import KEY_SETTINGS
 from kingbus_node.util.addresses import Address
@@ -323,7 +323,7 @@ class AdminCommands:
 def _archive_errors() -> Iterator[None]:
     try:
         yield
-    except LaterError as error:
+    except RetryLaterError as error:
         raise CommandRejected(HTTPStatus.SERVICE_UNAVAILABLE, f"nothing was deleted: {error}") from error
 
 

@@ -21,7 +21,7 @@ from kingbus_node.admin.openapi import BINLOG
 from kingbus_node.admin.peers import HOP, Peers, merge_status
 from kingbus_node.admin.problems import problem
 from kingbus_node.admin.views import ArchiveStatus, Binlog, HistorySample, Node, Status
-from kingbus_node.store.errors import LaterError
+from kingbus_node.store.errors import RetryLaterError
 from kingbus_node.util.adapters import adapter
 
 logger = logging.getLogger(__name__)
@@ -155,14 +155,14 @@ class QueryHandlers:
             return problem(HTTPStatus.BAD_REQUEST, f"from={start}: expected the position of an event, a number")
         try:
             chunks = await asyncio.to_thread(self._node.binlog, name, int(start))
-        except LaterError as error:
+        except RetryLaterError as error:
             return problem(HTTPStatus.SERVICE_UNAVAILABLE, str(error))
         response = web.StreamResponse(headers={"Content-Type": BINLOG})
         await response.prepare(request)
         try:
             while (chunk := await asyncio.to_thread(lambda: next(chunks, None))) is not None:
                 await response.write(chunk)
-        except LaterError as error:
+        except RetryLaterError as error:
             logger.warning("the download of %s was aborted: %s", name, error)
             if request.transport is not None:
                 request.transport.abort()  # a clean close would look like the end of the file

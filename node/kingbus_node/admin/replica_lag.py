@@ -48,7 +48,7 @@ class ReplicaPositions:
         return max(0.0, now - report.timestamp) if report.timestamp else None
 
     def _position_after(self, index: int) -> tuple[str, int, int] | None:
-        if self._reader.first_here <= index <= self._reader.visible_index:
+        if self._reader.first_local_index <= index <= self._reader.visible_index:
             with suppress(StoreError):
                 record = next(self._reader.records(index, index))[0]
                 name = self._reader.file(int(record["file_id"])).name
@@ -56,7 +56,7 @@ class ReplicaPositions:
         return None
 
     def _next_timestamp(self, index: int) -> int | None:
-        if index + 1 >= self._reader.first_here:
+        if index + 1 >= self._reader.first_local_index:
             with suppress(StoreError):
                 for records in self._reader.records(index + 1, min(index + _LOOKAHEAD, self._reader.visible_index)):
                     rows = np.flatnonzero((records["kind"] == Kind.DATA) & (records["flags"] & Flag.CANCELLED == 0))

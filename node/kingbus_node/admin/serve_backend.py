@@ -13,7 +13,7 @@ from kingbus_node.config.schema import Config
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.serve.sql.view import PurgeOutcome
-from kingbus_node.store.errors import UnknownLogError
+from kingbus_node.store.errors import UnknownFileNameError
 from kingbus_node.store.log import Log
 from kingbus_node.util.errors import CommandRejected
 
@@ -42,11 +42,11 @@ class ServeBackend:
 
     def purge(self, to_file: str | None, before: float | None) -> PurgeOutcome | None:
         if to_file is not None and len(to_file) > _MAX_NAME:
-            raise UnknownLogError(f"no binlog has a name of {len(to_file)} characters")
+            raise UnknownFileNameError(f"no binlog has a name of {len(to_file)} characters")
         try:
             return self._commands.purge_for_client(to_file, before)
         except CommandRejected as error:
-            kind = UnknownLogError if error.status == HTTPStatus.NOT_FOUND else ConsensusError
+            kind = UnknownFileNameError if error.status == HTTPStatus.NOT_FOUND else ConsensusError
             raise kind(str(error)) from error
 
     def ask_source(self, what: str, seconds: float) -> int | None:

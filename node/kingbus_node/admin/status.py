@@ -242,7 +242,7 @@ def since_file(reader: LogReader) -> int:
 
 def binlog(file: FileInfo, since: int) -> Binlog:
     source_name = file.source_name if file.id >= since else None
-    return Binlog(file.name, file.size, file.closed, source_name, file.left_out)
+    return Binlog(file.name, file.size, file.closed, source_name, file.skipped)
 
 
 def format_gtids(gtids: ExecutedSet | None) -> str:

@@ -19,7 +19,7 @@ from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import ObjectError, ObjectMetadata
 from kingbus_node.archive.uploader import MAX_OBJECT_BYTES
 from kingbus_node.store.durable import FileHandle, write_at
-from kingbus_node.store.errors import CorruptLogError, LaterError, StoreError
+from kingbus_node.store.errors import CorruptLogError, RetryLaterError, StoreError
 from kingbus_node.store.recovery import verify_entries
 from kingbus_node.store.segment import SegmentHeader, index_path, list_segments, log_path
 from kingbus_node.store.segments import Segment, derive_index
@@ -36,7 +36,7 @@ _PART: Final = ".part"
 
 
 class ArchiveCache:
-    """The archive cache. It is this process's `Elsewhere`, and fills the directory for the others. Thread-safe."""
+    """The archive cache. It is this process's `RemoteSegments`, and fills the directory for the others. Thread-safe."""
 
     def __init__(self, directory: Path, catalog: ArchiveCatalog, limit: int, min_free: int = 0) -> None:
         """`limit` and `min_free` are in bytes. Files from an earlier process are deleted: they may be of another log."""
@@ -60,12 +60,12 @@ class ArchiveCache:
         self._pool.shutdown(wait=wait, cancel_futures=True)
 
     def fetch(self, index: int, seconds: float = 60.0) -> None:
-        """Wait until the object that holds entry `index` is in the cache. Raises LaterError."""
+        """Wait until the object that holds entry `index` is in the cache. Raises RetryLaterError."""
         try:
             obj = self._fetch(index, seconds, read_ahead=True)
         except (StoreError, OSError) as error:
             self._failed = (index, time.monotonic())
-            raise LaterError(f"cannot read binlogs from the archive: {self._record_failure(error)}") from error
+            raise RetryLaterError(f"cannot read binlogs from the archive: {self._record_failure(error)}") from error
         self._record_success(obj)
 
     def recheck(self, seconds: float = 25.0) -> None:
@@ -137,7 +137,7 @@ class ArchiveCache:
         if found is None:
             raise ObjectError(f"the object that held entry {first} was deleted")
         if not self._free_space(2 * found[0].size):
-            raise LaterError("not enough free disk space to download them")
+            raise RetryLaterError("not enough free disk space to download them")
         unpack(self.directory, *found)
 
     def evict_for_log(self) -> None:

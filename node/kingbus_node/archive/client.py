@@ -19,7 +19,7 @@ from kingbus_node.archive.timeline import FileStart
 from kingbus_node.archive.worker import CACHE_DIRECTORY, Task
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.store.catalogue import FileInfo
-from kingbus_node.store.errors import LaterError
+from kingbus_node.store.errors import RetryLaterError
 from kingbus_node.store.state import LogState
 from kingbus_node.util.backoff import Backoff
 from kingbus_node.util.control import ControlClosedError, ControlSocket, Message, PendingRequests, text_of
@@ -50,7 +50,7 @@ class ArchiveState:
 
 
 class ArchiveClient:
-    """The client of the archive process, and an `Elsewhere`. Thread-safe. Call `start` and `stop` once."""
+    """The client of the archive process, and an `RemoteSegments`. Thread-safe. Call `start` and `stop` once."""
 
     def __init__(
         self,
@@ -92,20 +92,20 @@ class ArchiveClient:
             self._send(message)
 
     def fetch(self, index: int, seconds: float = _TIMEOUT) -> None:
-        """Download the object with this entry into the cache. Raises LaterError."""
+        """Download the object with this entry into the cache. Raises RetryLaterError."""
         self._request("fetch", seconds, index)
 
     def evict(self, index: int) -> None:
-        """Drop the corrupt cached object that holds this entry. Raises LaterError."""
+        """Drop the corrupt cached object that holds this entry. Raises RetryLaterError."""
         self._request("forget", _TIMEOUT, index)
 
     def oldest(self, index: int) -> int | None:
-        """Call `ArchiveCatalog.oldest` in the archive process. Raises LaterError."""
+        """Call `ArchiveCatalog.oldest` in the archive process. Raises RetryLaterError."""
         found = self._request("oldest", _TIMEOUT, index).get("oldest")
         return found if isinstance(found, int) else None
 
     def files_before(self, index: int, oldest: int) -> Iterator[FileInfo]:
-        """Call `ArchiveCatalog.files_before` in the archive process. Raises LaterError."""
+        """Call `ArchiveCatalog.files_before` in the archive process. Raises RetryLaterError."""
         while (
             isinstance(rows := self._request("files", 10 * _TIMEOUT, index, oldest=oldest).get("files"), list) and rows
         ):
@@ -115,7 +115,7 @@ class ArchiveClient:
                 yield file
 
     def file_start(self, index: int) -> FileStart | None:
-        """Return the start of the file that begins with an entry, or None if it is unreadable. Raises LaterError."""
+        """Return the start of the file that begins with an entry, or None if it is unreadable. Raises RetryLaterError."""
         match self._request("start", _TIMEOUT, index).get("start"):
             case [str(name), int(started), dict(before)]:
                 return FileStart(name, started, LogState.from_json(before))
@@ -125,9 +125,9 @@ class ArchiveClient:
     def _request(self, what: str, seconds: float, index: int, **more: int) -> Message:
         response = self._requests.request(what, seconds, index=index, within=seconds, **more)
         if response is None:
-            raise LaterError(f"the archive did not respond within {seconds:g} s")
+            raise RetryLaterError(f"the archive did not respond within {seconds:g} s")
         if text := text_of(response, "later"):
-            raise LaterError(text)
+            raise RetryLaterError(text)
         return response
 
     def _send(self, message: Message) -> None:

@@ -28,7 +28,7 @@ from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.source.reader import SourceState, SourceStatus
 from kingbus_node.store.catalogue import CatalogueReader, FileInfo
 from kingbus_node.store.entry import Flag, Json, Kind
-from kingbus_node.store.errors import LaterError, StoreError
+from kingbus_node.store.errors import RetryLaterError, StoreError
 from kingbus_node.store.log import Log
 from kingbus_node.store.state import KEY_ARCHIVE
 
@@ -196,7 +196,7 @@ class ArchiveController:
         elif time.monotonic() >= self._next_check:
             self._next_check = time.monotonic() + self._check_interval
             missed = None
-            with contextlib.suppress(LaterError):  # corruption is reported by the reader that hits it
+            with contextlib.suppress(RetryLaterError):  # corruption is reported by the reader that hits it
                 missed = self._missing_entry()
             if self._cluster.is_leader:
                 self._handle_missing(missed)

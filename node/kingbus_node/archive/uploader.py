@@ -120,8 +120,8 @@ class Uploader:
         self._catalog = catalog
         self._times = times
         self._interval = interval
-        self._segments = Segments(log, lambda: watermark.commit_index, lambda: watermark.changes)
-        self._changes = watermark.changes
+        self._segments = Segments(log, lambda: watermark.commit_index, lambda: watermark.generation)
+        self._changes = watermark.generation
         self._state: LogState | None = None  # after the last archived entry; None if not known yet
         self.newest: ObjectMetadata | None = None  # the object that holds the last archived entry
         self.skipped: int | None = None  # the first entry of the latest gap: purged before it was archived
@@ -135,8 +135,8 @@ class Uploader:
 
     def step(self) -> bool:
         """Upload an object if one is due. Return False if there is nothing to do now. Raises StoreError, OSError."""
-        if self._watermark.changes != self._changes:  # the log was replaced
-            self._state, self._changes = None, self._watermark.changes
+        if self._watermark.generation != self._changes:  # the log was replaced
+            self._state, self._changes = None, self._watermark.generation
         if self._state is not None and self._state.index + 1 < self._watermark.first_index:  # purged unarchived
             self._state = None
         state = self._state or self._find_end()
@@ -290,6 +290,6 @@ class Uploader:
                 raise CorruptLogError(segment.log.path, offset + at, problem)
             if header.kind == Kind.DATA and header.flags & Flag.FILE_START and state.file is not None:
                 batch.files.append(FileInfo(*state.file))
-            state.fold(header, Meta.decode(body[: header.meta_len]))
+            state.apply(header, Meta.decode(body[: header.meta_len]))
             at = end
         return at

@@ -227,7 +227,7 @@ def replay(obj: ObjectMetadata, entries: bytes) -> tuple[LogState | None, str]:
         if crc32(body) != header.body_crc:
             return None, f"the body of entry {header.index} does not match its checksum"
         try:
-            state.fold(header, Meta.decode(body[: header.meta_len]))
+            state.apply(header, Meta.decode(body[: header.meta_len]))
         except InvalidEntryError as error:
             return None, str(error)
         at += header.size

@@ -30,7 +30,7 @@ from kingbus_node.archive.timeline import file_start, oldest_file_object
 from kingbus_node.archive.uploader import CHECK_INTERVALS, CommitTimes, ConflictError, GapError, Uploader
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.store.entry import Json
-from kingbus_node.store.errors import CorruptLogError, LaterError, StoreError
+from kingbus_node.store.errors import CorruptLogError, RetryLaterError, StoreError
 from kingbus_node.store.watermark import Watermark
 from kingbus_node.util import logging_setup
 from kingbus_node.util.backoff import Backoff
@@ -134,11 +134,11 @@ class ArchiveWorker:
                 raise AssertionError(f"the archive process received the unknown operation {other!r}")
 
     def _open_cache(self) -> ArchiveCache:
-        """Return the cache, opening it on first use once the parts are known. Raises LaterError, BucketError."""
+        """Return the cache, opening it on first use once the parts are known. Raises RetryLaterError, BucketError."""
         with self._changed:
             if self._cache is None:
                 if not self._parts:
-                    raise LaterError("the archive is not recorded in the cluster metadata yet")
+                    raise RetryLaterError("the archive is not recorded in the cluster metadata yet")
                 settings = self._task.settings
                 keys = Keys.read(settings.encryption.key_file)
                 catalog = ArchiveCatalog(Bucket(settings), keys, self._parts)

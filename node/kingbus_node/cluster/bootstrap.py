@@ -19,7 +19,7 @@ from kingbus_node.raft.expected_cluster import check_bootstrap, cluster_mismatch
 from kingbus_node.raft.incarnation import successor_id
 from kingbus_node.store.log import Log
 from kingbus_node.store.state import KEY_CLUSTER_UUID
-from kingbus_node.store.transfer import Staged
+from kingbus_node.store.transfer import StagedLog
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.standalone import NO_ADDRESS
 
@@ -91,7 +91,7 @@ class Bootstrapper:
         with self._loop.lock:
             self._raft.check_new()
 
-    def bootstrap_staged(self, staged: Staged, cluster_id: str, deadline: float) -> BootstrapResult:
+    def bootstrap_staged(self, staged: StagedLog, cluster_id: str, deadline: float) -> BootstrapResult:
         """Like `bootstrap`, from a staged log whose last configuration has only this node. May raise StoreError.
 
         The caller must have called `check_new` at least `CLAIM_SECONDS` ago.

@@ -40,7 +40,7 @@ from kingbus_node.raft.errors import NotLeaderError
 from kingbus_node.raft.expected_cluster import cluster_mismatch
 from kingbus_node.raft.settings import Settings
 from kingbus_node.store.log import Log
-from kingbus_node.store.transfer import Staged
+from kingbus_node.store.transfer import StagedLog
 from kingbus_node.util.addresses import Address
 
 logger = logging.getLogger(__name__)
@@ -134,7 +134,7 @@ class Cluster:
     def check_new(self, cluster_id: str | None, incarnation: int | None) -> None:
         self._bootstrapper.check_new(cluster_id, incarnation)
 
-    def bootstrap_staged(self, staged: Staged, cluster_id: str, deadline: float) -> BootstrapResult:
+    def bootstrap_staged(self, staged: StagedLog, cluster_id: str, deadline: float) -> BootstrapResult:
         return self._bootstrapper.bootstrap_staged(staged, cluster_id, deadline)
 
     def force_new_cluster(self, deadline: float) -> BootstrapResult:

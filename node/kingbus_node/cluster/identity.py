@@ -15,7 +15,7 @@ from pathlib import Path
 from kingbus_node.raft.configuration import Configuration
 from kingbus_node.raft.errors import ProtocolError
 from kingbus_node.raft.storage import Identity
-from kingbus_node.store.durable import write_file
+from kingbus_node.store.durable import write_atomically
 from kingbus_node.store.errors import CorruptLogError, FormatVersionError
 from kingbus_node.store.install import IDENTITY_NAME
 from kingbus_node.util.crc import crc32
@@ -70,7 +70,7 @@ def save_identity(directory: Path, identity: Identity) -> None:
     rest = struct.pack("<QB", identity.incarnation, state) + _LENGTH.pack(len(cluster)) + cluster
     rest += identity.initial_members.encode()
     head = struct.pack("<8sII", _MAGIC, _VERSION, crc32(rest))
-    write_file(directory / IDENTITY_NAME, head + rest)
+    write_atomically(directory / IDENTITY_NAME, head + rest)
 
 
 def new_incarnation() -> int:

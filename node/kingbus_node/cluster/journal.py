@@ -30,13 +30,13 @@ from kingbus_node.raft.storage import Identity, Snapshot
 from kingbus_node.store import entry as stored_entry
 from kingbus_node.store.durable import FileHandle, FileSlice, HardState, fsync_directory
 from kingbus_node.store.entry import Encoded, Meta, parse, prepare
-from kingbus_node.store.entry_offsets import Place
+from kingbus_node.store.entry_offsets import EntryLocation
 from kingbus_node.store.errors import CorruptLogError, InvalidEntryError, LogFullError, PurgedError
 from kingbus_node.store.install import INCOMING
 from kingbus_node.store.log import Log
 from kingbus_node.store.space import DiskSpace
 from kingbus_node.store.state import LogState
-from kingbus_node.store.transfer import Staged
+from kingbus_node.store.transfer import StagedLog
 
 DEFAULT_MIN_FREE = 1 << 30
 _MAX_BUFFERED_READ = 64 << 10  # reads up to this many bytes go into memory; larger ones are sent from the file
@@ -80,7 +80,7 @@ class Journal:
     def __init__(self, log: Log, *, min_free_bytes: int = DEFAULT_MIN_FREE) -> None:
         """Sync the log: the core takes all entries present at start-up for durable. Raises StoreError."""
         self._log = log
-        self._space = DiskSpace(log.directory, min_free_bytes, refused=lambda: log.refused_at)
+        self._space = DiskSpace(log.directory, min_free_bytes, disk_full_at=lambda: log.disk_full_at)
         self.copying = False
         self.corrupt_tail = 0
         """The index of a corrupt uncommitted entry, which prevents this node from replicating its log; 0 if none."""
@@ -112,8 +112,8 @@ class Journal:
 
     @property
     def writable(self) -> bool:
-        """Whether entries can be appended: there is space (`DiskSpace.used_up`), and no log copy is running."""
-        return not self.copying and not self._space.used_up
+        """Whether entries can be appended: there is space (`DiskSpace.exhausted`), and no log copy is running."""
+        return not self.copying and not self._space.exhausted
 
     @property
     def low_on_space(self) -> bool:
@@ -129,7 +129,7 @@ class Journal:
         """The status message for not being ``writable``, or None."""
         if self.copying:
             return "it is copying the log from another node"
-        return self._space.describe() if self._space.used_up else None
+        return self._space.describe() if self._space.exhausted else None
 
     @property
     def corrupt_tail_reason(self) -> str | None:
@@ -189,7 +189,7 @@ class Journal:
         if cached is not None and cached[1] == max_bytes and cached[0] <= index < cached[0] + len(cached[2]):
             return cached[2][index - cached[0] :]
         try:
-            entries = _entries(*self._log.places(index, self.last_index, max_bytes))
+            entries = _entries(*self._log.locate_entries(index, self.last_index, max_bytes))
         except CorruptLogError:
             self.on_corruption(index)
             raise
@@ -287,19 +287,19 @@ class Journal:
         self._commit_floor = state.index
         self._find_last_term()
 
-    def install(self, staged: Staged) -> tuple[int, Configuration | None]:
+    def install(self, staged: StagedLog) -> tuple[int, Configuration | None]:
         """Durably replace the log with a staged copy, and return the arguments for ``Raft.log_installed``.
 
         Raises StoreError, and changes nothing, unless the copy is longer. After LogFailedError the node must stop.
         """
         self.clear_read_cache()
         state = staged.state
-        self._log.install(staged.firsts, state)
+        self._log.install(staged.first_indexes, state)
         self._commit_floor = state.index
         self._find_last_term()
         return state.members_index, Configuration.decode(state.members) if state.members else None
 
-    def install_with_identity(self, staged: Staged, identity: Identity) -> tuple[int, Configuration | None]:
+    def install_with_identity(self, staged: StagedLog, identity: Identity) -> tuple[int, Configuration | None]:
         """Like `install`, from any directory on this file system, and atomically with a new identity."""
         incoming = self._log.directory / INCOMING
         save_identity(staged.directory, identity)
@@ -374,7 +374,7 @@ def _encoded(entry: Entry) -> Encoded:
     return stored
 
 
-def _entries(file: FileHandle, places: Sequence[Place]) -> Sequence[Entry]:
+def _entries(file: FileHandle, places: Sequence[EntryLocation]) -> Sequence[Entry]:
     """Return Raft entries for stored entries that are contiguous in `file`."""
     start, end = places[0].offset, places[-1].offset + places[-1].size
     if end - start > _MAX_BUFFERED_READ:

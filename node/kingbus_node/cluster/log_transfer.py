@@ -39,7 +39,7 @@ from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.install import INCOMING
 from kingbus_node.store.log import Log
-from kingbus_node.store.transfer import CopyError, Intake, SegmentOffer, SegmentReader, Staged, offers
+from kingbus_node.store.transfer import CopyError, SegmentOffer, SegmentReader, SegmentReceiver, StagedLog, offers
 
 logger = logging.getLogger(__name__)
 
@@ -154,7 +154,7 @@ def _list_segments(connection: socket.socket, responses: BinaryIO, peer: str) ->
 
 
 def _read(
-    connection: socket.socket, responses: BinaryIO, receiver: Intake, offer: SegmentOffer, offset: int
+    connection: socket.socket, responses: BinaryIO, receiver: SegmentReceiver, offer: SegmentOffer, offset: int
 ) -> Iterator[int]:
     """Receive a segment from `offset` on, yielding the size of each block."""
     send_json(connection, {"op": "read", "first": offer.first_index, "offset": offset})
@@ -196,7 +196,7 @@ class Copier:
         self._abandoned = threading.Event()
         self._connection: socket.socket | None = None
         self._thread: threading.Thread | None = None
-        self._staged: Staged | None = None
+        self._staged: StagedLog | None = None
         self._held_snapshot: tuple[str, Install] | None = None
         self._not_before = 0.0
         self._progress: CopyProgress | None = None
@@ -277,7 +277,7 @@ class Copier:
         """Whether a copy has ended and its ``result`` is ready."""
         return self._thread is not None and not self._thread.is_alive()
 
-    def result(self) -> tuple[Staged | None, tuple[str, Install] | None]:
+    def result(self) -> tuple[StagedLog | None, tuple[str, Install] | None]:
         """Return the staged log and the held-back message, and reset for the next copy."""
         found = self._staged, self._held_snapshot
         self._has_leftovers = (self._log.directory / INCOMING).exists()
@@ -303,16 +303,18 @@ class Copier:
         finally:
             self._wake()
 
-    def _copy(self, peer: str) -> Staged | None:
+    def _copy(self, peer: str) -> StagedLog | None:
         with segment_stream(peer, self._open_stream) as (connection, responses):
             self._connection = connection
             wanted = _list_segments(connection, responses, peer)
             if not wanted or wanted[-1].last_index <= self._log.last_index:
                 shutil.rmtree(self._log.directory / INCOMING, ignore_errors=True)
                 return None
-            return self._fetch(Intake(self._log.directory, wanted), connection, responses, peer)
+            return self._fetch(SegmentReceiver(self._log.directory, wanted), connection, responses, peer)
 
-    def _fetch(self, receiver: Intake, connection: socket.socket, responses: BinaryIO, peer: str) -> Staged | None:
+    def _fetch(
+        self, receiver: SegmentReceiver, connection: socket.socket, responses: BinaryIO, peer: str
+    ) -> StagedLog | None:
         done, total = receiver.done_bytes, receiver.total_bytes
         self._progress = CopyProgress(peer, done, total)  # before the space check, so that retention sees the need
         self._journal.check_free_space(total - done)

@@ -48,7 +48,7 @@ class _Suspect:
 
 
 class _PeerEntries:
-    """A `store.repair.Holder` that reads from a peer's `SegmentServer`."""
+    """A `store.repair.RepairSource` that reads from a peer's `SegmentServer`."""
 
     def __init__(self, connection: socket.socket, responses: BinaryIO, peer: str) -> None:
         self._connection = connection
@@ -234,7 +234,7 @@ class Repairer:
     def _repair(self, first: int, suspect: _Suspect) -> str:
         """Verify a segment, and repair it if necessary. Return why it is still corrupt, or an empty string."""
         if first == FILES:
-            self._log.renew_files()
+            self._log.rebuild_catalogue()
             return ""
         if first != self._log.segment_of(first):
             return ""  # the log has been replaced

@@ -36,7 +36,7 @@ from kingbus_node.source.errors import Refused as SourceRefused
 from kingbus_node.source.gtid_gaps import deleted_domains
 from kingbus_node.source.metadata import source_identity, unlogged_gtids
 from kingbus_node.store.entry import Json
-from kingbus_node.store.errors import UnknownLogError
+from kingbus_node.store.errors import UnknownFileNameError
 from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.state import KEY_CLUSTER_UUID, KEY_SETTINGS, KEY_WRITABLE, LogState
 from kingbus_node.util.errors import CommandRejected
@@ -262,7 +262,7 @@ def as_rejection() -> Iterator[None]:
         raise CommandRejected(HTTPStatus.UNPROCESSABLE_ENTITY, "; ".join(error.problems)) from error
     except ChangeRefusedError as error:
         raise CommandRejected(HTTPStatus.CONFLICT, str(error)) from error
-    except UnknownLogError as error:
+    except UnknownFileNameError as error:
         raise CommandRejected(HTTPStatus.NOT_FOUND, str(error)) from error
     except (DeadlineError, PurgeUnfinishedError) as error:
         raise CommandRejected(HTTPStatus.GATEWAY_TIMEOUT, str(error)) from error

@@ -35,7 +35,7 @@ from kingbus_node.serve.users import replication_user
 from kingbus_node.source.gtid_gaps import gtid_list
 from kingbus_node.store.catalogue import CatalogueReader, FileInfo
 from kingbus_node.store.entry import Entry, Kind, Meta, encode, prepare
-from kingbus_node.store.errors import CorruptLogError, LaterError, PurgedError
+from kingbus_node.store.errors import CorruptLogError, PurgedError, RetryLaterError
 from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import LogState
@@ -106,14 +106,14 @@ class Restore:
                 if listed is None or listed.newest(last.domain):
                     return None
                 before = reader.executed_at_file_start(file.id)
-            except LaterError as error:
+            except RetryLaterError as error:
                 if not _is_unreadable(error):
                     raise
                 return None
             return before if isinstance(before, MariadbState) and before.newest(last.domain) == last else None
 
         assert isinstance(self.state.executed, MariadbState)
-        with contextlib.closing(LogReader(self._log.directory, elsewhere=self._cache)) as reader:
+        with contextlib.closing(LogReader(self._log.directory, remote=self._cache)) as reader:
             files = [*reader.files()]
             for last in self.state.executed.position().values():
                 if newest := without(last, files[-1]):
@@ -128,13 +128,13 @@ class Restore:
 
         assert isinstance(self.state.executed, MariadbState)
         known = self.state.executed.position()
-        with contextlib.closing(LogReader(self._log.directory, elsewhere=self._cache)) as reader:
+        with contextlib.closing(LogReader(self._log.directory, remote=self._cache)) as reader:
             for domain in known if len(known) > 1 else ():
                 try:
                     index = reader.first_entry_where(partial(has, domain))
                     if index is not None and isinstance(then := reader.state_after(index).executed, MariadbState):
                         yield domain, then
-                except LaterError as error:
+                except RetryLaterError as error:
                     if not _is_unreadable(error):
                         raise
 
@@ -158,7 +158,7 @@ class Restore:
         """
         try:
             self._cache.fetch(index, seconds)
-        except LaterError as error:
+        except RetryLaterError as error:
             if not _is_lost(error):
                 self.last_error = f"{error}. Servers that need these binlogs wait and retry"
                 raise
@@ -228,7 +228,7 @@ class Restore:
         for file in CatalogueReader(log.directory).range(first, state.file_id):
             try:
                 self._cache.fetch(file.start_index)
-            except LaterError as error:
+            except RetryLaterError as error:
                 if not _is_unreadable(error):
                     raise
                 self.cold = error.__cause__ if isinstance(error.__cause__, ColdObjectError) else None
@@ -274,12 +274,12 @@ def start_serving(
     return text
 
 
-def _is_lost(error: LaterError) -> bool:
+def _is_lost(error: RetryLaterError) -> bool:
     """Return whether one object is missing or corrupt, while the store itself works."""
     return isinstance(error.__cause__, ObjectError | CorruptLogError)
 
 
-def _is_unreadable(error: LaterError) -> bool:
+def _is_unreadable(error: RetryLaterError) -> bool:
     """Return whether one object is missing, corrupt or in cold storage, while the store itself works."""
     return _is_lost(error) or isinstance(error.__cause__, ColdObjectError)
 

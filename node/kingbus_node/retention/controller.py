@@ -92,7 +92,7 @@ class RetentionController:
         :param disconnected: the disconnected readers that this node knows of
         :param fetch_disconnected: fetches the other nodes' lists of disconnected readers
         :param capacity: asks the nodes how many bytes of log fit on a majority of the disks; None if unknown
-        :param in_archive: asks the object store whether it still has an entry. It may raise LaterError
+        :param in_archive: asks the object store whether it still has an entry. It may raise RetryLaterError
         """
         self._log = log
         self._cluster = cluster
@@ -233,7 +233,7 @@ class RetentionController:
 
     def purge(self, to: str | None, before: float | None, *, dry_run: bool = False) -> PurgeOutcome | None:
         """Purge the files before `to`, or those that ended before Unix time `before`, unless a connected replica needs
-        them. Return None if nothing matches. Raises UnknownLogError, StoreError or ConsensusError.
+        them. Return None if nothing matches. Raises UnknownFileNameError, StoreError or ConsensusError.
         """
         leader_term = self._catch_up()
         with self._lock:

@@ -10,7 +10,7 @@ from typing import Final
 from kingbus_node.retention.policy import SegmentUse
 from kingbus_node.store.catalogue import CatalogueReader, FileInfo
 from kingbus_node.store.entry import Entry
-from kingbus_node.store.errors import CorruptLogError, StoreError, UnknownLogError
+from kingbus_node.store.errors import CorruptLogError, StoreError, UnknownFileNameError
 from kingbus_node.store.log import Log
 from kingbus_node.store.retry import retry_after_repair
 from kingbus_node.store.segment import SegmentFile
@@ -50,7 +50,7 @@ class PurgePlanner:
         """Repair corruption, as a `CorruptionHandler` callback. A corrupt catalogue of binlog files is rebuilt at once."""
         if error.segment is not None:
             return self._log.on_corruption(error)
-        self._log.renew_files()
+        self._log.rebuild_catalogue()
         return True
 
     @retry_after_repair
@@ -99,13 +99,13 @@ class PurgePlanner:
     @retry_after_repair
     def to_file(self, name: str, replicas: Iterable[int] = ()) -> PurgePlan | PurgeBlocked | None:
         """Plan a purge up to the named file, or up to an older one that a replica needs; None if it is the oldest.
-        `replicas` has the oldest entry that each connected replica needs. Raises UnknownLogError.
+        `replicas` has the oldest entry that each connected replica needs. Raises UnknownFileNameError.
         """
         state = self._log.state
         catalogue, newest = self._catalogue(state)
         file = next((info for info in catalogue.range(state.oldest_file, newest) if info.name == name), None)
         if file is None:
-            raise UnknownLogError(f"there is no binlog {name}")
+            raise UnknownFileNameError(f"there is no binlog {name}")
         return self._up_to(state, file.id, replicas)
 
     @retry_after_repair

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from kingbus_node.serve.connections import ReplicaReport
-from kingbus_node.store.durable import write_file
+from kingbus_node.store.durable import write_atomically
 from kingbus_node.util.adapters import adapter
 
 logger = logging.getLogger(__name__)
@@ -110,7 +110,7 @@ class ReplicaHistory:
         try:
             data = adapter(_Reports).dump_json(self._all_replicas())
             if data != self._saved:
-                write_file(self._path, data)
+                write_atomically(self._path, data)
                 self._saved = data
         except (OSError, ValueError) as exc:
             logger.debug("cannot save the list of known replicas: %s", exc)

@@ -40,7 +40,7 @@ from kingbus_node.serve.settings import ServeOptions, WorkerSettings
 from kingbus_node.serve.sql.view import ConnectedReplica, KillOutcome, PurgeOutcome
 from kingbus_node.serve.tls import tls_context
 from kingbus_node.serve.users import load_users
-from kingbus_node.store.errors import StoreError, UnknownLogError
+from kingbus_node.store.errors import StoreError, UnknownFileNameError
 from kingbus_node.util.backoff import Backoff
 from kingbus_node.util.control import ControlClosedError, ControlSocket, Message, number_of, owner_in, text_of
 from kingbus_node.wire.errors import too_many_connections
@@ -104,7 +104,7 @@ class Supervisor:
         purge: runs PURGE BINARY LOGS TO a file or BEFORE a Unix time. It may block; its errors go to the client.
         ask_source: sends a query of `replica_ahead.SourceQueries`, which is "level" or "untold".
         wait_repaired: see `cluster.repair.Repairer.wait_repaired`.
-        fetch: downloads an entry's binlogs to `ServeOptions.archive_cache` within a timeout, or raises LaterError.
+        fetch: downloads an entry's binlogs to `ServeOptions.archive_cache` within a timeout, or raises RetryLaterError.
         query_route: see `route.current_route`.
         """
         self._options = options
@@ -535,7 +535,7 @@ class Supervisor:
             outcome = self._purge(
                 to if isinstance(to, str) else None, float(before) if isinstance(before, int | float) else None
             )
-        except UnknownLogError:
+        except UnknownFileNameError:
             return {"unknown": True}
         except (StoreError, ConsensusError, OSError) as exc:
             logger.warning("cannot purge binary logs: %s", exc)

@@ -44,7 +44,7 @@ from kingbus_node.serve.sql.logview import LogView
 from kingbus_node.serve.sql.view import ConnectedReplica, KillOutcome, Process, PurgeOutcome
 from kingbus_node.serve.tls import tls_context
 from kingbus_node.serve.users import Users
-from kingbus_node.store.errors import CorruptLogError, LaterError, StoreError
+from kingbus_node.store.errors import CorruptLogError, RetryLaterError, StoreError
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import LogState
 from kingbus_node.util import logging_setup
@@ -105,7 +105,7 @@ class Worker:
         self._progress_slots: dict[int, int] = {}  # by connection
         self._send_lock = threading.Lock()
         fetcher = None if options.archive_cache is None else _ArchiveFetcher(options.archive_cache, self)
-        self._reader = LogReader(options.log_dir, on_corruption=self._repair, elsewhere=fetcher)
+        self._reader = LogReader(options.log_dir, on_corruption=self._repair, remote=fetcher)
         self._view = LogView(
             self._reader,
             server_id=options.server_id,
@@ -166,7 +166,7 @@ class Worker:
                         self._handle_message()
                 if time.monotonic() >= last_heartbeat + _HEARTBEAT_SECONDS:
                     self._send({"op": "alive"})
-                    self._reader.let_go()
+                    self._reader.close_purged()
                     last_heartbeat = time.monotonic()
                 self._enforce_lease()
                 if self._stop_deadline is not None and self._drained(self._stop_deadline):
@@ -480,7 +480,7 @@ def _progress_message(dump: Dump) -> Message:
 
 
 class _ArchiveFetcher:
-    """An `Elsewhere` that asks the core to fetch binlogs from the archive."""
+    """An `RemoteSegments` that asks the core to fetch binlogs from the archive."""
 
     def __init__(self, directory: Path, worker: Worker) -> None:
         self.directory = directory
@@ -490,9 +490,9 @@ class _ArchiveFetcher:
         try:
             response = self._worker.request("fetch", _FETCH_SECONDS, entry=index, within=_FETCH_SECONDS)
         except MySQLError as exc:
-            raise LaterError(str(exc)) from exc
+            raise RetryLaterError(str(exc)) from exc
         if text := text_of(response, "later"):
-            raise LaterError(text)
+            raise RetryLaterError(text)
 
 
 class _NodeServices:

@@ -81,7 +81,7 @@ class PendingEntry:
             payload=payload,
             event_count=self.events,
             transaction_count=self.transactions,
-            sound=self.verified,
+            crcs_verified=self.verified,
         )
 
 

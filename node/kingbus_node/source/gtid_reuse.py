@@ -38,7 +38,7 @@ from kingbus_node.source.errors import Diverged, SourceError, Stopped
 from kingbus_node.source.framing import Buffers, Framer
 from kingbus_node.source.gtid_gaps import connect_state_for, domains_behind
 from kingbus_node.source.link import DumpSocket
-from kingbus_node.store.readable import ReadableLog, written
+from kingbus_node.store.readable import ReadableLog, data_entries
 from kingbus_node.wire.commands import DumpFlag
 
 logger = logging.getLogger(__name__)
@@ -166,7 +166,7 @@ def _newest(log: ReadableLog, has_checksum: bool) -> tuple[_Transaction | None, 
 
 
 def _backwards(log: ReadableLog) -> Iterator[memoryview]:
-    for _, entry in itertools.islice(written(log, log.state), _MAX_ENTRIES):
+    for _, entry in itertools.islice(data_entries(log, log.state), _MAX_ENTRIES):
         view = memoryview(entry.payload)
         for packet in reversed(entry.packets.tolist()):
             if packet < CONTINUATION:

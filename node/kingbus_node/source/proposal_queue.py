@@ -190,4 +190,4 @@ def _commit_time(entry: Entry) -> float:
 
 
 def _cost(batch: Batch) -> int:
-    return sum(entry.cost for entry in batch.entries)
+    return sum(entry.approx_size for entry in batch.entries)

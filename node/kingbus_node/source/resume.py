@@ -49,7 +49,7 @@ from kingbus_node.source.metadata import inherited_state, source_identity, unlog
 from kingbus_node.source.names import following
 from kingbus_node.source.settings import Switch, accepted_missing
 from kingbus_node.store.entry import Flag, Json
-from kingbus_node.store.readable import ReadableLog, written
+from kingbus_node.store.readable import ReadableLog, data_entries
 from kingbus_node.store.state import KEY_SETTINGS, CurrentFile, LogState
 from kingbus_node.wire.commands import DumpFlag
 
@@ -126,7 +126,7 @@ def _overlap(log: ReadableLog, state: LogState) -> Overlap:
     """Return the tail that starts in the last DATA entry in which an event begins."""
     gtids: list[bytes] = []
     indexes: list[int] = []
-    for index, entry in written(log, state):
+    for index, entry in data_entries(log, state):
         indexes.append(index)
         if entry.meta.gtids:
             gtids.append(entry.meta.gtids)

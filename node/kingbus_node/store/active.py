@@ -17,9 +17,9 @@ from typing import Final
 
 from kingbus_node.binlog.constants import Buffer
 from kingbus_node.store import durable
-from kingbus_node.store.durable import FileHandle, write_at, write_file
+from kingbus_node.store.durable import FileHandle, write_at, write_atomically
 from kingbus_node.store.index import RECORD_SIZE, end_of, pack_record, read_records
-from kingbus_node.store.recovery import write_again
+from kingbus_node.store.recovery import rewrite_entries
 from kingbus_node.store.segment import SegmentHeader, index_path, log_path, read_header
 
 PADDING: Final = 256 << 10  # maximum bytes of zeros after the last entry
@@ -43,8 +43,8 @@ class ActiveSegment:
         self.synced_end = self.end  # offset up to which the file is synced
         self._padded_to = 0  # end of the padding, if beyond `end`
         self._small_syncs = 0  # consecutive
-        self._syncing = threading.Lock()
-        self._write_again = False  # a sync ran out of space: rewrite everything that is not durable
+        self._sync_lock = threading.Lock()
+        self._needs_rewrite = False  # a sync ran out of space: rewrite everything that is not durable
         self._failure: OSError | None = None  # a failed sync, which must not be retried
 
     @classmethod
@@ -53,7 +53,7 @@ class ActiveSegment:
         paths = log_path(directory, header.first_index), index_path(directory, header.first_index)
         try:
             FileHandle(paths[1], os.O_RDWR | os.O_CREAT | os.O_TRUNC)
-            write_file(paths[0], header.encode())
+            write_atomically(paths[0], header.encode())
         except OSError as error:
             if error.errno in durable.NO_SPACE:
                 for path in paths:
@@ -92,9 +92,9 @@ class ActiveSegment:
         if self.log.size() > self.end:
             os.ftruncate(self.log.fd, self.end)
 
-    def cut(self, index: int, offset: int) -> None:
+    def truncate(self, index: int, offset: int) -> None:
         """Truncate durably, so that `index` is the next entry and starts at byte `offset`."""
-        with self._syncing:
+        with self._sync_lock:
             self._check_usable()
             os.ftruncate(self.index.fd, (index - self.first_index) * RECORD_SIZE)
             os.ftruncate(self.log.fd, offset)
@@ -108,18 +108,18 @@ class ActiveSegment:
 
     def make_durable(self, end: int, durable_index: int) -> None:
         """Sync up to byte `end`; entries to `durable_index` are durable. Raises OSError: retry only for a full disk."""
-        with self._syncing:
+        with self._sync_lock:
             self._check_usable()
             try:
-                if self._write_again:
+                if self._needs_rewrite:
                     start, last = self._durable_end(durable_index)
-                    write_again(self.log, start, end, last)
-                    self._write_again = False
+                    rewrite_entries(self.log, start, end, last)
+                    self._needs_rewrite = False
                 else:
                     durable.fdatasync(self.log.fd)
             except OSError as error:
                 if error.errno in durable.NO_SPACE:
-                    self._write_again = True
+                    self._needs_rewrite = True
                 else:
                     self._failure = error
                 raise

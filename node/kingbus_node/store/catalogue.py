@@ -22,7 +22,7 @@ from pathlib import Path
 import numpy as np
 
 from kingbus_node.binlog.constants import FIRST_POSITION
-from kingbus_node.store.durable import FileHandle, fdatasync, read_at, write_at, write_file
+from kingbus_node.store.durable import FileHandle, fdatasync, read_at, write_at, write_atomically
 from kingbus_node.store.entry import MAX_NAME, Flag, Kind, Meta
 from kingbus_node.store.errors import CorruptLogError
 from kingbus_node.store.segments import Segments
@@ -34,12 +34,12 @@ RECORD_SIZE = 512
 _MAGIC = b"KINGBUSF"
 _HEADER = struct.Struct("<8sIIQ")
 _RECORD = struct.Struct("<IIQQIHH")
-_LEFT_OUT = struct.Struct("<Q")
-_LEFT_OUT_AT = RECORD_SIZE - _LEFT_OUT.size
+_SKIPPED = struct.Struct("<Q")
+_SKIPPED_AT = RECORD_SIZE - _SKIPPED.size
 _CLOSED = 1
 _CHUNK = 256
-_WORTH_COMPACTING = 1024
-if _RECORD.size + 2 * MAX_NAME > _LEFT_OUT_AT:
+_MIN_PURGED_TO_COMPACT = 1024
+if _RECORD.size + 2 * MAX_NAME > _SKIPPED_AT:
     raise AssertionError("two names must fit in a catalogue record")
 
 
@@ -51,16 +51,16 @@ class FileInfo:
     start_index: int  # its first entry in the log
     end_pos: int  # where its last event ends
     closed: bool  # the source ended it with ROTATE or STOP
-    left_out: int = 0  # bytes that the source skipped because the log already had their transactions
+    skipped: int = 0  # bytes that the source skipped because the log already had their transactions
 
     @property
     def size(self) -> int:
         """The number of bytes stored: less than `end_pos` if the source skipped some."""
-        return self.end_pos - self.left_out
+        return self.end_pos - self.skipped
 
     def to_row(self) -> list[int | str]:
         """Return the fields as archive objects and RPCs carry them. ``FileInfo(*row)`` must reverse this."""
-        return [self.id, self.name, self.source_name, self.start_index, self.end_pos, self.closed, self.left_out]
+        return [self.id, self.name, self.source_name, self.start_index, self.end_pos, self.closed, self.skipped]
 
     def encode(self) -> bytes:
         name, source_name = self.name.encode(), self.source_name.encode()
@@ -69,7 +69,7 @@ class FileInfo:
         _RECORD.pack_into(record, 0, 0, self.id, self.start_index, self.end_pos, flags, len(name), len(source_name))
         names = name + source_name
         record[_RECORD.size : _RECORD.size + len(names)] = names
-        _LEFT_OUT.pack_into(record, _LEFT_OUT_AT, self.left_out)
+        _SKIPPED.pack_into(record, _SKIPPED_AT, self.skipped)
         struct.pack_into("<I", record, 0, crc32(memoryview(record)[4:]))
         return bytes(record)
 
@@ -83,8 +83,8 @@ class FileInfo:
             return None
         middle = _RECORD.size + name_len
         name, source_name = data[_RECORD.size : middle].decode(), data[middle : middle + source_len].decode()
-        (left_out,) = _LEFT_OUT.unpack_from(data, _LEFT_OUT_AT)
-        return cls(file_id, name, source_name, start_index, end_pos, bool(flags & _CLOSED), left_out)
+        (skipped,) = _SKIPPED.unpack_from(data, _SKIPPED_AT)
+        return cls(file_id, name, source_name, start_index, end_pos, bool(flags & _CLOSED), skipped)
 
 
 class CatalogueReader:
@@ -146,7 +146,7 @@ class Catalogue:
     @classmethod
     def create(cls, directory: Path, first_id: int, files: Iterable[FileInfo]) -> Catalogue:
         """Replace the catalogue with one that lists `files`, numbered from `first_id` without gaps."""
-        write_file(directory / CATALOGUE_NAME, _header_block(first_id))
+        write_atomically(directory / CATALOGUE_NAME, _header_block(first_id))
         catalogue = cls(directory)
         for info in files:
             catalogue.put(info)
@@ -159,25 +159,25 @@ class Catalogue:
             return
         write_at(self._file.fd, [info.encode()], RECORD_SIZE * (1 + info.id - self.first_id))
 
-    def compacted(self, oldest_id: int) -> Catalogue:
+    def compact(self, oldest_id: int) -> Catalogue:
         """Drop the records before `oldest_id` once they fill most of the file. Return the catalogue to use."""
         dead = oldest_id - self.first_id
         live = self._file.size() // RECORD_SIZE - 1 - dead
-        if dead < max(live, _WORTH_COMPACTING):
+        if dead < max(live, _MIN_PURGED_TO_COMPACT):
             return self
         path = self._directory / CATALOGUE_NAME
         data = read_at(self._file.fd, max(0, live) * RECORD_SIZE, RECORD_SIZE * (1 + dead))
-        write_file(path, _header_block(oldest_id) + data)
+        write_atomically(path, _header_block(oldest_id) + data)
         return Catalogue(self._directory)
 
-    def preceded_by(self, files: Sequence[FileInfo]) -> Catalogue:
+    def prepend(self, files: Sequence[FileInfo]) -> Catalogue:
         """Prepend `files` (oldest first, ending just before `first_id`) and return the new catalogue."""
         data = read_at(self._file.fd, self._file.size() - RECORD_SIZE, RECORD_SIZE)
         records = b"".join(file.encode() for file in files)
-        write_file(self._directory / CATALOGUE_NAME, _header_block(files[0].id) + records + data)
+        write_atomically(self._directory / CATALOGUE_NAME, _header_block(files[0].id) + records + data)
         return Catalogue(self._directory)
 
-    def cut(self, last_id: int) -> None:
+    def truncate_after(self, last_id: int) -> None:
         size = RECORD_SIZE * (1 + last_id + 1 - self.first_id)
         if self._file.size() > size:
             os.ftruncate(self._file.fd, size)
@@ -192,25 +192,25 @@ def _header_block(first_id: int) -> bytes:
     return header.ljust(RECORD_SIZE, b"\0")
 
 
-def files_in(segments: Segments, state: LogState) -> tuple[int, Sequence[FileInfo]]:
+def scan_files(segments: Segments, state: LogState) -> tuple[int, Sequence[FileInfo]]:
     """Return the id of the first source file that starts in `segments`, and all files from there up to `state`."""
     files: list[FileInfo] = []
     end_pos, closed = 0, False
-    held = file_start = 0  # event bytes so far, and before the last file
+    total = file_start = 0  # event bytes so far, and before the last file
     index = segments.oldest
     while index <= state.index:
         segment = segments.open(segments.containing(index))
         records = segments.records(segment, index, 4096, state.index)
         live = (records["kind"] == Kind.DATA) & (records["flags"] & Flag.CANCELLED == 0)
         sizes = np.where(live, records["end_pos"] - records["start_pos"], 0).astype(np.int64)
-        sums = held + np.cumsum(sizes) - sizes
+        sums = total + np.cumsum(sizes) - sizes
         for at in np.flatnonzero(live & (records["flags"] & (Flag.FILE_START | Flag.FILE_END) != 0)):
             record = records[at]
             if record["flags"] & Flag.FILE_START:
                 if files:
                     end_pos = int(records[at - 1]["end_pos"]) if at else end_pos
-                    left_out = end_pos - FIRST_POSITION - (int(sums[at]) - file_start)
-                    files[-1] = replace(files[-1], end_pos=end_pos, closed=closed, left_out=left_out)
+                    skipped = end_pos - FIRST_POSITION - (int(sums[at]) - file_start)
+                    files[-1] = replace(files[-1], end_pos=end_pos, closed=closed, skipped=skipped)
                 file_start = int(sums[at])
                 located, _ = next(segments.entries(int(record["index"]), int(record["index"])))
                 names = Meta.decode(located.meta).file
@@ -224,6 +224,6 @@ def files_in(segments: Segments, state: LogState) -> tuple[int, Sequence[FileInf
                 )
             closed = bool(record["flags"] & Flag.FILE_END)
         end_pos = int(records[-1]["end_pos"])
-        held += int(sizes.sum())
+        total += int(sizes.sum())
         index += len(records)
     return (files[0].id if files else state.file_id + 1), files

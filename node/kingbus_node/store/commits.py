@@ -14,13 +14,13 @@ from functools import partial
 from pathlib import Path
 
 from kingbus_node.store import durable
-from kingbus_node.store.catalogue import CATALOGUE_NAME, Catalogue, CatalogueReader, FileInfo, files_in
+from kingbus_node.store.catalogue import CATALOGUE_NAME, Catalogue, CatalogueReader, FileInfo, scan_files
 from kingbus_node.store.durable import FileHandle, write_at
 from kingbus_node.store.entry import Flag, Header, Kind
-from kingbus_node.store.entry_offsets import Newest
+from kingbus_node.store.entry_offsets import RecentEntries
 from kingbus_node.store.errors import CorruptLogError
 from kingbus_node.store.index import RECORD_SIZE
-from kingbus_node.store.segments import Segments, fold_stored, mark_cancelled
+from kingbus_node.store.segments import Segments, apply_stored, mark_cancelled
 from kingbus_node.store.state import LogState
 
 logger = logging.getLogger(__name__)
@@ -28,7 +28,7 @@ logger = logging.getLogger(__name__)
 _DATA = int(Kind.DATA)
 
 
-class Commits:
+class CommitApplier:
     """The committed `state` of a log and the files derived from it. The owner must serialize calls."""
 
     def __init__(self, directory: Path, segments: Segments, state: LogState) -> None:
@@ -47,36 +47,36 @@ class Commits:
             self._snapshot = self.state.copy()
         return self._snapshot
 
-    def fold(self, index: int, newest: Newest) -> None:
+    def apply(self, index: int, recent: RecentEntries) -> None:
         """Apply the entries up to `index`, which are committed. Raises OSError."""
         self._snapshot, file_id = None, self.state.file_id
-        while self.state.index < index and (entry := newest.find(self.state.index + 1)) is not None:
+        while self.state.index < index and (entry := recent.find(self.state.index + 1)) is not None:
             header = entry.header
             if header.kind == _DATA and not header.flags & Flag.FILE_START:  # changes nothing but the state
-                self.state.fold(header, entry.meta)
+                self.state.apply(header, entry.meta)
             else:
-                self._apply(header, partial(self.state.fold, header, entry.meta))
+                self._apply(header, partial(self.state.apply, header, entry.meta))
         if self.state.index < index:
             for located, segment in self._segments.entries(self.state.index + 1, index):
-                self._apply(located.header, partial(fold_stored, self.state, located, segment))
+                self._apply(located.header, partial(apply_stored, self.state, located, segment))
         if self.state.file_id != file_id:
             # Sync before the mark records this commit, because `Log.open` trusts any intact record.
             self._pending.append(self._catalogue.sync)
 
-    def settle(self) -> None:
+    def flush_pending(self) -> None:
         """Perform the pending writes. Raises OSError; retry if the disk was full."""
         while self._pending:
             self._pending[0]()
             del self._pending[0]
 
-    def renew_catalogue(self) -> None:
+    def rebuild_catalogue(self) -> None:
         """Rebuild the catalogue if it is corrupt. Raises OSError."""
         self._catalogue = self._open_catalogue()
 
     def compact_catalogue(self) -> None:
         """Compact the catalogue after a purge. Raises OSError."""
         try:
-            self._catalogue = self._catalogue.compacted(self.state.oldest_file)
+            self._catalogue = self._catalogue.compact(self.state.oldest_file)
         except OSError as error:
             if error.errno not in durable.NO_SPACE:
                 raise
@@ -85,7 +85,7 @@ class Commits:
     def add_files(self, files: Sequence[FileInfo]) -> None:
         """Prepend archived files to the catalogue; see `Log.add_files`. Raises OSError."""
         if files and files[-1].id == self._catalogue.first_id - 1:
-            self._catalogue = self._catalogue.preceded_by(files)
+            self._catalogue = self._catalogue.prepend(files)
 
     def reset(self, state: LogState) -> None:
         """Switch to the state and catalogue of the log that has replaced this one."""
@@ -93,16 +93,16 @@ class Commits:
         self._pending.clear()
         self._catalogue = Catalogue(self._directory)
 
-    def _apply(self, header: Header, fold: Callable[[], object]) -> None:
+    def _apply(self, header: Header, apply: Callable[[], object]) -> None:
         state = self.state
-        opened, position, file, first = state.open_index, state.open_pos, state.file, state.first_index
-        fold()
+        open_index, position, file, first = state.open_index, state.open_pos, state.file, state.first_index
+        apply()
         self.purged = self.purged or state.first_index != first
-        if header.kind == Kind.CANCEL and opened is not None:
-            self._pending.append(partial(self._mark_cancelled, opened, header.index, position))
+        if header.kind == Kind.CANCEL and open_index is not None:
+            self._pending.append(partial(self._mark_cancelled, open_index, header.index, position))
         if state.file is not None and state.file_id != (0 if file is None else file.id):
-            both = [FileInfo(*f) for f in (file, state.file) if f is not None]
-            self._pending.append(partial(self._put_files, both))
+            files = [FileInfo(*f) for f in (file, state.file) if f is not None]
+            self._pending.append(partial(self._put_files, files))
 
     def _put_files(self, files: Sequence[FileInfo]) -> None:
         for info in files:
@@ -130,11 +130,11 @@ class Commits:
             known = sum(1 for _ in reader.range(reader.first_id, state.file_id))
             if reader.first_id <= state.oldest_file and reader.first_id + known == state.file_id + 1:
                 catalogue = Catalogue(self._directory)
-                catalogue.cut(state.file_id)
+                catalogue.truncate_after(state.file_id)
                 return catalogue
             logger.warning("%s is missing binlog files; rebuilding it", CATALOGUE_NAME)
         except FileNotFoundError:
             pass
         except CorruptLogError as error:
             logger.warning("%s is corrupt at byte %d; rebuilding it", error.path, error.offset)
-        return Catalogue.create(self._directory, *files_in(self._segments, state))
+        return Catalogue.create(self._directory, *scan_files(self._segments, state))

@@ -18,21 +18,21 @@ import numpy.typing as npt
 
 from kingbus_node.binlog.checksum import bridge
 from kingbus_node.binlog.scan import PACKET_HEADER
-from kingbus_node.store.durable import unreadable
+from kingbus_node.store.durable import read_error
 from kingbus_node.store.entry import CONTINUATION, HEADER_SIZE, MAGIC, OFFSET_MASK, Flag, Kind
 from kingbus_node.store.errors import CorruptLogError, LogClosedError
 from kingbus_node.store.index import Records, entry_sizes
-from kingbus_node.store.retry import CorruptionHandler, hopeless, retry_after_repair
-from kingbus_node.store.segment import SUMMED
+from kingbus_node.store.retry import CorruptionHandler, no_repair, retry_after_repair
+from kingbus_node.store.segment import CRC_STRIDE
 from kingbus_node.store.segments import Segment, Segments
 from kingbus_node.store.watermark import Watermark
 from kingbus_node.util.crc import crc32
 
 Offsets: TypeAlias = npt.NDArray[np.int64]
 
-_RECORDS_AT_ONCE = 4096
+_RECORD_BATCH = 4096
 _IOVECS = 1024
-_KEPT = 65536  # largest buffer that an idle cursor keeps, in bytes
+_MAX_IDLE_BUFFER = 65536  # largest buffer that an idle cursor keeps, in bytes
 _SMALL = 4096  # average entry size below which copying is cheaper than a scattered read
 _Read: TypeAlias = tuple[memoryview, npt.NDArray[np.uint32]]  # payloads; headers, metas and packet tables
 _BODY_CRC = 2  # position of body_crc in an entry header, in 32-bit words
@@ -71,8 +71,8 @@ class Block:
         return int(self.records[-1]["index"])
 
 
-class _Big:
-    """An entry that is returned in pieces. `sums` are its body's running checksums; see `segment.checked_entry`."""
+class _LargeEntry:
+    """An entry that is returned in pieces. `sums` are its body's running checksums; see `segment.verify_entry`."""
 
     def __init__(
         self, record: Records, table: npt.NDArray[np.uint32], data_offset: int, start: int, sums: list[int]
@@ -86,7 +86,7 @@ class _Big:
         self.position = start
 
 
-class _Ahead:
+class _Prefetched:
     """Prefetched index records, with the possible block boundaries computed once."""
 
     def __init__(self, records: Records) -> None:
@@ -122,7 +122,7 @@ class Cursor:
         watermark: Watermark,
         index: int,
         payload_start: int,
-        on_corruption: CorruptionHandler = hopeless,
+        on_corruption: CorruptionHandler = no_repair,
     ) -> None:
         self.on_corruption = on_corruption
         self._segments = segments
@@ -130,10 +130,10 @@ class Cursor:
         self._next = index
         self._skip = payload_start  # bytes to skip in the first entry's payload
         self._segment: Segment | None = None
-        self._changes = watermark.changes
-        self._ahead: _Ahead | None = None  # records before self._at are consumed
+        self._generation = watermark.generation
+        self._prefetched: _Prefetched | None = None  # records before self._at are consumed
         self._at = 0
-        self._big: _Big | None = None
+        self._large: _LargeEntry | None = None
         self._buffer = np.empty(0, np.uint8)
         self._side = np.empty(0, np.uint8)
         self._closed = False
@@ -150,14 +150,14 @@ class Cursor:
     def seek(self, index: int) -> None:
         """Move to the start of entry `index` and release the segment and the buffers until the next `read`."""
         self._next, self._skip = index, 0
-        self._segment = self._ahead = self._big = None
+        self._segment = self._prefetched = self._large = None
         self._buffer = self._side = np.empty(0, np.uint8)
 
-    def relax(self) -> None:
+    def release_buffers(self) -> None:
         """Release large buffers until the next `read`. This invalidates the last block."""
-        if len(self._buffer) > _KEPT:
+        if len(self._buffer) > _MAX_IDLE_BUFFER:
             self._buffer = np.empty(0, np.uint8)
-        if len(self._side) > _KEPT:
+        if len(self._side) > _MAX_IDLE_BUFFER:
             self._side = np.empty(0, np.uint8)
 
     @retry_after_repair
@@ -171,19 +171,19 @@ class Cursor:
             raise ValueError(f"max_bytes is {max_bytes}, expected at least 65536")
         if self._closed:
             raise LogClosedError("the cursor was closed")
-        if self._big is None:
+        if self._large is None:
             run = self._next_run(max_bytes)
             if run is None:
                 return None
             if not self._skip and int(run[0]["payload_len"]) <= max_bytes:
-                return self._whole(run)
-            self._big = self._begin_pieces(run[:1])
-        return self._piece(self._big, max_bytes)
+                return self._read_run(run)
+            self._large = self._begin_pieces(run[:1])
+        return self._read_piece(self._large, max_bytes)
 
     def _next_run(self, max_bytes: int) -> Records | None:
         """Return the records of the next block (at least one), or None at the end of the visible log."""
         while True:
-            ahead = self._ahead
+            ahead = self._prefetched
             if ahead is None or self._at == len(ahead.records):
                 ahead = self._read_ahead()
                 if ahead is None:
@@ -198,30 +198,30 @@ class Cursor:
         self._next += count
         self._skip = 0
 
-    def _read_ahead(self) -> _Ahead | None:
+    def _read_ahead(self) -> _Prefetched | None:
         """Prefetch index records, moving to the next segment at the end of this one."""
         limit = self._watermark.visible_index
         if self._next > limit:
             return None
-        if self._changes != self._watermark.changes:  # log replaced: the open segment's tail may be uncommitted
-            self._segments.renew()
-            self._segment, self._changes = None, self._watermark.changes
+        if self._generation != self._watermark.generation:  # log replaced: the open segment's tail may be uncommitted
+            self._segments.reload_if_replaced()
+            self._segment, self._generation = None, self._watermark.generation
         segment = self._segment
-        records = None if segment is None else self._segments.records(segment, self._next, _RECORDS_AT_ONCE, limit)
+        records = None if segment is None else self._segments.records(segment, self._next, _RECORD_BATCH, limit)
         if segment is None or records is None or not len(records):
             # No segment is open yet, or entry _next begins the following segment.
             segment = self._segment = self._open(self._next)
-            records = self._segments.records(segment, self._next, _RECORDS_AT_ONCE, limit)
+            records = self._segments.records(segment, self._next, _RECORD_BATCH, limit)
         if not len(records):
             raise CorruptLogError(segment.log.path, segment.log.size(), f"entry {self._next} is missing")
-        self._ahead, self._at = _Ahead(records), 0
-        return self._ahead
+        self._prefetched, self._at = _Prefetched(records), 0
+        return self._prefetched
 
     def _open(self, index: int) -> Segment:
-        self._segments.check_held(index, self._watermark.first_index)
+        self._segments.check_retained(index, self._watermark.first_index)
         return self._segments.find(index)
 
-    def _whole(self, run: Records) -> Block:
+    def _read_run(self, run: Records) -> Block:
         """Read a run of entries: payloads into the main buffer; headers, metas and packet tables into the side one."""
         segment = self._segment
         if segment is None:
@@ -234,9 +234,9 @@ class Cursor:
         np.cumsum(side, out=side_bounds[1:])
         total = int(bounds[-1] + side_bounds[-1])
         if total < _SMALL * len(run):
-            data, words = self._gather(segment, run, total, bounds, side_bounds)
+            data, words = self._read_and_copy(segment, run, total, bounds, side_bounds)
         else:
-            data, words = self._spread(segment, run, total, bounds, side_bounds)
+            data, words = self._read_in_place(segment, run, total, bounds, side_bounds)
         counts = run["packet_count"].astype(np.int64)
         first = np.cumsum(counts) - counts
         where = np.repeat((side_bounds[1:] >> 2) - counts - first, counts) + np.arange(int(counts.sum()))
@@ -246,7 +246,9 @@ class Cursor:
         position = int(run[0]["start_pos"])
         return Block(data, run, bounds, packets, table >= CONTINUATION, 0, position, True)
 
-    def _spread(self, segment: Segment, run: Records, total: int, bounds: Offsets, side_bounds: Offsets) -> _Read:
+    def _read_in_place(
+        self, segment: Segment, run: Records, total: int, bounds: Offsets, side_bounds: Offsets
+    ) -> _Read:
         """Read every part into place with one ``preadv``. This avoids a copy, but costs 0.5 µs per part."""
         ends, side_ends = bounds.tolist(), side_bounds.tolist()
         self._reserve(ends[-1], side_ends[-1])
@@ -254,29 +256,31 @@ class Cursor:
         sides = list(map(side.__getitem__, map(slice, side_ends, side_ends[1:])))
         payloads = list(map(data.__getitem__, map(slice, ends, ends[1:])))
         vectors = [part for pair in zip(sides, payloads, strict=True) for part in pair]
-        _scatter(segment, vectors, int(run[0]["offset"]), total)
+        _read_into(segment, vectors, int(run[0]["offset"]), total)
         words = self._side[: side_ends[-1]].view("<u4")
-        sums = _sums(segment, run, side_bounds[:-1] >> 2, words)
+        sums = _body_crcs(segment, run, side_bounds[:-1] >> 2, words)
         for k, expected in enumerate(sums.tolist()):
             if crc32(payloads[k], crc32(sides[k][HEADER_SIZE:])) != expected:
                 raise _corrupt_body(segment, run[k])
         return data[: ends[-1]], words
 
-    def _gather(self, segment: Segment, run: Records, total: int, bounds: Offsets, side_bounds: Offsets) -> _Read:
-        """Read once, then copy the parts together. For small entries this is three times as fast as `_spread`."""
+    def _read_and_copy(
+        self, segment: Segment, run: Records, total: int, bounds: Offsets, side_bounds: Offsets
+    ) -> _Read:
+        """Read once, then copy the parts together. For small entries this is three times as fast as `_read_in_place`."""
         self._reserve(total, 0)
-        everything = self._buffer.data[:total]
-        _scatter(segment, [everything], int(run[0]["offset"]), total)
+        raw = self._buffer.data[:total]
+        _read_into(segment, [raw], int(run[0]["offset"]), total)
         at = bounds + side_bounds  # where each entry begins, and where the last one ends
         heads, payloads = at.tolist(), (bounds[:-1] + side_bounds[1:]).tolist()
-        side = b"".join(map(everything.__getitem__, map(slice, heads, payloads)))
-        data = bytearray().join(map(everything.__getitem__, map(slice, payloads, heads[1:])))
+        side = b"".join(map(raw.__getitem__, map(slice, heads, payloads)))
+        data = bytearray().join(map(raw.__getitem__, map(slice, payloads, heads[1:])))
         words = np.frombuffer(side, "<u4")
-        sums = _sums(segment, run, side_bounds[:-1] >> 2, words)
-        _check_bodies(segment, run, everything, at, sums)
+        sums = _body_crcs(segment, run, side_bounds[:-1] >> 2, words)
+        _check_bodies(segment, run, raw, at, sums)
         return memoryview(data), words
 
-    def _begin_pieces(self, record: Records) -> _Big:
+    def _begin_pieces(self, record: Records) -> _LargeEntry:
         """Verify a whole large entry. Each piece is verified again, as a slow replica may read it hours later."""
         segment = self._segment
         if segment is None:
@@ -286,48 +290,48 @@ class Cursor:
         length = HEADER_SIZE + int(row["meta_len"]) + 4 * int(row["packet_count"])
         self._reserve(0, length)
         offset = int(row["offset"])
-        _scatter(segment, [self._side.data[:length]], offset, length)
+        _read_into(segment, [self._side.data[:length]], offset, length)
         words = self._side[:length].view("<u4")
         table = words[len(words) - int(row["packet_count"]) :].copy()
-        return _Big(record, table, offset + length, self._skip, sums)
+        return _LargeEntry(record, table, offset + length, self._skip, sums)
 
-    def _piece(self, big: _Big, max_bytes: int) -> Block:
+    def _read_piece(self, large: _LargeEntry, max_bytes: int) -> Block:
         segment = self._segment
         if segment is None:
             raise LogClosedError("the cursor was closed")
-        start = big.position
-        end = min(start + max_bytes, big.length)
-        first = int(np.searchsorted(big.offsets, start))
-        stop = int(np.searchsorted(big.offsets, end))  # packets first … behind - 1 begin in this piece
-        whole = end == big.length or (stop < len(big.offsets) and int(big.offsets[stop]) == end)
-        if not whole and stop > first and int(big.offsets[stop - 1]) > start:
+        start = large.position
+        end = min(start + max_bytes, large.length)
+        first = int(np.searchsorted(large.offsets, start))
+        stop = int(np.searchsorted(large.offsets, end))  # packets first … behind - 1 begin in this piece
+        whole = end == large.length or (stop < len(large.offsets) and int(large.offsets[stop]) == end)
+        if not whole and stop > first and int(large.offsets[stop - 1]) > start:
             stop -= 1  # the last packet does not fit, so it begins the next piece
-            end = int(big.offsets[stop])
-        data = self._part(segment, big, start, end)
-        big.position = end
-        complete = end == big.length
+            end = int(large.offsets[stop])
+        data = self._read_range(segment, large, start, end)
+        large.position = end
+        complete = end == large.length
         if complete:
-            self._big = None
+            self._large = None
             self._advance(1)
         bounds = np.array([0, end - start], np.int64)
-        packets = big.offsets[first:stop] - start
+        packets = large.offsets[first:stop] - start
         # Subtract the framing before this piece: a header per packet, and a 0x00 before each event.
-        framing = PACKET_HEADER * first + int(np.count_nonzero(~big.continuation[:first]))
-        position = int(big.record[0]["start_pos"]) + start - framing
-        return Block(data, big.record, bounds, packets, big.continuation[first:stop], start, position, complete)
+        framing = PACKET_HEADER * first + int(np.count_nonzero(~large.continuation[:first]))
+        position = int(large.record[0]["start_pos"]) + start - framing
+        return Block(data, large.record, bounds, packets, large.continuation[first:stop], start, position, complete)
 
-    def _part(self, segment: Segment, big: _Big, start: int, end: int) -> memoryview:
+    def _read_range(self, segment: Segment, large: _LargeEntry, start: int, end: int) -> memoryview:
         """Return ``payload[start:end]``, verified by reading out to the nearest running checksums."""
-        body = int(big.record[0]["offset"]) + HEADER_SIZE
-        before = big.data_offset - body
-        low = (before + start) // SUMMED * SUMMED
-        high = min(-(-(before + end) // SUMMED) * SUMMED, before + big.length)
+        body = int(large.record[0]["offset"]) + HEADER_SIZE
+        before = large.data_offset - body
+        low = (before + start) // CRC_STRIDE * CRC_STRIDE
+        high = min(-(-(before + end) // CRC_STRIDE) * CRC_STRIDE, before + large.length)
         self._reserve(high - low, 0)
         data = self._buffer.data[: high - low]
-        _scatter(segment, [data], body + low, high - low)
-        first, last = low // SUMMED, -(-high // SUMMED)
-        if crc32(data, big.sums[first - 1] if first else 0) != big.sums[last - 1]:
-            raise _corrupt_body(segment, big.record[0])
+        _read_into(segment, [data], body + low, high - low)
+        first, last = low // CRC_STRIDE, -(-high // CRC_STRIDE)
+        if crc32(data, large.sums[first - 1] if first else 0) != large.sums[last - 1]:
+            raise _corrupt_body(segment, large.record[0])
         return data[before + start - low : before + end - low]
 
     def _reserve(self, data: int, side: int) -> None:
@@ -337,7 +341,9 @@ class Cursor:
             self._side = np.empty((side + 4095) // 4096 * 4096, np.uint8)
 
 
-def _sums(segment: Segment, run: Records, starts: Offsets, words: npt.NDArray[np.uint32]) -> npt.NDArray[np.uint32]:
+def _body_crcs(
+    segment: Segment, run: Records, starts: Offsets, words: npt.NDArray[np.uint32]
+) -> npt.NDArray[np.uint32]:
     """Return the body checksums from a run's headers, after checking that the headers match the index."""
     wrong = (words[starts] != MAGIC) | (words[starts + 4] != (run["index"] & 0xFFFFFFFF))
     if wrong.any():
@@ -346,9 +352,7 @@ def _sums(segment: Segment, run: Records, starts: Offsets, words: npt.NDArray[np
     return words[starts + _BODY_CRC]
 
 
-def _check_bodies(
-    segment: Segment, run: Records, everything: memoryview, at: Offsets, sums: npt.NDArray[np.uint32]
-) -> None:
+def _check_bodies(segment: Segment, run: Records, raw: memoryview, at: Offsets, sums: npt.NDArray[np.uint32]) -> None:
     """Verify the bodies of adjacent entries with one CRC call. This destroys the headers between them.
 
     The header after each body is overwritten with that body's checksum, followed by bytes that reset the CRC register.
@@ -358,24 +362,22 @@ def _check_bodies(
     rows[:, 0] = sums[:-1]
     rows[:, 1:] = _BRIDGE_WORDS
     # View a header at every byte offset, so that one assignment overwrites them all.
-    headers: npt.NDArray[np.void] = np.ndarray(
-        (len(everything) - HEADER_SIZE + 1,), _HEADER_ROW, everything, strides=(1,)
-    )
+    headers: npt.NDArray[np.void] = np.ndarray((len(raw) - HEADER_SIZE + 1,), _HEADER_ROW, raw, strides=(1,))
     headers[at[1:-1]] = rows.view(_HEADER_ROW).reshape(-1)
-    if crc32(everything[HEADER_SIZE:]) == int(sums[-1]):
+    if crc32(raw[HEADER_SIZE:]) == int(sums[-1]):
         return
     for row, start, end, expected in zip(run, at[:-1].tolist(), at[1:].tolist(), sums.tolist(), strict=True):
-        if crc32(everything[start + HEADER_SIZE : end]) != expected:
+        if crc32(raw[start + HEADER_SIZE : end]) != expected:
             raise _corrupt_body(segment, row)
     raise AssertionError("unreachable: the combined checksum is wrong, but every body is correct")
 
 
 def _corrupt_body(segment: Segment, row: np.void) -> CorruptLogError:
-    what = f"the body of entry {int(row['index'])} does not match its checksum"
-    return CorruptLogError(segment.log.path, int(row["offset"]), what)
+    problem = f"the body of entry {int(row['index'])} does not match its checksum"
+    return CorruptLogError(segment.log.path, int(row["offset"]), problem)
 
 
-def _scatter(segment: Segment, vectors: list[memoryview], offset: int, total: int) -> None:
+def _read_into(segment: Segment, vectors: list[memoryview], offset: int, total: int) -> None:
     """Fill `vectors` from the ``.log``. Raises CorruptLogError if the file is too short."""
     end = offset + total
     for at in range(0, len(vectors), _IOVECS):
@@ -384,7 +386,7 @@ def _scatter(segment: Segment, vectors: list[memoryview], offset: int, total: in
             try:
                 got = os.preadv(segment.log.fd, part, offset)
             except OSError as error:
-                raise unreadable(segment.log, offset, error) from error
+                raise read_error(segment.log, offset, error) from error
             if not got:
                 raise CorruptLogError(
                     segment.log.path, offset, f"the file is truncated by {end - offset} bytes or more"

@@ -74,7 +74,7 @@ class FileSlice:
         try:
             data = read_at(self._file.fd, self._size, self._offset)
         except OSError as error:
-            raise unreadable(self._file, self._offset, error) from error
+            raise read_error(self._file, self._offset, error) from error
         if len(data) < self._size:
             raise OSError(errno.EIO, f"file is {self._size - len(data)} bytes too short", str(self._file.path))
         return data
@@ -87,7 +87,7 @@ class FileSlice:
         try:
             sent = os.sendfile(socket, self._file.fd, self._offset, self._size)
         except OSError as error:
-            raise unreadable(self._file, self._offset, error) from error
+            raise read_error(self._file, self._offset, error) from error
         if not sent:
             raise OSError(errno.EIO, f"file is {self._size} bytes too short", str(self._file.path))
         return sent
@@ -103,7 +103,7 @@ class FileSlice:
         return FileSlice(self._file, self._offset, self._size + other._size)
 
 
-def unreadable(file: FileHandle, offset: int, error: OSError) -> CorruptLogError | OSError:
+def read_error(file: FileHandle, offset: int, error: OSError) -> CorruptLogError | OSError:
     """Return the exception to raise for a failed read: CorruptLogError for EIO, otherwise `error` itself."""
     return CorruptLogError(file.path, offset, f"read failed: {error}") if error.errno == errno.EIO else error
 
@@ -163,7 +163,7 @@ def fsync_directory(path: Path) -> None:
         os.close(fd)
 
 
-def write_file(path: Path, data: Buffer) -> None:
+def write_atomically(path: Path, data: Buffer) -> None:
     """Replace a file atomically and durably: a crash leaves either the old or the new content."""
     temporary = path.with_name(path.name + ".tmp")
     try:

@@ -241,7 +241,7 @@ class Entry:
 
     `payload`: any buffer. It is not copied, so it must not change until the entry is appended.
     `packets`: uint32 offsets in the payload, with `CONTINUATION` bits.
-    `sound`: each packet is one event whose own CRC32 was verified, so large ones need not be read again for `body_crc`.
+    `crcs_verified`: each packet is one event whose own CRC32 was verified, so large ones need not be read again for `body_crc`.
     """
 
     kind: Kind
@@ -257,10 +257,10 @@ class Entry:
     transaction_count: int = 0
     index: int = 0
     term: int = 0
-    sound: bool = False
+    crcs_verified: bool = False
 
     @property
-    def cost(self) -> int:
+    def approx_size(self) -> int:
         """The entry's approximate size in memory and in the log, in bytes, for limiting data in flight."""
         return HEADER_SIZE + len(self.meta.gtids) + 4 * len(self.packets) + len(self.payload)
 
@@ -295,7 +295,7 @@ def prepare(entry: Entry) -> Encoded:
             f"expected at most {MAX_META} and {MAX_PAYLOAD}"
         )
     crc = crc32(table, crc32(meta))
-    if entry.sound and combine is not None:
+    if entry.crcs_verified and combine is not None:
         crc = crc_assuming_valid(
             entry.payload, entry.packets.astype(np.int64), len(entry.payload), crc, min_skip=_BIG_EVENT
         )
@@ -333,17 +333,17 @@ def encode(entry: Entry, index: int, term: int, unsynced: int) -> tuple[Header, 
 
 def parse(data: Buffer, offset: int = 0) -> Encoded:
     """Verify the entry at `offset` for appending to a log. The body is a view of `data`. Raises InvalidEntryError."""
-    header, view = _verified(data, offset)
+    header, view = _verify(data, offset)
     return Encoded(header, Meta.decode(view[: header.meta_len]), (view,) if len(view) else ())
 
 
 def decode(data: Buffer, offset: int = 0) -> tuple[Entry, Header]:
     """Verify and decode the entry at `offset`; its payload is a view of `data`. Raises InvalidEntryError."""
-    header, view = _verified(data, offset)
+    header, view = _verify(data, offset)
     return assemble(header, view), header
 
 
-def _verified(data: Buffer, offset: int) -> tuple[Header, memoryview]:
+def _verify(data: Buffer, offset: int) -> tuple[Header, memoryview]:
     header = parse_header(data, offset)
     if isinstance(header, str):
         raise InvalidEntryError(header)

@@ -19,7 +19,7 @@ _CAPACITY = 1024  # size of the cache, in entries
 _MAX_META = 4096  # entries with a larger meta (in bytes) are not cached
 
 
-class Place(NamedTuple):
+class EntryLocation(NamedTuple):
     """The location of an entry in its segment file: `size` bytes at `offset`."""
 
     index: int  # type: ignore[assignment]  # shadows the unused tuple.index
@@ -38,17 +38,17 @@ class RecentEntry(NamedTuple):
     offset: int
 
 
-class Newest:
-    """A cache of the newest entries. Only the appending thread changes it; any thread may call `find` or `places`."""
+class RecentEntries:
+    """A cache of the newest entries. Only the appending thread changes it; any thread may call `find` or `locate`."""
 
     def __init__(self) -> None:
         self._ring: list[RecentEntry | None] = [None] * _CAPACITY  # a ring, keyed by entry index
 
-    def remember(self, entries: Sequence[RecentEntry]) -> None:
+    def add(self, entries: Sequence[RecentEntry]) -> None:
         for entry in entries:
             self._ring[entry.header.index % _CAPACITY] = entry if entry.header.meta_len <= _MAX_META else None
 
-    def forget_from(self, index: int) -> None:
+    def evict_from(self, index: int) -> None:
         """Evict entry `index` and all later ones, before they are truncated."""
         self._ring = [None if entry is None or entry.header.index >= index else entry for entry in self._ring]
 
@@ -57,24 +57,24 @@ class Newest:
         entry = self._ring[index % _CAPACITY]
         return entry if entry is not None and entry.header.index == index else None
 
-    def places(self, first: int, last: int, max_bytes: int) -> tuple[int, list[Place]] | None:
-        """Return the segment of entry `first` and locations as `recorded_places` does, or None on a cache miss."""
+    def locate(self, first: int, last: int, max_bytes: int) -> tuple[int, list[EntryLocation]] | None:
+        """Return the segment of entry `first` and locations as `locate_in_index` does, or None on a cache miss."""
         entry = self.find(first)
         if entry is None:
             return None
-        segment, left, places = entry.segment, max_bytes, list[Place]()
+        segment, left, locations = entry.segment, max_bytes, list[EntryLocation]()
         while entry is not None and entry.segment == segment and first <= last:
             header = entry.header
             left -= header.size
-            if left < 0 and places:
+            if left < 0 and locations:
                 break
-            places.append(Place(first, header.term, header.kind, entry.offset, header.size))
+            locations.append(EntryLocation(first, header.term, header.kind, entry.offset, header.size))
             first += 1
             entry = self.find(first)
-        return segment, places
+        return segment, locations
 
 
-def recorded_places(segments: Segments, first: int, last: int, max_bytes: int) -> tuple[Segment, list[Place]]:
+def locate_in_index(segments: Segments, first: int, last: int, max_bytes: int) -> tuple[Segment, list[EntryLocation]]:
     """Locate entries from `first`: at least one, up to `last`, `max_bytes` or the segment's end. Raises PurgedError."""
     segment, record = segments.record(first)
     records = segments.records(segment, first, min(last - first + 1, 4096), last)
@@ -84,4 +84,4 @@ def recorded_places(segments: Segments, first: int, last: int, max_bytes: int) -
         count -= 1
     records = records[: max(1, count)]
     columns = (records["index"], records["term"], records["kind"], records["offset"], entry_sizes(records))
-    return segment, list(map(Place._make, zip(*(column.tolist() for column in columns), strict=True)))
+    return segment, list(map(EntryLocation._make, zip(*(column.tolist() for column in columns), strict=True)))

@@ -60,11 +60,11 @@ class PurgedError(StoreError):
     """The requested entry or file is older than the oldest retained one."""
 
 
-class LaterError(StoreError):
+class RetryLaterError(StoreError):
     """The requested data exists but is temporarily unavailable. The caller should retry."""
 
 
-class BeingReplacedError(LaterError):
+class BeingReplacedError(RetryLaterError):
     """A reader timed out while the log was being replaced. The replacement will finish, or the node will exit."""
 
 
@@ -92,7 +92,7 @@ class PositionInsideEventError(NoEventError):
         super().__init__(f"position {position} of {name} is inside the event that starts at {event_start}")
 
 
-class PositionLeftOutError(NoEventError):
+class PositionSkippedError(NoEventError):
     """A position is in a range that the source skipped as already logged. The preceding event ends at `before`."""
 
     def __init__(self, name: str, position: int, before: int) -> None:
@@ -102,5 +102,5 @@ class PositionLeftOutError(NoEventError):
         )
 
 
-class UnknownLogError(StoreError):
+class UnknownFileNameError(StoreError):
     """No retained source file has the given name."""

@@ -72,7 +72,7 @@ def pack_record(row: tuple[int, ...]) -> bytes:
     return words[:-2] + check.to_bytes(2, "little")
 
 
-def intact(records: Records, first_index: int) -> bool:
+def is_intact(records: Records, first_index: int) -> bool:
     """Return whether the records are intact and numbered consecutively from `first_index`."""
     if not len(records):
         return True

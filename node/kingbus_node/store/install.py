@@ -14,39 +14,39 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from kingbus_node.store.catalogue import CATALOGUE_NAME
-from kingbus_node.store.durable import fsync_directory, write_file
+from kingbus_node.store.durable import fsync_directory, write_atomically
 from kingbus_node.store.errors import CorruptLogError
 from kingbus_node.store.marks import MARK_NAME
 from kingbus_node.store.segment import index_path, list_segments, log_path
 
 INCOMING = "incoming"
-ADOPT_NAME = "adopt"
+MARKER_NAME = "adopt"
 IDENTITY_NAME = "identity"
 
 
-def begin_adoption(directory: Path, firsts: Sequence[int]) -> None:
-    """Durably record that the log in ``incoming`` replaces this one. `firsts` are its segments' first indexes."""
+def begin_install(directory: Path, first_indexes: Sequence[int]) -> None:
+    """Durably record that the log in ``incoming`` replaces this one. `first_indexes` are its segments' first indexes."""
     fsync_directory(directory / INCOMING)
-    write_file(directory / ADOPT_NAME, json.dumps(list(firsts)).encode())
+    write_atomically(directory / MARKER_NAME, json.dumps(list(first_indexes)).encode())
 
 
-def finish_adoption(directory: Path) -> bool:
+def finish_install(directory: Path) -> bool:
     """Complete a pending replacement and return whether there was one. Raises OSError or CorruptLogError."""
-    marker, incoming = directory / ADOPT_NAME, directory / INCOMING
+    marker, incoming = directory / MARKER_NAME, directory / INCOMING
     if not marker.exists():
         if incoming.exists() and not any(path.suffix in (".log", ".part") for path in incoming.iterdir()):
             shutil.rmtree(incoming)  # left over from a completed replacement
         return False
     try:
-        firsts = {int(first) for first in json.loads(marker.read_bytes())}
+        first_indexes = {int(first) for first in json.loads(marker.read_bytes())}
     except (ValueError, TypeError) as error:
         raise CorruptLogError(marker, 0, f"expected a JSON list of segments: {error}") from error
     for old in list_segments(directory):
-        if old not in firsts:
+        if old not in first_indexes:
             log_path(directory, old).unlink()
             index_path(directory, old).unlink(missing_ok=True)
     names = [MARK_NAME, CATALOGUE_NAME, IDENTITY_NAME]
-    for first in sorted(firsts):
+    for first in sorted(first_indexes):
         names += [index_path(directory, first).name, log_path(directory, first).name]
     for name in names:
         if (incoming / name).exists():

@@ -25,10 +25,10 @@ from kingbus_node.binlog.constants import Buffer
 from kingbus_node.store import durable
 from kingbus_node.store.active import ActiveSegment
 from kingbus_node.store.catalogue import Catalogue, CatalogueReader, FileInfo
-from kingbus_node.store.commits import Commits
+from kingbus_node.store.commits import CommitApplier
 from kingbus_node.store.durable import FileHandle, FileSlice, HardState, fsync_directory
 from kingbus_node.store.entry import Encoded, Entry, Header, Kind, Meta
-from kingbus_node.store.entry_offsets import Newest, Place, RecentEntry, recorded_places
+from kingbus_node.store.entry_offsets import EntryLocation, RecentEntries, RecentEntry, locate_in_index
 from kingbus_node.store.errors import (
     CorruptLogError,
     InvalidEntryError,
@@ -40,13 +40,13 @@ from kingbus_node.store.errors import (
     StoreError,
 )
 from kingbus_node.store.index import Records
-from kingbus_node.store.install import begin_adoption, finish_adoption
+from kingbus_node.store.install import begin_install, finish_install
 from kingbus_node.store.marks import Mark, MarkFile, read_hard_state, write_hard_state
-from kingbus_node.store.recovery import index_fits, make_index, recover_tail, remove_leftovers, repair_indexes
+from kingbus_node.store.recovery import index_matches, recover_tail, remove_leftovers, repair_indexes, write_index
 from kingbus_node.store.reset import begin_reset, finish_reset
-from kingbus_node.store.retry import CorruptionHandler, hopeless, retry_after_repair
+from kingbus_node.store.retry import CorruptionHandler, no_repair, retry_after_repair
 from kingbus_node.store.segment import Located, SegmentFile, SegmentHeader, index_path, list_segments, log_path
-from kingbus_node.store.segments import Elsewhere, Segments, derive_record
+from kingbus_node.store.segments import RemoteSegments, Segments, derive_record
 from kingbus_node.store.state import LogState
 from kingbus_node.store.watermark import Watermark
 
@@ -87,17 +87,17 @@ class Log:
         self._sync_lock = threading.Lock()  # these three are always taken in this order
         self._append_lock = threading.Lock()
         self._commit_lock = threading.Lock()
-        self.on_corruption: CorruptionHandler = hopeless
+        self.on_corruption: CorruptionHandler = no_repair
         """Called when a read hits corruption. It must not block, because the Raft thread reads here too."""
         self.on_drop: Callable[[], None] = lambda: None
         """Called after segments are removed. Their space is not freed while a process has them open."""
         self._failure: OSError | None = None
-        self._refused = float("-inf")
+        self._disk_full_at = float("-inf")
         self._closed = False
-        self._unreadable = ""
-        self._newest = Newest()  # changed under the append lock
+        self._last_read_error = ""
+        self._recent = RecentEntries()  # changed under the append lock
         self._hard_state = read_hard_state(directory)
-        finish_adoption(directory)
+        finish_install(directory)
         remove_leftovers(directory)
         finish_reset(directory)
         self._marks = MarkFile(directory)
@@ -121,7 +121,7 @@ class Log:
         self._active = ActiveSegment(directory, tail.first_index, tail.end)
         self._last_index = self._durable_index = tail.last_index
         state = self._segments.state_at(commit_index)
-        self._commits = Commits(directory, self._segments, state)
+        self._applier = CommitApplier(directory, self._segments, state)
         self._visible_index = state.visible_index
         self._tail = state.copy() if commit_index == tail.last_index else self._segments.state_at(tail.last_index)
         self._watermark = Watermark.create(directory)
@@ -188,7 +188,7 @@ class Log:
     @property
     def retained_index(self) -> int:
         """The first entry of the oldest retained source file. Earlier entries stay until their segment is removed."""
-        return max(self._commits.state.first_index, self._segments.oldest)
+        return max(self._applier.state.first_index, self._segments.oldest)
 
     @property
     def last_index(self) -> int:
@@ -220,19 +220,19 @@ class Log:
 
     @property
     def failure(self) -> OSError | None:
-        """The disk error that made the log unusable until it is reopened. For a full disk, see `refused_at`."""
+        """The disk error that made the log unusable until it is reopened. For a full disk, see `disk_full_at`."""
         return self._failure
 
     @property
-    def refused_at(self) -> float:
+    def disk_full_at(self) -> float:
         """When a write last failed because the disk was full (`time.monotonic`); minus infinity if never."""
-        return self._refused
+        return self._disk_full_at
 
     @property
     def state(self) -> LogState:
         """The state after the committed entries. The copy is shared: callers must not modify it."""
         with self._commit_lock:
-            return self._commits.snapshot()
+            return self._applier.snapshot()
 
     @property
     def tail_state(self) -> LogState:
@@ -250,13 +250,13 @@ class Log:
         try:
             write_hard_state(self._directory, state)
         except OSError as error:
-            raise self._refusal(error, "storing term and vote") from error
+            raise self._write_error(error, "storing term and vote") from error
         self._hard_state = state
 
     def stats(self) -> StoreStats:
         disk = os.statvfs(self._directory)
         with self._commit_lock:
-            first = self._commits.state.first_index
+            first = self._applier.state.first_index
         oldest = self._oldest_timestamp(first)
         segments = self.segment_files()
         size = sum(segment.size + segment.index_size for segment in segments)
@@ -271,15 +271,15 @@ class Log:
         except PurgedError:
             pass  # purged just now
         except (CorruptLogError, OSError) as error:
-            if str(error) != self._unreadable:
+            if str(error) != self._last_read_error:
                 logger.warning("the oldest events cannot be read: %s", error)
-            self._unreadable = str(error)
+            self._last_read_error = str(error)
         return 0
 
     def segment_files(self) -> list[SegmentFile]:
         """Return the segments, oldest first."""
         found: list[SegmentFile] = []
-        active, firsts = self._active, self._segments.firsts
+        active, firsts = self._active, self._segments.first_indexes
         for first, following in pairwise([*firsts, 0]):
             with contextlib.suppress(FileNotFoundError):  # purged just now
                 log, index = log_path(self._directory, first).stat(), index_path(self._directory, first).stat()
@@ -304,27 +304,27 @@ class Log:
         return int(self._segments.record(self._check_exists(index))[1][0]["term"])
 
     def entry_bytes(self, first: int, last: int, max_bytes: int) -> bytes:
-        """Return the stored bytes of the entries that `places` selects. The receiver must verify the checksums."""
-        file, places = self.places(first, last, max_bytes)
-        start = places[0].offset
-        return bytes(FileSlice(file, start, places[-1].offset + places[-1].size - start))
+        """Return the stored bytes of the entries that `locations` selects. The receiver must verify the checksums."""
+        file, locations = self.locate_entries(first, last, max_bytes)
+        start = locations[0].offset
+        return bytes(FileSlice(file, start, locations[-1].offset + locations[-1].size - start))
 
-    def places(self, first: int, last: int, max_bytes: int) -> tuple[FileHandle, list[Place]]:
+    def locate_entries(self, first: int, last: int, max_bytes: int) -> tuple[FileHandle, list[EntryLocation]]:
         """Locate consecutive entries from `first`: at least one, and up to `last`, `max_bytes` or the segment's end.
 
         Raises PurgedError, StoreError if there is no such entry, or CorruptLogError if the file is too short.
         """
         self._check_exists(last)
         self._check_exists(first)
-        newest = self._newest.places(first, last, max_bytes)
-        if newest is None:
-            segment, places = recorded_places(self._segments, first, last, max_bytes)
+        cached = self._recent.locate(first, last, max_bytes)
+        if cached is None:
+            segment, locations = locate_in_index(self._segments, first, last, max_bytes)
         else:
-            segment, places = self._segments.open(newest[0]), newest[1]
-        end = places[-1].offset + places[-1].size
+            segment, locations = self._segments.open(cached[0]), cached[1]
+        end = locations[-1].offset + locations[-1].size
         if segment.log.size() < end:
             raise CorruptLogError(segment.log.path, segment.log.size(), "the file ends inside an entry")
-        return segment.log, places
+        return segment.log, locations
 
     def records_from(self, index: int, last: int) -> Records:
         """Return 1 to 4096 records from `index`, up to `last` or the segment's end. Raises StoreError if absent."""
@@ -365,7 +365,7 @@ class Log:
                         self._flush(pending)
                         self._roll()
                         pending = _Pending(self._active)
-                    self._tail.fold(header, entry.meta)
+                    self._tail.apply(header, entry.meta)
                     located = Located(pending.end, header, b"")
                     pending.rows.append(derive_record(located, self._tail))
                     pending.buffers += (header.encode(), *entry.body)
@@ -379,7 +379,7 @@ class Log:
                 else:
                     with contextlib.suppress(OSError):  # hide the partial entry; reopening would truncate it anyway
                         self._active.trim()
-                raise self._refusal(error, "appending to the log") from error
+                raise self._write_error(error, "appending to the log") from error
             except BaseException:
                 self._undo(before + 1)
                 raise
@@ -389,7 +389,7 @@ class Log:
         if pending.rows:
             self._active.write(pending.buffers, pending.rows, pending.end)
             self._last_index = pending.last_index
-            self._newest.remember(pending.recent)
+            self._recent.add(pending.recent)
 
     def seal(self) -> None:
         """Finish the active segment before it is full. It must hold at least one entry. Raises OSError."""
@@ -420,7 +420,7 @@ class Log:
                 try:
                     active.pad(self._segment_bytes)
                 except OSError as error:
-                    raise self._failed(error, "preallocating the log") from error
+                    raise self._fail(error, "preallocating the log") from error
             try:
                 active.make_durable(end, self._durable_index)
                 with self._append_lock:
@@ -436,7 +436,7 @@ class Log:
             except OSError as error:
                 with self._append_lock, contextlib.suppress(OSError):
                     active.trim()  # the padding may be what did not fit
-                raise self._refusal(error, "syncing the log") from error
+                raise self._write_error(error, "syncing the log") from error
             return self._durable_index
 
     def flush_mark(self) -> None:
@@ -446,7 +446,7 @@ class Log:
             try:
                 self._try_write_mark(lambda: self._marks.record_commit(self._commit_index))
             except OSError as error:
-                raise self._failed(error, "writing the durability mark") from error
+                raise self._fail(error, "writing the durability mark") from error
 
     def commit(self, index: int, *, defer_mark: bool = False) -> int:
         """Apply the entries up to `index`, publish whole transactions to readers, and return `visible_index`.
@@ -463,34 +463,34 @@ class Log:
             if index > self._last_index:
                 raise StoreError(f"cannot commit entry {index}: the last entry is {self._last_index}")
             try:
-                self._commits.fold(index, self._newest)
-                if self._settle():
+                self._applier.apply(index, self._recent)
+                if self._flush_pending():
                     self._publish(defer_mark)
             except OSError as error:
-                raise self._failed(error, "committing entries") from error
+                raise self._fail(error, "committing entries") from error
             return self._visible_index
 
-    def _settle(self) -> bool:
+    def _flush_pending(self) -> bool:
         """Perform the pending derived writes. Return False if the disk is full."""
         try:
-            self._commits.settle()
+            self._applier.flush_pending()
         except OSError as error:
             if error.errno not in durable.NO_SPACE:
                 raise
-            self._refusal(error, "committing entries")
+            self._write_error(error, "committing entries")
             return False
         return True
 
     def _publish(self, defer_mark: bool) -> None:
-        state = self._commits.state
+        state = self._applier.state
         self._watermark.publish(state.visible_index, state.index)
         self._commit_index, self._visible_index = state.index, state.visible_index
-        if not defer_mark or self._commits.purged:
+        if not defer_mark or self._applier.purged:
             self._try_write_mark(lambda: self._marks.record_commit(state.index))
-        if self._commits.purged:
+        if self._applier.purged:
             self._drop_before(state.first_index)
-            self._commits.compact_catalogue()
-            self._commits.purged = False
+            self._applier.compact_catalogue()
+            self._applier.purged = False
 
     def publish_contact(self, nanoseconds: int) -> None:
         """Publish when this node was last caught up with a quorum (`time.monotonic_ns`), for the readers' lease."""
@@ -504,25 +504,25 @@ class Log:
             self._check_usable()
             if index > self._last_index:
                 return
-            if index <= self._commits.state.index:
+            if index <= self._applier.state.index:
                 raise StoreError(
-                    f"cannot remove entry {index}: everything up to {self._commits.state.index} is committed"
+                    f"cannot remove entry {index}: everything up to {self._applier.state.index} is committed"
                 )
             try:
-                self._cut(index)
+                self._truncate(index)
             except OSError as error:
-                raise self._failed(error, "truncating the log") from error
+                raise self._fail(error, "truncating the log") from error
 
     def _undo(self, index: int) -> None:
         try:
-            self._cut(index)
+            self._truncate(index)
         except OSError as error:
-            raise self._failed(error, "rolling back an append") from error
+            raise self._fail(error, "rolling back an append") from error
 
-    def _cut(self, index: int) -> None:
+    def _truncate(self, index: int) -> None:
         """Truncate so that `index` is the next entry. The caller holds the append lock."""
         tail = self._segments.state_at(index - 1)  # first, so that nothing is truncated if this hits corruption
-        self._newest.forget_from(index)
+        self._recent.evict_from(index)
         self._active.trim()
         if index <= self._last_index:
             segment, record = self._segments.record(index)
@@ -532,14 +532,14 @@ class Log:
                 # Move the mark back first, durably: it must never point past the end of the log.
                 term = self.term_of(index - 1)
                 self._marks.write(Mark(keep, offset, index - 1, term, min(self._commit_index, index - 1)), durable=True)
-            dropped = [first for first in self._segments.firsts if first > keep]
+            dropped = [first for first in self._segments.first_indexes if first > keep]
             for first in reversed(dropped):
                 self._unlink(first)
             self._segments.evict(keep)
             if dropped:
                 fsync_directory(self._directory)
                 self._active = ActiveSegment(self._directory, keep, offset)
-            self._active.cut(index, offset)
+            self._active.truncate(index, offset)
             self._last_index = index - 1
         self._tail = tail
 
@@ -552,59 +552,59 @@ class Log:
         """
         with self._sync_lock, self._append_lock, self._commit_lock:
             self._check_usable()
-            committed = self._commits.state.index
+            committed = self._applier.state.index
             if state.index <= committed:
                 raise StoreError(f"cannot reset the log to entry {state.index}: entry {committed} is already committed")
             try:
                 self._replace(state.copy())
             except OSError as error:
-                raise self._failed(error, "replacing the log") from error
+                raise self._fail(error, "replacing the log") from error
 
     def _replace(self, state: LogState) -> None:
         first = state.index + 1
         begin_reset(self._directory, SegmentHeader(first, state.term, state.to_json()))
-        self._watermark.publish_change()
+        self._watermark.bump_generation()
         self._watermark.publish_first(first)
         finish_reset(self._directory)
-        self._watermark.publish_change()
+        self._watermark.bump_generation()
         Catalogue.create(self._directory, state.file_id + 1, ())
         self._switch_files(first, state)
 
     def _switch_files(self, newest: int, state: LogState) -> None:
         """Switch to the new files. `newest` is the active segment, and `state` the state after the last entry."""
-        self._segments.forget_all()  # an uncommitted entry may have started a segment of the same name
-        self._newest.forget_from(0)
+        self._segments.evict_all()  # an uncommitted entry may have started a segment of the same name
+        self._recent.evict_from(0)
         self._marks = MarkFile(self._directory)
         self._active = ActiveSegment(self._directory, newest)
         self._last_index = self._durable_index = self._commit_index = state.index
         self._tail, self._visible_index = state.copy(), state.visible_index
-        self._commits.reset(state)
+        self._applier.reset(state)
         self._write_mark(durably=True)
         self._watermark.publish(state.visible_index, state.index)
         self.on_drop()
 
-    def install(self, firsts: Sequence[int], state: LogState) -> None:
-        """Durably replace this log with the one in the directory ``incoming``; see `transfer.Intake.complete`.
+    def install(self, first_indexes: Sequence[int], state: LogState) -> None:
+        """Durably replace this log with the one in the directory ``incoming``; see `transfer.SegmentReceiver.complete`.
 
-        `firsts` are the new segments' first indexes, and `state` is the state after their last entry. All of it counts
+        `first_indexes` are the new segments' first indexes, and `state` is the state after their last entry. All of it counts
         as committed. Readers at older entries get PurgedError. Raises StoreError if this log is longer, or has
         committed as much, because none of its entries may be lost.
         """
         with self._sync_lock, self._append_lock, self._commit_lock:
             self._check_usable()
-            if state.index < self._last_index or state.index <= self._commits.state.index:
+            if state.index < self._last_index or state.index <= self._applier.state.index:
                 raise StoreError(
                     f"a copy that ends at entry {state.index} cannot replace this log, which ends at {self._last_index}"
                 )
             try:
-                begin_adoption(self._directory, firsts)
-                self._watermark.publish_change()
-                self._watermark.publish_first(firsts[0])
-                finish_adoption(self._directory)
-                self._watermark.publish_change()
-                self._switch_files(firsts[-1], state.copy())
+                begin_install(self._directory, first_indexes)
+                self._watermark.bump_generation()
+                self._watermark.publish_first(first_indexes[0])
+                finish_install(self._directory)
+                self._watermark.bump_generation()
+                self._switch_files(first_indexes[-1], state.copy())
             except OSError as error:
-                raise self._failed(error, "replacing the log") from error
+                raise self._fail(error, "replacing the log") from error
 
     def reload_segment(self, first_index: int) -> None:
         """Reload a segment after its ``.log`` was repaired, and rebuild its index if that no longer matches."""
@@ -612,29 +612,29 @@ class Log:
             self._check_usable()
             self._segments.evict(first_index)
             following = self._segments.after(first_index)
-            if following is not None and not index_fits(
-                self._directory, first_index, following - first_index, every=True
+            if following is not None and not index_matches(
+                self._directory, first_index, following - first_index, full=True
             ):
-                make_index(self._segments, first_index, following - first_index)
+                write_index(self._segments, first_index, following - first_index)
 
-    def renew_files(self) -> None:
+    def rebuild_catalogue(self) -> None:
         """Rebuild the catalogue of source files if it is corrupt. Raises OSError."""
         with self._commit_lock:
             self._check_usable()
-            self._commits.renew_catalogue()
+            self._applier.rebuild_catalogue()
 
     def add_files(self, files: Sequence[FileInfo]) -> None:
         """Prepend archived source files to the catalogue: oldest first, ending just before the oldest one listed."""
         with self._commit_lock:
             self._check_usable()
             try:
-                self._commits.add_files(files)
+                self._applier.add_files(files)
             except OSError as error:
-                raise self._refusal(error, "updating the list of binlog files") from error
+                raise self._write_error(error, "updating the list of binlog files") from error
 
-    def set_remote(self, elsewhere: Elsewhere) -> None:
+    def set_remote(self, remote: RemoteSegments) -> None:
         """Set where `state_at` and `purge_entry` fetch segments that are no longer on this disk."""
-        self._segments.elsewhere = elsewhere
+        self._segments.remote = remote
 
     def segment_of(self, index: int) -> int:
         """Return the first index of the segment that holds entry `index`. Raises PurgedError."""
@@ -666,11 +666,11 @@ class Log:
             try:
                 self._drop_before(min(index, self._commit_index + 1))
             except OSError as error:
-                raise self._failed(error, "removing purged segments") from error
+                raise self._fail(error, "removing purged segments") from error
 
     def _drop_before(self, index: int) -> None:
         """Remove the segments that hold only entries before `index`. A reader that has one open can still read it."""
-        firsts = self._segments.firsts
+        firsts = self._segments.first_indexes
         dropped = [first for first, following in pairwise(firsts) if following <= index]
         if not dropped:
             return
@@ -708,7 +708,7 @@ class Log:
         except OSError as error:
             if error.errno not in durable.NO_SPACE:
                 raise
-            self._refusal(error, "writing the durability mark")
+            self._write_error(error, "writing the durability mark")
 
     def _check_exists(self, index: int) -> int:
         if index < self.first_index:
@@ -723,24 +723,24 @@ class Log:
         if self._closed:
             raise LogClosedError("the log was closed")
 
-    def _refusal(self, error: OSError, doing: str) -> StoreError:
+    def _write_error(self, error: OSError, action: str) -> StoreError:
         """Convert an OSError to LogFullError, which is temporary, or mark the log as failed."""
         if error.errno not in durable.NO_SPACE:
-            return self._failed(error, doing)
+            return self._fail(error, action)
         now = time.monotonic()
-        if now - self._refused > _WARN_INTERVAL:
-            logger.warning("out of disk space while %s in %s: %s", doing, self._directory, error)
-        self._refused = now
-        return LogFullError(f"out of disk space while {doing} in {self._directory}: {error}")
+        if now - self._disk_full_at > _WARN_INTERVAL:
+            logger.warning("out of disk space while %s in %s: %s", action, self._directory, error)
+        self._disk_full_at = now
+        return LogFullError(f"out of disk space while {action} in {self._directory}: {error}")
 
-    def _failed(self, error: OSError, doing: str) -> LogFailedError:
+    def _fail(self, error: OSError, action: str) -> LogFailedError:
         self._failure = error
         logger.error(
             "%s in %s failed: %s; writes have stopped: check the disk and restart the node",
-            doing,
+            action,
             self._directory,
             error,
         )
         return LogFailedError(
-            f"{doing} in {self._directory} failed: {error}; writes have stopped: check the disk and restart the node"
+            f"{action} in {self._directory} failed: {error}; writes have stopped: check the disk and restart the node"
         )

@@ -16,7 +16,15 @@ import threading
 from pathlib import Path
 from typing import NamedTuple
 
-from kingbus_node.store.durable import FileHandle, HardState, fdatasync, fsync_directory, read_at, write_at, write_file
+from kingbus_node.store.durable import (
+    FileHandle,
+    HardState,
+    fdatasync,
+    fsync_directory,
+    read_at,
+    write_at,
+    write_atomically,
+)
 from kingbus_node.store.errors import CorruptLogError
 from kingbus_node.util.crc import crc32
 
@@ -112,4 +120,4 @@ def read_hard_state(directory: Path) -> HardState:
 def write_hard_state(directory: Path, state: HardState) -> None:
     vote = (state.vote or "").encode()
     rest = struct.pack("<QI", state.term, len(vote)) + vote
-    write_file(directory / HARD_STATE_NAME, struct.pack("<8sII", _HARD_MAGIC, 1, crc32(rest)) + rest)
+    write_atomically(directory / HARD_STATE_NAME, struct.pack("<8sII", _HARD_MAGIC, 1, crc32(rest)) + rest)

@@ -25,7 +25,7 @@ class ReadableLog(Protocol):
         """Return the state after entry `index`, which is at least ``first_index - 1``."""
 
 
-def written(log: ReadableLog, state: LogState) -> Iterator[tuple[int, Entry]]:
+def data_entries(log: ReadableLog, state: LogState) -> Iterator[tuple[int, Entry]]:
     """Yield the DATA entries with their indexes, newest first, except those of cancelled transactions."""
     cancelled = False
     for index in range(state.index, log.first_index - 1, -1):

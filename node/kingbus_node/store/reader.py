@@ -25,25 +25,25 @@ from kingbus_node.store.durable import read_at
 from kingbus_node.store.entry import CONTINUATION, HEADER_SIZE, OFFSET_MASK, Entry, Flag, Json, Kind
 from kingbus_node.store.errors import (
     CorruptLogError,
-    LaterError,
     LogClosedError,
     PositionInsideEventError,
-    PositionLeftOutError,
     PositionPastEndError,
+    PositionSkippedError,
     PurgedError,
+    RetryLaterError,
     StoreError,
     UnknownFileError,
 )
 from kingbus_node.store.index import Records
-from kingbus_node.store.retry import CorruptionHandler, hopeless, retry_after_repair
-from kingbus_node.store.segments import Elsewhere, Segment, Segments, fold_stored
+from kingbus_node.store.retry import CorruptionHandler, no_repair, retry_after_repair
+from kingbus_node.store.segments import RemoteSegments, Segment, Segments, apply_stored
 from kingbus_node.store.state import LogState
 from kingbus_node.store.tail import Tail
 from kingbus_node.store.watermark import Watermark
 
 _NUMBER = re.compile(r"\d{1,18}\Z")
 _CACHED_SETS = 16
-_RECORDS_AT_ONCE = 4096
+_RECORD_BATCH = 4096
 _SKIP_SECONDS = 10.0  # how long a search keeps skipping unreadable archived segments, after its first tries
 
 
@@ -54,14 +54,14 @@ class LogReader:
         self,
         directory: Path,
         watermark: Watermark | None = None,
-        on_corruption: CorruptionHandler = hopeless,
-        elsewhere: Elsewhere | None = None,
+        on_corruption: CorruptionHandler = no_repair,
+        remote: RemoteSegments | None = None,
     ) -> None:
         """Open the log in `directory` for reading. `Log.open` must have opened it at least once."""
         self.on_corruption = on_corruption
         self._directory = directory
         self._watermark = Watermark.open(directory) if watermark is None else watermark
-        self._segments = Segments(directory, lambda: self.visible_index, lambda: self._watermark.changes, elsewhere)
+        self._segments = Segments(directory, lambda: self.visible_index, lambda: self._watermark.generation, remote)
         self._lock = threading.Lock()
         self._state = LogState()  # as of the last call of `state`
         self._snapshot: LogState | None = None
@@ -73,9 +73,9 @@ class LogReader:
         with self._lock:
             self._closed = True
 
-    def let_go(self) -> None:
+    def close_purged(self) -> None:
         """Close purged segments. Call this periodically, even when idle: open files keep their disk space."""
-        self._segments.let_go(self._watermark.first_index)
+        self._segments.close_purged(self._watermark.first_index)
 
     @property
     def visible_index(self) -> int:
@@ -83,14 +83,14 @@ class LogReader:
         return self._watermark.visible_index
 
     @property
-    def first_here(self) -> int:
+    def first_local_index(self) -> int:
         """The oldest entry on this disk. Older entries are fetched from the archive on demand, if there is one."""
         return self._watermark.first_index
 
     @property
     def has_remote_entries(self) -> bool:
         """Whether some retained entries are not on this disk. A client that needs them should retry."""
-        return self.state().first_index < self.first_here
+        return self.state().first_index < self.first_local_index
 
     @property
     def quorum_contact(self) -> int:
@@ -104,7 +104,7 @@ class LogReader:
             self._check_open()
             visible = self._watermark.visible_index
             if self._snapshot is None or self._snapshot.index < visible:
-                self._fold_to(visible)
+                self._advance_to(visible)
                 self._snapshot = self._state.copy()
             return self._snapshot
 
@@ -120,7 +120,7 @@ class LogReader:
     def files(self, index: int = 0) -> Iterator[FileInfo]:
         """Yield the retained, visible source files, oldest first. Those before entry `index` may be skipped."""
         state, first = self.state(), None
-        with suppress(LaterError):
+        with suppress(RetryLaterError):
             first = self._last_file_before(state, index + 1) if index else None
         return self._files(state, 0 if first is None else first.id)
 
@@ -146,7 +146,7 @@ class LogReader:
     def file_by_name(self, name: str) -> FileInfo | None:
         """Return the retained source file that replicas know as `name`, or None."""
         state = self.state()
-        guess = _guess(state, name)
+        guess = _guess_file_id(state, name)
         if state.oldest_file <= guess <= state.file_id and (found := self._file(state, guess)).name == name:
             return found
         known = next((info for info in self._files(state) if info.name == name), None)
@@ -171,7 +171,7 @@ class LogReader:
                 self._sets[file_id] = self._sets.pop(file_id)
                 return self._sets[file_id]
         executed = self._segments.state_at(info.start_index - 1).executed
-        self._remember(file_id, executed)
+        self._cache_set(file_id, executed)
         return executed
 
     @retry_after_repair
@@ -182,11 +182,11 @@ class LogReader:
         Without it the replay starts at the segment's beginning, which takes about a second if transactions are small.
         """
         self._check_open()
-        self._segments.check_held(index + 1, self._watermark.first_index)
+        self._segments.check_retained(index + 1, self._watermark.first_index)
         segment = self._segments.find(index + 1)
         if earlier is None or not segment.first_index <= earlier.index + 1 <= index + 1:
             earlier = segment.state_before()
-        self._segments.fold(earlier, index)
+        self._segments.replay(earlier, index)
         return earlier
 
     @retry_after_repair
@@ -202,34 +202,34 @@ class LogReader:
         oldest = state.first_index if self.has_remote_entries else self._file(state, state.oldest_file).start_index
         # Every file that starts before this segment is accepted; those inside it are tested one by one.
         segment = self._last_segment_where(accepts, oldest, state.index) or self._segments.find(oldest)
-        begin, stop = max(segment.first_index, oldest), self._segments.behind(segment)
+        begin, stop = max(segment.first_index, oldest), self._segments.end_index(segment)
         end = state.index if stop is None else min(stop - 1, state.index)
-        folded = self._segments.state_at(begin - 1)
-        best = folded.file_id
+        replayed = self._segments.state_at(begin - 1)
+        best = replayed.file_id
         for located, segment in self._segments.entries(begin, end):
             if located.header.kind == Kind.DATA and located.header.flags & Flag.FILE_START:
-                if not accepts(executed_set(state.flavor) if folded.executed is None else folded.executed):
+                if not accepts(executed_set(state.flavor) if replayed.executed is None else replayed.executed):
                     break
                 best = located.header.file_id
-            fold_stored(folded, located, segment)
+            apply_stored(replayed, located, segment)
         return self._file(state, best) if best >= state.oldest_file else None
 
     @retry_after_repair
-    def first_entry_where(self, holds: Callable[[ExecutedSet], bool]) -> int | None:
-        """Return the first visible entry after which ``holds(executed)``; None if it never or always held.
+    def first_entry_where(self, predicate: Callable[[ExecutedSet], bool]) -> int | None:
+        """Return the first visible entry after which ``predicate(executed)``; None if it never or always held.
 
-        Once `holds` is true it must stay true. That allows a binary search over the segments, then a scan of one.
+        Once `predicate` is true it must stay true. That allows a binary search over the segments, then a scan of one.
         """
         state = self.state()
-        oldest = self._segments.oldest if self._segments.elsewhere is None else state.first_index
-        segment = self._last_segment_where(lambda executed: not holds(executed), oldest, state.index)
+        oldest = self._segments.oldest if self._segments.remote is None else state.first_index
+        segment = self._last_segment_where(lambda executed: not predicate(executed), oldest, state.index)
         if segment is None:
             return None
-        folded, stop = segment.state_before(), self._segments.behind(segment)
+        replayed, stop = segment.state_before(), self._segments.end_index(segment)
         end = state.index if stop is None else min(stop - 1, state.index)
         for located, source in self._segments.entries(segment.first_index, end):
-            fold_stored(folded, located, source)
-            if located.header.transaction_count and folded.executed is not None and holds(folded.executed):
+            apply_stored(replayed, located, source)
+            if located.header.transaction_count and replayed.executed is not None and predicate(replayed.executed):
                 return located.header.index
         return None
 
@@ -241,16 +241,16 @@ class LogReader:
         `accepts` must also hold for all earlier segments. Local segments are searched first, so a replica that this
         disk can serve never waits for the archive.
         """
-        if first < (local := self.first_here) <= last:
-            found_here = self._last_segment_where(accepts, local, last)
-            return found_here or self._last_segment_where(accepts, first, local - 1)
+        if first < (local := self.first_local_index) <= last:
+            found_local = self._last_segment_where(accepts, local, last)
+            return found_local or self._last_segment_where(accepts, first, local - 1)
         found: Segment | None = None
         deadline = deadline or time.monotonic() + _SKIP_SECONDS
         while first <= last:
             middle = (first + last) // 2
             try:
                 segment = self._segments.find(middle)
-            except LaterError:  # a corrupt or cold object stops only the readers that need it
+            except RetryLaterError:  # a corrupt or cold object stops only the readers that need it
                 skips = tries > 0 or time.monotonic() < deadline
                 found = self._last_segment_where(accepts, middle + 1, last, tries - 1, deadline) if skips else None
                 if found is None:
@@ -258,7 +258,7 @@ class LogReader:
                 return found
             executed = segment.state_before().executed
             if executed is None or accepts(executed):
-                found, first = segment, self._segments.behind(segment) or last + 1
+                found, first = segment, self._segments.end_index(segment) or last + 1
             else:
                 last = segment.first_index - 1
         return found
@@ -270,7 +270,7 @@ class LogReader:
         while first <= last:
             segment, found = self._segments.record(first)
             if first < last:
-                found = self._segments.records(segment, first, _RECORDS_AT_ONCE, last)
+                found = self._segments.records(segment, first, _RECORD_BATCH, last)
             yield found
             first += len(found)
 
@@ -280,7 +280,7 @@ class LogReader:
         _, record = self._segments.record(index)
         return None if record[0]["flags"] & Flag.CANCELLED else self._segments.entry(index)
 
-    def beginning(self, index: int, size: int) -> bytes:
+    def peek_payload(self, index: int, size: int) -> bytes:
         """Return up to `size` leading bytes of an entry's payload, unverified, for cheap scans. Raises PurgedError."""
         segment, record = self._segments.record(index)
         row = record[0]
@@ -295,7 +295,7 @@ class LogReader:
 
         At the start of a range that the source skipped, return the next event: a client that counts received bytes asks
         for that position. At the file's end, return the entry after its last one, with offset 0. Raises PurgedError,
-        UnknownFileError, PositionPastEndError, PositionInsideEventError or PositionLeftOutError.
+        UnknownFileError, PositionPastEndError, PositionInsideEventError or PositionSkippedError.
         """
         state = self.state()
         info = self._file(state, file_id)
@@ -312,7 +312,7 @@ class LogReader:
         if position == end:
             return index + 1, 0
         if position > end:
-            raise PositionLeftOutError(info.name, position, end)
+            raise PositionSkippedError(info.name, position, end)
         starts, offsets = self._events_of(index)
         at = int(np.searchsorted(starts, position, side="right")) - 1
         if at >= 0 and int(starts[at]) == position:
@@ -326,19 +326,19 @@ class LogReader:
     def cursor(self, index: int, payload_start: int = 0) -> Cursor:
         """Return a cursor at an entry and payload offset, as `locate` gives them. Raises PurgedError."""
         self._check_open()
-        self._segments.check_held(index, self._watermark.first_index)
+        self._segments.check_retained(index, self._watermark.first_index)
         return Cursor(self._segments, self._watermark, index, payload_start, self.on_corruption)
 
     def tail(self, index: int, position: int) -> Tail:
         """Return a `Tail` before entry `index`, which is at `position` of its source file."""
         self._check_open()
-        changes = self._watermark.changes
+        generation = self._watermark.generation
         segment = None
         if index > self._watermark.first_index:
             with suppress(StoreError, OSError):  # without the segment, `Tail.read` leaves the entries to a cursor
                 # Entry `index` may not be committed yet, and a segment that begins with it may still be replaced.
                 segment = self._segments.find(index - 1)
-        return Tail(self._directory, self._watermark, changes, segment, index, position)
+        return Tail(self._directory, self._watermark, generation, segment, index, position)
 
     # Internals
 
@@ -346,14 +346,14 @@ class LogReader:
         if self._closed:
             raise LogClosedError("the reader was closed")
 
-    def _fold_to(self, index: int) -> None:
+    def _advance_to(self, index: int) -> None:
         """Advance the state to `index`, starting from the newest segment's snapshot if that is closer."""
         newest = self._segments.find(index + 1)
         if newest.first_index - 1 > self._state.index:
             self._state = newest.state_before()
-        self._segments.fold(self._state, index)
+        self._segments.replay(self._state, index)
 
-    def _remember(self, file_id: int, executed: ExecutedSet | None) -> None:
+    def _cache_set(self, file_id: int, executed: ExecutedSet | None) -> None:
         with self._lock:
             while len(self._sets) >= _CACHED_SETS:
                 del self._sets[next(iter(self._sets))]
@@ -376,15 +376,17 @@ class LogReader:
         yield current
 
     @retry_after_repair
-    def _listed(self, file_id: int) -> FileInfo:
+    def _from_catalogue(self, file_id: int) -> FileInfo:
         try:
             return CatalogueReader(self._directory).get(file_id)
         except KeyError:
-            raise LaterError(f"this node has not loaded binlog id {file_id} from the archive's file list yet") from None
+            raise RetryLaterError(
+                f"this node has not loaded binlog id {file_id} from the archive's file list yet"
+            ) from None
 
     def _check_listed(self, state: LogState) -> None:
-        """Raise LaterError until this node's catalogue lists all archived files."""
-        if self._segments.elsewhere is not None and state.oldest_file <= state.file_id:
+        """Raise RetryLaterError until this node's catalogue lists all archived files."""
+        if self._segments.remote is not None and state.oldest_file <= state.file_id:
             self._file(state, state.oldest_file)
 
     def _file(self, state: LogState, file_id: int) -> FileInfo:
@@ -393,7 +395,7 @@ class LogReader:
         current = _current(state)
         if current is None or not 0 < file_id <= current.id:
             raise UnknownFileError(f"binlog id {file_id} does not exist: the newest is {state.file_id}")
-        return current if file_id == current.id else self._listed(file_id)
+        return current if file_id == current.id else self._from_catalogue(file_id)
 
     def _last_file_before(self, state: LogState, index: int) -> FileInfo | None:
         """Return the newest retained file that starts before entry `index`."""
@@ -439,7 +441,7 @@ def _current(state: LogState) -> FileInfo | None:
     return FileInfo(*file)
 
 
-def _guess(state: LogState, name: str) -> int:
+def _guess_file_id(state: LogState, name: str) -> int:
     """Guess the id of the file called `name`, assuming that the numeric suffixes of names have no gaps."""
     file, suffix = state.file, _NUMBER.search(name)
     last = None if file is None else _NUMBER.search(file.name)

@@ -27,9 +27,9 @@ from pathlib import Path
 from kingbus_node.store.durable import FileHandle, fdatasync, fsync_directory, read_at, write_at
 from kingbus_node.store.entry import HEADER_SIZE, MAGIC, parse_header
 from kingbus_node.store.errors import CorruptLogError
-from kingbus_node.store.index import RECORD_SIZE, end_of, intact, read_records
+from kingbus_node.store.index import RECORD_SIZE, end_of, is_intact, read_records
 from kingbus_node.store.marks import Mark
-from kingbus_node.store.segment import checked_entry, index_path, is_padding, list_segments, log_path, read_header
+from kingbus_node.store.segment import index_path, is_padding, list_segments, log_path, read_header, verify_entry
 from kingbus_node.store.segments import Segments, rebuild_index
 
 logger = logging.getLogger(__name__)
@@ -39,7 +39,7 @@ _BLOCK = 4 << 20
 
 
 @dataclass(frozen=True, slots=True)
-class Tail:
+class RecoveredTail:
     first_index: int
     end: int  # byte offset after entry `last_index`
     last_index: int
@@ -55,7 +55,7 @@ def remove_leftovers(directory: Path) -> None:
             path.unlink()
 
 
-def recover_tail(directory: Path, mark: Mark | None) -> Tail:
+def recover_tail(directory: Path, mark: Mark | None) -> RecoveredTail:
     """Verify the newest segment from the mark on, truncate a torn tail, and make the rest durable."""
     firsts = list_segments(directory)
     newest = firsts[-1]
@@ -86,8 +86,8 @@ def recover_tail(directory: Path, mark: Mark | None) -> Tail:
             "%s: truncating %d bytes of an unfinished write after entry %d (%s)", path, size - end, last, problem
         )
         os.ftruncate(file.fd, end)
-    _write_again(file, start, end)
-    return Tail(newest, end, last, start == size)
+    _rewrite(file, start, end)
+    return RecoveredTail(newest, end, last, start == size)
 
 
 def verify_entries(
@@ -98,7 +98,7 @@ def verify_entries(
     Returns the end offset of the valid entries, the index of the last one, and the problem found there or None.
     """
     while offset < size and last != until:
-        header = checked_entry(file, offset, last + 1, size)
+        header = verify_entry(file, offset, last + 1, size)
         if isinstance(header, str):
             return offset, last, header
         offset, last = offset + header.size, header.index
@@ -129,15 +129,15 @@ def _find_durability_proof(file: FileHandle, offset: int, bad: int, size: int) -
     return None
 
 
-def write_again(file: FileHandle, start: int, end: int, last: int) -> None:
+def rewrite_entries(file: FileHandle, start: int, end: int, last: int) -> None:
     """Rewrite and sync the entries after `last`, bytes `start` to `end`. Raises OSError, also if they were lost."""
     stop, _, problem = verify_entries(file, start, last, end)
     if problem is not None:
         raise OSError(errno.EIO, f"data at byte {stop} was lost before it was durable: {problem}", str(file.path))
-    _write_again(file, start, end)
+    _rewrite(file, start, end)
 
 
-def _write_again(file: FileHandle, start: int, end: int) -> None:
+def _rewrite(file: FileHandle, start: int, end: int) -> None:
     offset = start
     while offset < end:
         block = read_at(file.fd, min(_BLOCK, end - offset), offset)
@@ -146,7 +146,7 @@ def _write_again(file: FileHandle, start: int, end: int) -> None:
     fdatasync(file.fd)
 
 
-def repair_indexes(segments: Segments, tail: Tail) -> list[int]:
+def repair_indexes(segments: Segments, tail: RecoveredTail) -> list[int]:
     """Rebuild every incomplete ``.idx``, and check that the segments are contiguous.
 
     An older index was synced with its segment, so only its size and last record are checked here (`Segments.records`
@@ -155,17 +155,17 @@ def repair_indexes(segments: Segments, tail: Tail) -> list[int]:
     Returns the first indexes of older segments that are corrupt but have an intact index. A peer may be able to repair
     them; until then the corrupt entries are not served.
     """
-    firsts = segments.firsts
+    firsts = segments.first_indexes
     corrupt: list[int] = []
     # Newest first: only later segments show whether a transaction that is open at a segment's end was cancelled.
     for first, following in reversed(list(pairwise([*firsts, tail.last_index + 1]))):
         newest = first == tail.first_index
-        if (tail.clean or not newest) and index_fits(segments.directory, first, following - first, every=newest):
+        if (tail.clean or not newest) and index_matches(segments.directory, first, following - first, full=newest):
             continue
         try:
-            make_index(segments, first, following - first)
+            write_index(segments, first, following - first)
         except CorruptLogError as corruption:
-            if newest or _indexed_end(segments.directory, first, following - first, every=True) is None:
+            if newest or _indexed_end(segments.directory, first, following - first, full=True) is None:
                 raise
             logger.error("%s", corruption)
             corrupt.append(first)
@@ -173,7 +173,7 @@ def repair_indexes(segments: Segments, tail: Tail) -> list[int]:
     return corrupt
 
 
-def make_index(segments: Segments, first: int, count: int) -> None:
+def write_index(segments: Segments, first: int, count: int) -> None:
     """Rebuild the ``.idx`` of `count` entries. Raises CorruptLogError, changing nothing, for a corrupt ``.log``."""
     path = index_path(segments.directory, first)
     newest = segments.after(first) is None
@@ -192,16 +192,16 @@ def make_index(segments: Segments, first: int, count: int) -> None:
     fdatasync(file.fd)
 
 
-def index_fits(directory: Path, first_index: int, count: int, *, every: bool) -> bool:
+def index_matches(directory: Path, first_index: int, count: int, *, full: bool) -> bool:
     """Return whether a segment's index is complete (see `_indexed_end`) and ends where the ``.log`` does."""
-    end = _indexed_end(directory, first_index, count, every=every)
+    end = _indexed_end(directory, first_index, count, full=full)
     return end is not None and (not count or end == log_path(directory, first_index).stat().st_size)
 
 
-def _indexed_end(directory: Path, first_index: int, count: int, *, every: bool) -> int | None:
+def _indexed_end(directory: Path, first_index: int, count: int, *, full: bool) -> int | None:
     """Return the end offset of a segment's last entry according to its index, or 0 if it has no entries.
 
-    Returns None unless the index has `count` records and the last one is intact (with `every`, all of them).
+    Returns None unless the index has `count` records and the last one is intact (with `full`, all of them).
     """
     try:
         file = FileHandle(index_path(directory, first_index), os.O_RDONLY)
@@ -211,6 +211,6 @@ def _indexed_end(directory: Path, first_index: int, count: int, *, every: bool) 
         return None
     if not count:
         return 0
-    checked = count if every else 1
+    checked = count if full else 1
     records = read_records(file, count - checked, checked)
-    return end_of(records) if intact(records, first_index + count - checked) else None
+    return end_of(records) if is_intact(records, first_index + count - checked) else None

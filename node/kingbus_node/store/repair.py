@@ -16,16 +16,16 @@ from typing import Final, Protocol
 from kingbus_node.store.durable import FileHandle, fdatasync, write_at
 from kingbus_node.store.entry import Encoded, Header, Json, parse
 from kingbus_node.store.errors import CorruptLogError, FormatVersionError, InvalidEntryError, StoreError
-from kingbus_node.store.index import intact, read_records
+from kingbus_node.store.index import is_intact, read_records
 from kingbus_node.store.log import Log
-from kingbus_node.store.segment import SegmentHeader, checked_entry, index_path, log_path, read_header
+from kingbus_node.store.segment import SegmentHeader, index_path, log_path, read_header, verify_entry
 from kingbus_node.store.segments import state_of
 from kingbus_node.store.transfer import CopyError
 
-_MOST_UNSYNCED: Final = 0xFFFFFFFF
+_MAX_UNSYNCED: Final = 0xFFFFFFFF
 
 
-class Holder(Protocol):
+class RepairSource(Protocol):
     """A peer that holds the same entries. Both methods may raise StoreError or OSError."""
 
     def entries(self, first: int, last: int, /) -> bytes:
@@ -56,12 +56,12 @@ class _Segment:
     def indexed_start(self) -> int:
         """Return the offset of the first entry according to the index, or 0 if the index has no intact record of it."""
         records = read_records(FileHandle(index_path(self.file.path.parent, self.first), os.O_RDONLY), 0, 1)
-        return int(records[0]["offset"]) if len(records) and intact(records, self.first) else 0
+        return int(records[0]["offset"]) if len(records) and is_intact(records, self.first) else 0
 
     def check(self, offset: int, index: int) -> Header | str:
-        """Verify an entry as `checked_entry` does, but treat EIO as corruption too."""
+        """Verify an entry as `verify_entry` does, but treat EIO as corruption too."""
         try:
-            return checked_entry(self.file, offset, index, self.file.size())
+            return verify_entry(self.file, offset, index, self.file.size())
         except OSError as error:
             if error.errno != errno.EIO:
                 raise
@@ -99,23 +99,23 @@ def find_corrupt_tail(log: Log) -> int | None:
     return None
 
 
-def repair_segment(log: Log, first_index: int, holder: Holder) -> None:
+def repair_segment(log: Log, first_index: int, peer: RepairSource) -> None:
     """Durably overwrite the corrupt parts of a segment. Repairs made before a failure are kept.
 
     :raises CopyError: the peer's data is corrupt or does not match
-    :raises StoreError: there is no such segment, or `holder` failed
+    :raises StoreError: there is no such segment, or `peer` failed
     """
     segment = _Segment(log, first_index, os.O_RDWR)
     file, before = segment.file, os.fstat(segment.file.fd)
-    at, index = _repair_header(segment, holder), first_index
+    at, index = _repair_header(segment, peer), first_index
     while index <= segment.last:
         found = segment.check(at, index)
         if not isinstance(found, str):
             at, index = at + found.size, index + 1
             continue
-        for stored in _fetched(holder, index, segment.last):
+        for stored in _fetch(peer, index, segment.last):
             # The peer's `unsynced` count is about the peer's disk. Store one that claims nothing was durable.
-            header = stored.header._replace(unsynced=min(index - 1, _MOST_UNSYNCED))
+            header = stored.header._replace(unsynced=min(index - 1, _MAX_UNSYNCED))
             at, index = write_at(file.fd, (header.encode(), *stored.body), at), index + 1
     if segment.sealed:
         if file.size() > at:
@@ -125,12 +125,12 @@ def repair_segment(log: Log, first_index: int, holder: Holder) -> None:
     log.reload_segment(first_index)
 
 
-def _repair_header(segment: _Segment, holder: Holder) -> int:
+def _repair_header(segment: _Segment, peer: RepairSource) -> int:
     """Rebuild a segment's header block if it is corrupt, and return the offset of its first entry."""
     try:
         return segment.data_start()
     except (CorruptLogError, FormatVersionError):
-        state = holder.state(segment.first - 1)
+        state = peer.state(segment.first - 1)
     term = state.get("term")
     header = SegmentHeader(segment.first, term if isinstance(term, int) else 0, state)
     path: Path = segment.file.path
@@ -144,8 +144,8 @@ def _repair_header(segment: _Segment, holder: Holder) -> int:
     return write_at(segment.file.fd, [block], 0)
 
 
-def _fetched(holder: Holder, index: int, last: int) -> Iterator[Encoded]:
-    data, at = holder.entries(index, last), 0
+def _fetch(peer: RepairSource, index: int, last: int) -> Iterator[Encoded]:
+    data, at = peer.entries(index, last), 0
     while at < len(data):
         try:
             stored = parse(data, at)

@@ -11,7 +11,7 @@ import os
 from pathlib import Path
 
 from kingbus_node.store.catalogue import CATALOGUE_NAME
-from kingbus_node.store.durable import FileHandle, fsync_directory, write_file
+from kingbus_node.store.durable import FileHandle, fsync_directory, write_atomically
 from kingbus_node.store.marks import MARK_NAME
 from kingbus_node.store.segment import SegmentHeader, index_path, list_segments, log_path, read_header
 
@@ -20,7 +20,7 @@ SUFFIX = ".reset"
 
 def begin_reset(directory: Path, header: SegmentHeader) -> None:
     """Durably record that the log is to be replaced by an empty segment with this header."""
-    write_file(log_path(directory, header.first_index).with_suffix(SUFFIX), header.encode())
+    write_atomically(log_path(directory, header.first_index).with_suffix(SUFFIX), header.encode())
 
 
 def finish_reset(directory: Path) -> bool:

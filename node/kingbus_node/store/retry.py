@@ -12,17 +12,17 @@ CorruptionHandler: TypeAlias = Callable[[CorruptLogError], bool]
 """A callback that reports corruption and returns whether it has been repaired, so that a retry is worthwhile."""
 
 
-class _Reading(Protocol):
+class _HasHandler(Protocol):
     @property
     def on_corruption(self) -> CorruptionHandler: ...
 
 
-_Reader = TypeVar("_Reader", bound=_Reading)
+_Reader = TypeVar("_Reader", bound=_HasHandler)
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
 
 
-def hopeless(_corruption: CorruptLogError) -> bool:
+def no_repair(_corruption: CorruptLogError) -> bool:
     """Return False: the `CorruptionHandler` for use where no repair is possible."""
     return False
 

@@ -22,7 +22,7 @@ logger = logging.getLogger(__name__)
 
 FILE: Final = "scrubbed"
 RATE: Final = 32 << 20  # bytes per second: 50 GiB take half an hour
-_TRY_AGAIN: Final = 3600.0
+_RETRY_SECONDS: Final = 3600.0
 _POLL_INTERVAL: Final = 60.0  # seconds between checks of the wall clock, which may have been changed
 
 Corruptions = Sequence[Mapping[str, Json]]
@@ -64,12 +64,12 @@ class Scrub:
     def _run(self) -> None:
         wait = 0.0
         while not self._stopping.wait(wait):
-            left = self._left()
+            left = self._seconds_until_due()
             wait = min(left, _POLL_INTERVAL)
             if left <= 0:
-                wait = 0.0 if self._scrub() else _TRY_AGAIN
+                wait = 0.0 if self._scrub() else _RETRY_SECONDS
 
-    def _left(self) -> float:
+    def _seconds_until_due(self) -> float:
         """Return the seconds until the next scrub. A new log counts from now; a time in the future means due now."""
         if self.last is None:
             self._record_time()

@@ -25,7 +25,7 @@ VERSION = 1
 _FIXED = struct.Struct("<8sIIQQII24x")  # magic, version, crc, first index, term before it, block length, JSON length
 _CRC_START = 16  # the checksum covers everything from the first index on
 _READ_AHEAD = 16 << 10
-SUMMED = 256 << 10  # body bytes between two of the running checksums that `checked_entry` records
+CRC_STRIDE = 256 << 10  # body bytes between two of the running checksums that `verify_entry` records
 MAX_BLOCK = 256 << 20
 
 
@@ -105,10 +105,10 @@ class Located(NamedTuple):
         return self.offset + self.header.size
 
 
-def checked_entry(file: FileHandle, offset: int, index: int, end: int, sums: list[int] | None = None) -> Header | str:
+def verify_entry(file: FileHandle, offset: int, index: int, end: int, sums: list[int] | None = None) -> Header | str:
     """Verify that entry `index` is intact at `offset` and ends by `end`. Return its header, or the problem as text.
 
-    `sums` receives the body's running checksum after every `SUMMED` bytes. Raises OSError.
+    `sums` receives the body's running checksum after every `CRC_STRIDE` bytes. Raises OSError.
     """
     header = parse_header(read_at(file.fd, HEADER_SIZE, offset))
     if isinstance(header, str):
@@ -118,7 +118,7 @@ def checked_entry(file: FileHandle, offset: int, index: int, end: int, sums: lis
     stop, at, crc = offset + header.size, offset + HEADER_SIZE, 0
     if stop > end:
         return f"entry {index} is truncated"
-    while at < stop and (block := read_at(file.fd, min(SUMMED, stop - at), at)):
+    while at < stop and (block := read_at(file.fd, min(CRC_STRIDE, stop - at), at)):
         crc = crc32(block, crc)
         at += len(block)
         if sums is not None:
@@ -128,7 +128,7 @@ def checked_entry(file: FileHandle, offset: int, index: int, end: int, sums: lis
 
 def is_padding(file: FileHandle, offset: int) -> bool:
     """Return whether the file holds nothing but zeros from `offset` to its end."""
-    while block := read_at(file.fd, SUMMED, offset):
+    while block := read_at(file.fd, CRC_STRIDE, offset):
         if block.count(0) != len(block):
             return False
         offset += len(block)

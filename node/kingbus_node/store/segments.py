@@ -14,25 +14,25 @@ from typing import Protocol
 
 import numpy as np
 
-from kingbus_node.store.durable import FileHandle, read_at, unreadable
+from kingbus_node.store.durable import FileHandle, read_at, read_error
 from kingbus_node.store.entry import Entry, Flag, Kind, Meta, decode
 from kingbus_node.store.errors import (
     BeingReplacedError,
     CorruptLogError,
     InvalidEntryError,
-    LaterError,
     PurgedError,
+    RetryLaterError,
     StoreError,
 )
-from kingbus_node.store.index import RECORD, RECORD_SIZE, Records, end_of, intact, read_records, set_checks
+from kingbus_node.store.index import RECORD, RECORD_SIZE, Records, end_of, is_intact, read_records, set_checks
 from kingbus_node.store.segment import (
     Located,
     SegmentHeader,
-    checked_entry,
     index_path,
     list_segments,
     log_path,
     read_header,
+    verify_entry,
     walk,
 )
 from kingbus_node.store.state import LogState
@@ -41,8 +41,8 @@ logger = logging.getLogger(__name__)
 
 _DATA = int(Kind.DATA)
 _CHUNK = 4096  # index records handled at once
-_KEEP_OPEN = 4
-_CHANGE_SECONDS = 10.0  # timeout for the replacement of the log
+_MAX_OPEN = 4
+_REPLACE_TIMEOUT = 10.0  # timeout for the replacement of the log
 _REPLACE_POLL = 0.001
 
 
@@ -50,7 +50,7 @@ def _never() -> int:
     return 0
 
 
-class Elsewhere(Protocol):
+class RemoteSegments(Protocol):
     """A provider of retained segments that are not on this disk: in practice, the archive.
 
     Segments are fetched into `directory` on demand and evicted later. Their boundaries may differ from the local ones.
@@ -60,16 +60,16 @@ class Elsewhere(Protocol):
     def directory(self) -> Path: ...
 
     def fetch(self, index: int) -> None:
-        """Fetch the segment that holds entry `index` into `directory`. Raises LaterError."""
+        """Fetch the segment that holds entry `index` into `directory`. Raises RetryLaterError."""
 
 
 class Segment:
     """A segment open for reading. It stays readable after a purge for as long as it is referenced."""
 
-    __slots__ = ("behind", "first_index", "index", "log", "rebuilt", "rebuilt_to")
+    __slots__ = ("end_index", "first_index", "index", "log", "rebuilt", "rebuilt_to")
 
     def __init__(self, directory: Path, first_index: int) -> None:
-        self.behind: int | None = None  # the index after its last entry; None for a local segment
+        self.end_index: int | None = None  # the index after its last entry; None for a local segment
         self.first_index = first_index
         self.log = FileHandle(log_path(directory, first_index), os.O_RDONLY)
         self.index = FileHandle(index_path(directory, first_index), os.O_RDONLY)
@@ -80,12 +80,12 @@ class Segment:
         return read_header(self.log, self.first_index)
 
     def check_entry(self, row: np.void) -> list[int]:
-        """Verify an index record's entry and return its running checksums (`checked_entry`). Raises CorruptLogError."""
+        """Verify an index record's entry and return its running checksums (`verify_entry`). Raises CorruptLogError."""
         offset, sums = int(row["offset"]), list[int]()
         try:
-            found = checked_entry(self.log, offset, int(row["index"]), self.log.size(), sums)
+            found = verify_entry(self.log, offset, int(row["index"]), self.log.size(), sums)
         except OSError as error:
-            raise unreadable(self.log, offset, error) from error
+            raise read_error(self.log, offset, error) from error
         if isinstance(found, str):
             raise CorruptLogError(self.log.path, offset, found)
         return sums
@@ -109,90 +109,90 @@ class Segments:
     """The list of a log's segments, with a cache of open ones. Thread-safe.
 
     `committed` returns the last entry known to be committed; a later CANCEL is ignored.
-    `changes` lets readers detect that the writer has replaced the log; see `Watermark.changes`.
+    `generation` lets readers detect that the writer has replaced the log; see `Watermark.generation`.
     """
 
     def __init__(
         self,
         directory: Path,
         committed: Callable[[], int],
-        changes: Callable[[], int] = _never,
-        elsewhere: Elsewhere | None = None,
+        generation: Callable[[], int] = _never,
+        remote: RemoteSegments | None = None,
     ) -> None:
         self.directory = directory
-        self.elsewhere = elsewhere
+        self.remote = remote
         self.committed = committed
-        self._changes = changes
-        self._seen_changes = changes()
+        self._generation = generation
+        self._seen_generation = generation()
         self._lock = threading.Lock()
-        self._firsts = list_segments(directory)
+        self._first_indexes = list_segments(directory)
         self._opened: dict[int, Segment] = {}  # least recently used first
         self._fetched: list[Segment] = []  # newest first
 
     @property
-    def firsts(self) -> list[int]:
+    def first_indexes(self) -> list[int]:
         """The segments' first indexes, in ascending order."""
         with self._lock:
-            return list(self._firsts)
+            return list(self._first_indexes)
 
     @property
     def oldest(self) -> int:
         """The first entry of the oldest segment; 1 while there is none."""
-        first = self._firsts[:1]  # one atomic read, so no lock; this is called for every entry
+        first = self._first_indexes[:1]  # one atomic read, so no lock; this is called for every entry
         return first[0] if first else 1
 
     @property
     def newest(self) -> int:
         """The first index of the newest segment; 0 while there is none."""
         with self._lock:
-            return self._firsts[-1] if self._firsts else 0
+            return self._first_indexes[-1] if self._first_indexes else 0
 
-    def renew(self) -> None:
+    def reload_if_replaced(self) -> None:
         """Drop the cache if the log was replaced, waiting for that to finish. Raises BeingReplacedError on timeout."""
-        changes = self._changes()
-        if changes == self._seen_changes:
+        generation = self._generation()
+        if generation == self._seen_generation:
             return
-        deadline = time.monotonic() + _CHANGE_SECONDS
-        while changes % 2:
+        deadline = time.monotonic() + _REPLACE_TIMEOUT
+        while generation % 2:
             if time.monotonic() > deadline:
                 raise BeingReplacedError("the log is being replaced; try again")
             time.sleep(_REPLACE_POLL)
-            changes = self._changes()
-        firsts = list_segments(self.directory)
+            generation = self._generation()
+        first_indexes = list_segments(self.directory)
         with self._lock:
-            self._firsts = firsts
+            self._first_indexes = first_indexes
             self._opened.clear()
-            self._seen_changes = changes
+            self._seen_generation = generation
 
-    def forget_all(self) -> None:
+    def evict_all(self) -> None:
         """Drop the cache and list the directory again, after the log's files were replaced."""
-        firsts = list_segments(self.directory)
+        first_indexes = list_segments(self.directory)
         with self._lock:
-            self._firsts = firsts
+            self._first_indexes = first_indexes
             self._opened.clear()
 
     def refresh(self) -> None:
-        firsts = list_segments(self.directory)
+        first_indexes = list_segments(self.directory)
         with self._lock:
-            self._firsts = firsts
-            for gone in self._opened.keys() - set(firsts):
+            self._first_indexes = first_indexes
+            for gone in self._opened.keys() - set(first_indexes):
                 del self._opened[gone]
 
-    def let_go(self, oldest: int) -> None:
+    def close_purged(self, oldest: int) -> None:
         """Close the purged segments that begin before entry `oldest`, so that their disk space can be freed."""
-        replaced = self._changes() != self._seen_changes  # then every open segment is stale
+        replaced = self._generation() != self._seen_generation  # then every open segment is stale
         with self._lock:
             for first in [first for first in self._opened if replaced or first < oldest]:
                 del self._opened[first]
 
     def add(self, first_index: int) -> None:
         with self._lock:
-            self._firsts.append(first_index)
+            self._first_indexes.append(first_index)
 
     def remove(self, first_index: int) -> None:
         """Unregister a segment that is about to be deleted."""
         with self._lock:
-            self._firsts.remove(first_index)
+            self._first_indexes.remove(first_index)
             self._opened.pop(first_index, None)
 
     def evict(self, first_index: int) -> None:
@@ -203,22 +203,22 @@ class Segments:
     def containing(self, index: int) -> int:
         """Return the first index of the segment that holds or would hold entry `index`. Raises PurgedError."""
         with self._lock:
-            at = bisect_right(self._firsts, index)
+            at = bisect_right(self._first_indexes, index)
             if at == 0:
                 raise PurgedError(
-                    f"entry {index} was purged: the oldest retained is {self._firsts[0] if self._firsts else 1}"
+                    f"entry {index} was purged: the oldest retained is {self._first_indexes[0] if self._first_indexes else 1}"
                 )
-            return self._firsts[at - 1]
+            return self._first_indexes[at - 1]
 
     def after(self, first_index: int) -> int | None:
         """Return the first index of the segment after the one at `first_index`, or None if that is the newest."""
         with self._lock:
-            at = bisect_right(self._firsts, first_index)
-            return self._firsts[at] if at < len(self._firsts) else None
+            at = bisect_right(self._first_indexes, first_index)
+            return self._first_indexes[at] if at < len(self._first_indexes) else None
 
     def open(self, first_index: int) -> Segment:
         """Return a segment, open for reading. Raises PurgedError if it was removed."""
-        self.renew()
+        self.reload_if_replaced()
         with self._lock:
             segment = self._opened.pop(first_index, None)
             if segment is not None:
@@ -229,51 +229,53 @@ class Segments:
         except FileNotFoundError as error:
             raise PurgedError(f"the segment of entry {first_index} was purged") from error
         with self._lock:
-            while len(self._opened) >= _KEEP_OPEN:
+            while len(self._opened) >= _MAX_OPEN:
                 del self._opened[next(iter(self._opened))]
             self._opened[first_index] = segment
         return segment
 
-    def check_held(self, index: int, oldest: int) -> None:
+    def check_retained(self, index: int, oldest: int) -> None:
         """Raise PurgedError for an entry before `oldest`, the first local one, unless there is an archive."""
-        if index < oldest and self.elsewhere is None:
+        if index < oldest and self.remote is None:
             raise PurgedError(f"entry {index} was purged: the oldest retained is {oldest}")
 
-    def behind(self, segment: Segment) -> int | None:
+    def end_index(self, segment: Segment) -> int | None:
         """Return the index after a segment's last entry, or None for the active segment."""
-        return segment.behind or self.after(segment.first_index)
+        return segment.end_index or self.after(segment.first_index)
 
     def find(self, index: int) -> Segment:
-        """Return the local or archived segment that holds or would hold `index`. Raises PurgedError or LaterError."""
-        self.renew()
+        """Return the local or archived segment that holds or would hold `index`. Raises PurgedError or RetryLaterError."""
+        self.reload_if_replaced()
         try:
-            return self._find_here(index)
+            return self._find_local(index)
         except PurgedError:
-            if self.elsewhere is None:
+            if self.remote is None:
                 raise
-            return self._find_elsewhere(self.elsewhere, index)
+            return self._find_remote(self.remote, index)
 
-    def _find_elsewhere(self, elsewhere: Elsewhere, index: int) -> Segment:
-        for fetches in (True, False):
+    def _find_remote(self, remote: RemoteSegments, index: int) -> Segment:
+        for may_fetch in (True, False):
             with self._lock:
                 self._fetched = [cached for cached in self._fetched if cached.log.links()]
                 for segment in self._fetched:
-                    if segment.behind is not None and segment.first_index <= index < segment.behind:
+                    if segment.end_index is not None and segment.first_index <= index < segment.end_index:
                         return segment
-            firsts = [first for first in list_segments(elsewhere.directory) if first <= index]
+            first_indexes = [first for first in list_segments(remote.directory) if first <= index]
             with contextlib.suppress(FileNotFoundError, IndexError):  # not fetched yet, or evicted just now
-                segment = Segment(elsewhere.directory, firsts[-1])
-                segment.behind = segment.first_index + segment.index.size() // RECORD_SIZE
-                if index < segment.behind:
+                segment = Segment(remote.directory, first_indexes[-1])
+                segment.end_index = segment.first_index + segment.index.size() // RECORD_SIZE
+                if index < segment.end_index:
                     os.utime(segment.log.fd)  # the cache evicts the least recently used segment
                     with self._lock:
-                        self._fetched = [segment, *self._fetched[: _KEEP_OPEN - 1]]
+                        self._fetched = [segment, *self._fetched[: _MAX_OPEN - 1]]
                     return segment
-            if fetches:
-                elsewhere.fetch(index)
-        raise LaterError(f"entry {index} was fetched from the archive, but evicted from the cache before it was read")
+            if may_fetch:
+                remote.fetch(index)
+        raise RetryLaterError(
+            f"entry {index} was fetched from the archive, but evicted from the cache before it was read"
+        )
 
-    def _find_here(self, index: int) -> Segment:
+    def _find_local(self, index: int) -> Segment:
         first = self.containing(index)
         newest = self.after(first) is None
         try:
@@ -298,9 +300,9 @@ class Segments:
             return np.empty(0, RECORD)
         if segment.rebuilt is None:
             found = read_records(segment.index, index - segment.first_index, count)
-            if intact(found, index) and (len(found) == count or self._ends(segment, index + len(found))):
+            if is_intact(found, index) and (len(found) == count or self._ends_before(segment, index + len(found))):
                 return found
-            if segment.behind is not None:
+            if segment.end_index is not None:
                 raise CorruptLogError(segment.log.path, 0, f"the index has no intact record of entry {index}")
             if index < self.oldest:
                 raise PurgedError(f"entry {index} was purged: the oldest retained is {self.oldest}")
@@ -313,10 +315,10 @@ class Segments:
             rebuilt = segment.rebuilt = rebuild_index(self, segment)
         return rebuilt[start : start + count]
 
-    def _ends(self, segment: Segment, index: int) -> bool:
+    def _ends_before(self, segment: Segment, index: int) -> bool:
         """Return whether the segment ends before entry `index`: the next one begins there, or did before a purge."""
-        if segment.behind is not None:
-            return segment.behind == index
+        if segment.end_index is not None:
+            return segment.end_index == index
         if self.after(segment.first_index) is None:
             self.refresh()
         return self.after(segment.first_index) == index or segment.first_index < self.oldest
@@ -346,7 +348,7 @@ class Segments:
         index = first
         while index <= last:
             segment, record = self.record(index)
-            following = self.behind(segment)
+            following = self.end_index(segment)
             stop = last + 1 if following is None else min(following, last + 1)
             for located in walk(segment.log, int(record[0]["offset"]), index, segment.log.size()):
                 if isinstance(located, str):
@@ -364,20 +366,20 @@ class Segments:
         """Return the state after entry `index`, replayed from the snapshot of the segment that holds the next entry."""
         segment = self.find(index + 1)
         state = segment.state_before()
-        self.fold(state, index)
+        self.replay(state, index)
         return state
 
-    def fold(self, state: LogState, index: int) -> None:
+    def replay(self, state: LogState, index: int) -> None:
         """Advance `state` to entry `index`. Raises CorruptLogError if an entry is inconsistent with it."""
         for located, segment in self.entries(state.index + 1, index):
-            fold_stored(state, located, segment)
+            apply_stored(state, located, segment)
 
 
-def fold_stored(state: LogState, located: Located, segment: Segment) -> Meta:
+def apply_stored(state: LogState, located: Located, segment: Segment) -> Meta:
     """Apply a stored entry to `state` and return its meta. It was valid once, so a failure is a CorruptLogError."""
     try:
         meta = Meta.decode(located.meta)
-        state.fold(located.header, meta)
+        state.apply(located.header, meta)
     except InvalidEntryError as error:
         raise CorruptLogError(segment.log.path, located.offset, str(error)) from error
     return meta
@@ -439,7 +441,7 @@ def derive_index(segment: Segment, limit: int, cancel_of: Callable[[LogState], i
         if isinstance(located, str):
             break
         before = (state.open_index, state.open_pos)
-        fold_stored(state, located, segment)
+        apply_stored(state, located, segment)
         rows.append(derive_record(located, state))
         if located.header.kind == Kind.CANCEL and before[0] is not None and located.header.index <= limit:
             cancels.append((before[0], located.header.index, before[1]))

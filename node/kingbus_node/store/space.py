@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final
 
 GRACE: Final = 3.0
-_BELIEVED: Final = 1.0
+_WRITE_FAILURE_HOLD: Final = 1.0
 _CHECK_INTERVAL: Final = 0.05
 _COMMAND_RESERVE: Final = 8 << 20  # free bytes that commands need; fewer if the minimum is small
 
@@ -31,10 +31,10 @@ class DiskSpace:
         *,
         grace: float = GRACE,
         clock: Callable[[], float] = time.monotonic,
-        refused: Callable[[], float] = lambda: float("-inf"),
+        disk_full_at: Callable[[], float] = lambda: float("-inf"),
     ) -> None:
         """`grace`: seconds for retention to free space, while between half and all of `min_free_bytes` is free.
-        `refused`: returns when a write last failed for lack of space, by `clock`.
+        `disk_full_at`: returns when a write last failed for lack of space, by `clock`.
         """
         self.directory = directory
         self.min_free_bytes = min_free_bytes
@@ -42,7 +42,7 @@ class DiskSpace:
         self._clock = clock
         self._last_check = (float("-inf"), False, False)  # the last check: time, low, used up
         self._low_since: float | None = None
-        self._refused = refused
+        self._disk_full_at = disk_full_at
 
     def free_bytes(self) -> int:
         """Return the bytes available to an unprivileged user."""
@@ -55,30 +55,30 @@ class DiskSpace:
         return self._check()[0]
 
     @property
-    def used_up(self) -> bool:
+    def exhausted(self) -> bool:
         """Whether there is no space even for commands."""
         return self._check()[1]
 
     def _check(self) -> tuple[bool, bool]:
         now = self._clock()
-        if now - self._refused() < _BELIEVED:
+        if now - self._disk_full_at() < _WRITE_FAILURE_HOLD:
             self._last_check = (now, True, True)
-        checked_at, full, used_up = self._last_check
+        checked_at, low, exhausted = self._last_check
         if now - checked_at >= _CHECK_INTERVAL:
             free = self.free_bytes()
-            full, used_up = self._judge(now, free, full), free < min(self.min_free_bytes // 8, _COMMAND_RESERVE)
-            self._last_check = (now, full, used_up)
-        return full, used_up
+            low, exhausted = self._is_low(now, free, low), free < min(self.min_free_bytes // 8, _COMMAND_RESERVE)
+            self._last_check = (now, low, exhausted)
+        return low, exhausted
 
-    def _judge(self, now: float, free: int, was_full: bool) -> bool:
+    def _is_low(self, now: float, free: int, was_low: bool) -> bool:
         minimum = self.min_free_bytes
         if free >= minimum:
             self._low_since = None
-            return was_full and free < minimum * 5 // 4
+            return was_low and free < minimum * 5 // 4
         since = self._low_since
         if since is None:
             since = self._low_since = now
-        return was_full or free < minimum // 2 or now - since >= self._grace
+        return was_low or free < minimum // 2 or now - since >= self._grace
 
     def describe(self) -> str:
         return (

@@ -73,12 +73,12 @@ class CurrentFile(NamedTuple):
     start_index: int
     end_pos: int
     closed: bool  # the source has ended it with ROTATE or STOP
-    left_out: int = 0  # bytes before `end_pos` that the source skipped because the log had those transactions
+    skipped: int = 0  # bytes before `end_pos` that the source skipped because the log had those transactions
 
 
 @dataclass(slots=True)
 class LogState:
-    """The state after entries 1 to `index`. Change it only with `fold`; `copy` it for another thread."""
+    """The state after entries 1 to `index`. Change it only with `apply`; `copy` it for another thread."""
 
     index: int = 0
     term: int = 0
@@ -119,7 +119,7 @@ class LogState:
             metadata=dict(self.metadata),
         )
 
-    def fold(self, header: Header, meta: Meta) -> None:
+    def apply(self, header: Header, meta: Meta) -> None:
         """Apply the next entry. Raises `InvalidEntryError`, and changes nothing, if the entry is invalid here."""
         if header.index != self.index + 1:
             raise InvalidEntryError(f"expected entry {self.index + 1}, found entry {header.index}")
@@ -127,13 +127,13 @@ class LogState:
             raise InvalidEntryError(f"entry {header.index} has term {header.term}, the one before it {self.term}")
         kind = header.kind
         if kind == _DATA:
-            self._fold_data(header, meta)
+            self._apply_data(header, meta)
         elif kind == Kind.CANCEL:
             self._cancel()
         elif kind == Kind.STATE:
             self._apply_metadata(header, meta)
         elif kind == Kind.PURGE:
-            self._fold_purge(header, meta)
+            self._apply_purge(header, meta)
         elif kind == Kind.CONFIGURATION:
             if not meta.members:
                 raise InvalidEntryError(f"entry {header.index} changes the membership without naming the members")
@@ -143,7 +143,7 @@ class LogState:
         self.index = header.index
         self.term = header.term
 
-    def _fold_data(self, header: Header, meta: Meta) -> None:
+    def _apply_data(self, header: Header, meta: Meta) -> None:
         flags, file = header.flags, self.file
         if (  # the common case: complete transactions that directly follow the previous ones
             flags == WHOLE
@@ -154,7 +154,7 @@ class LogState:
             and not file.closed
         ):
             self._execute(header, meta)
-            self.file, self.timestamp = CurrentFile(*file[:4], header.end_pos, False, file.left_out), header.timestamp
+            self.file, self.timestamp = CurrentFile(*file[:4], header.end_pos, False, file.skipped), header.timestamp
             return
         if bool(flags & Flag.FIRST) != (self.open_index is None):
             what = "begins" if flags & Flag.FIRST else "continues"
@@ -210,8 +210,8 @@ class LogState:
             raise InvalidEntryError(
                 f"entry {header.index} is of file {header.file_id} from {header.start_pos}, but the log is in {at}"
             )
-        left_out = file.left_out + header.start_pos - file.end_pos
-        return CurrentFile(file.id, file.name, file.source_name, file.start_index, header.end_pos, closed, left_out)
+        skipped = file.skipped + header.start_pos - file.end_pos
+        return CurrentFile(file.id, file.name, file.source_name, file.start_index, header.end_pos, closed, skipped)
 
     def _cancel(self) -> None:
         if self.open_index is not None and self.file is not None:
@@ -242,7 +242,7 @@ class LogState:
         if KEY_PURGED in changes:
             if flavor is None or executed is None or purged is None:
                 raise InvalidEntryError(f"entry {header.index} gives purged GTIDs before the flavor is known")
-            base = _restore(header, flavor, changes[KEY_PURGED])
+            base = _parse_gtids(header, flavor, changes[KEY_PURGED])
             executed, purged = _union(executed, base), _union(purged, base)
         self.flavor, self.executed, self.purged = flavor, executed, purged
         if reset is not None:
@@ -255,7 +255,7 @@ class LogState:
             else:
                 self.metadata[key] = value
 
-    def _fold_purge(self, header: Header, meta: Meta) -> None:
+    def _apply_purge(self, header: Header, meta: Meta) -> None:
         purge = _json_of(header, meta)
         first, file_id = purge.get("first_index"), purge.get("file_id")
         if not isinstance(first, int) or not isinstance(file_id, int) or self.flavor is None:
@@ -266,7 +266,7 @@ class LogState:
             raise InvalidEntryError(
                 f"entry {header.index} purges up to entry {first} of file {file_id}, which is past the end of the log"
             )
-        purged = _restore(header, self.flavor, purge.get("purged"))
+        purged = _parse_gtids(header, self.flavor, purge.get("purged"))
         for gap in accepted_purged(self.flavor, self.metadata).values():
             purged = _union(purged, gap)
         if file_id > self.oldest_file:  # a purge that a later one has overtaken changes nothing
@@ -321,10 +321,10 @@ class LogState:
 
 
 def _file_of(value: list[Json]) -> CurrentFile:
-    """Parse the current file of a snapshot. Release 0.1.0 does not store `left_out`."""
-    file_id, name, source_name, start_index, end_pos, closed, *left_out = value
+    """Parse the current file of a snapshot. Release 0.1.0 does not store `skipped`."""
+    file_id, name, source_name, start_index, end_pos, closed, *skipped = value
     names = str(name), str(source_name)
-    return CurrentFile(_int(file_id), *names, _int(start_index), _int(end_pos), bool(closed), *map(_int, left_out))
+    return CurrentFile(_int(file_id), *names, _int(start_index), _int(end_pos), bool(closed), *map(_int, skipped))
 
 
 def _int(value: Json) -> int:
@@ -339,7 +339,7 @@ def _json_of(header: Header, meta: Meta) -> dict[str, Json]:
     return meta.json
 
 
-def _restore(header: Header, flavor: Flavor, value: Json) -> ExecutedSet:
+def _parse_gtids(header: Header, flavor: Flavor, value: Json) -> ExecutedSet:
     try:
         return executed_from_json(flavor, str(value))
     except ValueError as error:

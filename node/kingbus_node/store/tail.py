@@ -40,16 +40,16 @@ class Tail:
     """A reader near the end of the log, created by `LogReader.tail`. Not thread-safe."""
 
     def __init__(
-        self, directory: Path, watermark: Watermark, changes: int, segment: Segment | None, index: int, position: int
+        self, directory: Path, watermark: Watermark, generation: int, segment: Segment | None, index: int, position: int
     ) -> None:
         """Start before entry `index`, at `position` of the source file.
 
-        `segment` holds entry ``index - 1``; `changes` is `Watermark.changes` from before it was opened.
+        `segment` holds entry ``index - 1``; `generation` is `Watermark.generation` from before it was opened.
         """
         self.next_index = index
         self._directory = directory
         self._watermark = watermark
-        self._changes = changes
+        self._generation = generation
         self._segment = segment
         self._position = position
 
@@ -62,7 +62,7 @@ class Tail:
         count = self._watermark.visible_index + 1 - self.next_index
         if count <= 0:
             return []
-        if count > MAX_ENTRIES or self._watermark.changes != self._changes:
+        if count > MAX_ENTRIES or self._watermark.generation != self._generation:
             return None
         entries: list[TailEntry] = []
         try:

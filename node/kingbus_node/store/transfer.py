@@ -85,13 +85,13 @@ class SegmentReader:
 
 
 @dataclass(frozen=True, slots=True)
-class Staged:
+class StagedLog:
     directory: Path
-    firsts: Sequence[int]  # the segments' first indexes
+    first_indexes: Sequence[int]  # the segments' first indexes
     state: LogState  # after the last entry
 
 
-class Intake:
+class SegmentReceiver:
     """The receiver of offered segments, one at a time. Not thread-safe."""
 
     def __init__(self, log_directory: Path, wanted: Sequence[SegmentOffer]) -> None:
@@ -123,9 +123,9 @@ class Intake:
 
     def next(self) -> tuple[SegmentOffer, int] | None:
         """Return the next segment to fetch and the offset to resume at, or None when all have arrived."""
-        held = set(list_segments(self._directory))
+        received = set(list_segments(self._directory))
         for first, offer in sorted(self._wanted.items()):
-            if first not in held:
+            if first not in received:
                 part = log_path(self._directory, first).with_suffix(_PART)
                 return offer, part.stat().st_size if part.exists() else 0
         return None
@@ -166,7 +166,7 @@ class Intake:
                 f"{problem or 'the file ends'} at byte {end} of {offer.size}, after entry {last} of {offer.last_index}"
             )
 
-    def complete(self, segment_bytes: int) -> Staged:
+    def complete(self, segment_bytes: int) -> StagedLog:
         """Build a log from the segments. Raises CopyError (all are removed), LogFullError (all kept) or OSError."""
         try:
             return self._complete(segment_bytes)
@@ -174,30 +174,30 @@ class Intake:
             shutil.rmtree(self._directory)
             raise CopyError(f"the copied segments do not form a valid log: {error}") from error
 
-    def _complete(self, segment_bytes: int) -> Staged:
-        firsts = list_segments(self._directory)
+    def _complete(self, segment_bytes: int) -> StagedLog:
+        first_indexes = list_segments(self._directory)
         log = Log.open(self._directory, segment_bytes=segment_bytes)
         try:
             segments = Segments(self._directory, lambda: log.commit_index)
-            for first in firsts[1:]:
+            for first in first_indexes[1:]:
                 _commit(log, first - 1)
                 if log.state.to_json() != segments.open(first).state_before().to_json():
                     path = log_path(self._directory, first)
                     raise CorruptLogError(path, 64, "its header does not continue the segment before it")
-            _commit(log, self._wanted[firsts[-1]].last_index)
-            return Staged(self._directory, firsts, log.state.copy())
+            _commit(log, self._wanted[first_indexes[-1]].last_index)
+            return StagedLog(self._directory, first_indexes, log.state.copy())
         finally:
             log.close()
 
 
-def stage(log: Log) -> Staged:
+def stage(log: Log) -> StagedLog:
     """Seal (so that peers can copy it), commit and sync a local log for `Log.install`. Raises StoreError or OSError."""
     log.seal()
     _commit(log, log.last_index)
     for path in log.directory.iterdir():
         with path.open("rb") as file:
             fdatasync(file.fileno())
-    return Staged(log.directory, list_segments(log.directory), log.state.copy())
+    return StagedLog(log.directory, list_segments(log.directory), log.state.copy())
 
 
 def _commit(log: Log, index: int) -> None:

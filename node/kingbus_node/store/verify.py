@@ -3,7 +3,7 @@
 For every committed entry, in order, it checks:
 
 1. Checksums: of the segment header, the entry's header and body, and each event whose source file has CRC32s.
-2. Consistency: entries are numbered without gaps, each can follow its predecessor (`state.LogState.fold`), and the
+2. Consistency: entries are numbered without gaps, each can follow its predecessor (`state.LogState.apply`), and the
    snapshot in each segment header matches the entries before it.
 3. GTIDs: none appears twice. Gaps in a MySQL GTID set are only reported, because the source may have them too.
 
@@ -53,8 +53,8 @@ Progress = Callable[[int, int], None]
 
 MAX_CORRUPTIONS: Final = 100
 """The most problems that are listed. With that many, the disk is broken."""
-_STEP: Final = 32 << 20
-_SHORTEST_PAUSE: Final = 0.01
+_PROGRESS_STEP: Final = 32 << 20
+_MIN_PAUSE: Final = 0.01
 _TYPE_AT: Final = EVENT_AT + 4
 
 
@@ -109,9 +109,9 @@ class _Verifier:
                 continue
             try:
                 self._drop_page_cache(file)
-                self._segment(first, file)
+                self._verify_segment(first, file)
             except OSError as error:
-                self._unreadable(error, path, 0, 0, f"the data after entry {self._index}")
+                self._read_failed(error, path, 0, 0, f"the data after entry {self._index}")
                 self._state = None
             self._drop_page_cache(file)
             if len(self._report.damages) >= MAX_CORRUPTIONS:
@@ -124,7 +124,7 @@ class _Verifier:
         """Evict the file from the page cache: before a read, to test the disk; after it, to leave the cache free."""
         os.posix_fadvise(file.fd, 0, 0, os.POSIX_FADV_DONTNEED)
 
-    def _segment(self, first: int, file: FileHandle) -> None:
+    def _verify_segment(self, first: int, file: FileHandle) -> None:
         self._report.segments += 1
         try:
             header = read_header(file, first)
@@ -132,13 +132,13 @@ class _Verifier:
         except (CorruptLogError, FormatVersionError) as error:
             self._record(file.path, 0, 0, str(error))
             self._state = None
-            self._read(file.size())
+            self._count_bytes(file.size())
             return
         before = self._state
         if before is not None and (before.index != snapshot.index or before.to_json() != snapshot.to_json()):
             self._record(file.path, 64, 0, "the snapshot in the header does not match the preceding entries")
         self._state = snapshot
-        self._read(header.data_start)
+        self._count_bytes(header.data_start)
         index = first - 1
         for located in walk(file, header.data_start, first, file.size()):
             if isinstance(located, str):
@@ -150,26 +150,26 @@ class _Verifier:
             index = located.header.index
             if index > self._last:
                 break
-            self._entry(file, located)
-            self._read(located.header.size)
+            self._verify_entry(file, located)
+            self._count_bytes(located.header.size)
 
-    def _entry(self, file: FileHandle, located: Located) -> None:
+    def _verify_entry(self, file: FileHandle, located: Located) -> None:
         header = located.header
         self._report.entries += 1
         try:
             body = bytearray(read_at(file.fd, header.body_len, located.offset + HEADER_SIZE))
         except OSError as error:
-            self._unreadable(error, file.path, located.offset, header.index, "the body")
+            self._read_failed(error, file.path, located.offset, header.index, "the body")
             self._events.reset()
         else:
-            self._body(file.path, located, body)
+            self._verify_body(file.path, located, body)
         state = self._state
         if state is None:
             return
         try:
             meta = Meta.decode(located.meta)
-            duplicates = _repeated(state, meta)
-            state.fold(header, meta)
+            duplicates = _duplicate_gtids(state, meta)
+            state.apply(header, meta)
         except (InvalidEntryError, BinlogError) as error:
             self._record(file.path, located.offset, header.index, str(error))
             self._state = None
@@ -179,18 +179,18 @@ class _Verifier:
         if duplicates:
             self._record(file.path, located.offset, header.index, f"duplicate GTIDs: {duplicates}")
 
-    def _body(self, path: Path, located: Located, body: bytearray) -> None:
+    def _verify_body(self, path: Path, located: Located, body: bytearray) -> None:
         header, actual = located.header, crc32(body)
         if len(body) < header.body_len or actual != header.body_crc:
             problem = f"the body's checksum is {actual:#010x}, expected {header.body_crc:#010x}"
             self._record(path, located.offset, header.index, problem)
             self._events.reset()
         elif header.kind == Kind.DATA:
-            self._data(path, located, body)
+            self._verify_events(path, located, body)
         elif header.kind == Kind.CANCEL:
             self._events.reset()
 
-    def _data(self, path: Path, located: Located, body: bytearray) -> None:
+    def _verify_events(self, path: Path, located: Located, body: bytearray) -> None:
         header = located.header
         payload_at = header.meta_len + 4 * header.packet_count
         packets = np.frombuffer(bytes(body[header.meta_len : payload_at]), "<u4")
@@ -200,19 +200,19 @@ class _Verifier:
         try:
             if header.flags & Flag.FILE_START:
                 self._checksums = _has_checksums(payload)
-            wrong = self._events.verify(payload, packets) if self._checksums else None
+            bad_offset = self._events.verify(payload, packets) if self._checksums else None
         except (BinlogError, ValueError) as error:
             self._record(path, located.offset, header.index, f"cannot parse the entry's events: {error}")
             return
-        if wrong is not None:
-            at = located.offset + HEADER_SIZE + payload_at + wrong
+        if bad_offset is not None:
+            at = located.offset + HEADER_SIZE + payload_at + bad_offset
             self._record(path, at, header.index, "a binlog event does not match its checksum")
 
     @property
     def _index(self) -> int:
         return 0 if self._state is None else self._state.index
 
-    def _unreadable(self, error: OSError, path: Path, offset: int, entry: int, what: str) -> None:
+    def _read_failed(self, error: OSError, path: Path, offset: int, entry: int, what: str) -> None:
         if error.errno != errno.EIO:
             raise error
         self._record(path, offset, entry, f"{what} cannot be read: {error.strerror}")
@@ -221,13 +221,13 @@ class _Verifier:
         if len(self._report.damages) < MAX_CORRUPTIONS:
             self._report.damages.append(Corruption(path.name, offset, entry, problem))
 
-    def _read(self, count: int) -> None:
+    def _count_bytes(self, count: int) -> None:
         self._report.bytes += count
         if self._rate:
             early = self._started + self._report.bytes / self._rate - time.monotonic()
-            if early > _SHORTEST_PAUSE:
+            if early > _MIN_PAUSE:
                 time.sleep(early)
-        if self._progress is not None and self._report.bytes - self._reported_bytes >= _STEP:
+        if self._progress is not None and self._report.bytes - self._reported_bytes >= _PROGRESS_STEP:
             self._reported_bytes = self._report.bytes
             self._progress(self._reported_bytes, self._total)
 
@@ -240,17 +240,17 @@ def _has_checksums(payload: memoryview) -> bool:
     return format_checksum(event) is ChecksumAlgorithm.CRC32
 
 
-def _repeated(state: LogState, meta: Meta) -> str:
+def _duplicate_gtids(state: LogState, meta: Meta) -> str:
     """Return the entry's GTIDs that `state` already contains, or '' if there are none."""
     if not meta.gtids or state.executed is None or state.flavor is None:
         return ""
     new: ExecutedSet = executed_set(state.flavor)
     new.apply_delta(meta.gtids)
-    held = state.executed
-    if isinstance(new, GtidSet) and isinstance(held, GtidSet):
-        return str(new & held)
-    if isinstance(new, MariadbState) and isinstance(held, MariadbState):
-        return ",".join(str(gtid) for gtid in new if held.has(gtid))
+    executed = state.executed
+    if isinstance(new, GtidSet) and isinstance(executed, GtidSet):
+        return str(new & executed)
+    if isinstance(new, MariadbState) and isinstance(executed, MariadbState):
+        return ",".join(str(gtid) for gtid in new if executed.has(gtid))
     return ""
 
 

@@ -21,7 +21,7 @@ from kingbus_node.store.errors import StoreError
 WATERMARK_NAME = "watermark"
 SIZE = 4096
 _MAGIC = int.from_bytes(b"KBWATER\x01", "little")
-_WORD_MAGIC, _WORD_VISIBLE, _WORD_FIRST, _WORD_COMMIT, _WORD_CONTACT, _WORD_CHANGES = range(6)
+_WORD_MAGIC, _WORD_VISIBLE, _WORD_FIRST, _WORD_COMMIT, _WORD_CONTACT, _WORD_GENERATION = range(6)
 # A ring of (first entry, time.monotonic_ns) for recent publications, in the second half of the file.
 _WORD_PUBLICATIONS = 256
 _PUBLICATIONS = 128
@@ -43,7 +43,7 @@ class Watermark:
         self._words = memoryview(self._map).cast("Q")
         if writable:
             self._words[_WORD_MAGIC] = _MAGIC
-            self._words[_WORD_CHANGES] += 2 - self._words[_WORD_CHANGES] % 2  # end any interrupted replacement
+            self._words[_WORD_GENERATION] += 2 - self._words[_WORD_GENERATION] % 2  # end any interrupted replacement
             self._words[_WORD_CONTACT] = 0  # a monotonic time from an earlier boot could lie in the future
         elif self._words[_WORD_MAGIC] != _MAGIC:
             raise StoreError(f"{path} is not a watermark file that this release can read")
@@ -98,13 +98,13 @@ class Watermark:
         self._words[_WORD_FIRST] = first_index
 
     @property
-    def changes(self) -> int:
+    def generation(self) -> int:
         """A counter that changes whenever the log is replaced. It is odd during the replacement."""
-        return self._words[_WORD_CHANGES]
+        return self._words[_WORD_GENERATION]
 
-    def publish_change(self) -> None:
+    def bump_generation(self) -> None:
         """Signal a replacement of the log. Call this before the first file is changed, and again after the last."""
-        self._words[_WORD_CHANGES] += 1
+        self._words[_WORD_GENERATION] += 1
 
     def publish_contact(self, nanoseconds: int) -> None:
         """Renew the serve processes' read lease; see `quorum_contact`."""

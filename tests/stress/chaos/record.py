@@ -82,8 +82,8 @@ def compare(record: Iterable[Transaction], rows: Iterable[Row]) -> Counts:
     for transaction in record:
         first = transaction.rows[0]
         there = found.pop((first.client, first.number), [])
-        if what := _judge(counts, transaction, there):
-            wrong.append(f"{what}: {transaction}, at the replica: {there}")
+        if problem := _judge(counts, transaction, there):
+            wrong.append(f"{problem}: {transaction}, at the replica: {there}")
     for (client, number), there in found.items():
         counts.differing += 1
         wrong.append(f"nobody wrote transaction {number} of client {client}: {there[:2]}")

@@ -27,7 +27,7 @@ from kingbus_node.archive.uploader import CommitTimes, ConflictError, GapError, 
 from kingbus_node.archive.worker import ArchiveWorker, Task
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.config.schema import ArchiveSettings, Encryption
-from kingbus_node.store.errors import LaterError
+from kingbus_node.store.errors import RetryLaterError
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.watermark import Watermark
 
@@ -53,7 +53,7 @@ def test_what_is_in_the_archive_alone_is_read_as_if_it_were_here(
         assert stored(directory, parcels) == story.log.visible_index
         story.log.drop_segments_before(data.draw(st.integers(1, story.log.last_index)))
         with shelved(directory, parcels) as shelf:
-            reader = LogReader(directory, elsewhere=shelf)
+            reader = LogReader(directory, remote=shelf)
             cursor = reader.cursor(1)
             got = bytearray()
             while (block := cursor.read(65536)) is not None:
@@ -124,7 +124,7 @@ def test_a_part_counts_up_to_the_next_one(tmp_path: Path) -> None:
     assert [(about.first, about.last) for about in own.all(1)] == [(1, 30), (31, log.last_index)]
     log.drop_segments_before(log.last_index)
     with shelved(tmp_path / "log", own) as shelf:
-        reader = LogReader(tmp_path / "log", elsewhere=shelf)
+        reader = LogReader(tmp_path / "log", remote=shelf)
         cursor, seen = reader.cursor(1), 0
         while (block := cursor.read(1 << 20)) is not None:
             seen += len(block.records)
@@ -197,8 +197,8 @@ def test_a_changed_byte_of_a_parcel_is_found_or_changes_nothing(tmp_path: Path) 
 def test_what_is_nowhere_may_come_again(tmp_path: Path) -> None:
     log, _ = started(tmp_path / "log", segment_bytes=4096, transactions=50)
     log.drop_segments_before(log.last_index)
-    with shelved(tmp_path / "log", catalog_in(tmp_path / "bucket")) as shelf, pytest.raises(LaterError):
-        LogReader(tmp_path / "log", elsewhere=shelf).cursor(1).read(65536)
+    with shelved(tmp_path / "log", catalog_in(tmp_path / "bucket")) as shelf, pytest.raises(RetryLaterError):
+        LogReader(tmp_path / "log", remote=shelf).cursor(1).read(65536)
     log.close()
 
 
@@ -216,8 +216,8 @@ def test_a_search_skips_any_number_of_unreadable_objects_that_it_does_not_need(t
     stored(log.directory, parcels)
     log.drop_segments_before(log.last_index)
     with shelved(log.directory, catalog_in(tmp_path / "bucket")) as shelf:
-        reader = LogReader(log.directory, elsewhere=shelf)
-        assert reader.first_here > reader.file(2).start_index
+        reader = LogReader(log.directory, remote=shelf)
+        assert reader.first_local_index > reader.file(2).start_index
         assert reader.newest_file_where(partial(within, GtidSet.parse(executed(601)))).id == 2
     log.close()
 

@@ -33,7 +33,7 @@ from kingbus_node.restore.target import RestoreError
 from kingbus_node.source.settings import is_stopped
 from kingbus_node.store.entry import Entry, Json, Kind, Meta
 from kingbus_node.store.log import Log
-from kingbus_node.store.transfer import Staged, offers, stage
+from kingbus_node.store.transfer import StagedLog, offers, stage
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
 
@@ -132,7 +132,7 @@ def test_what_was_known_of_the_source_is_not_believed(lost: Lost, known: dict[st
 def test_none_begins_beside_one_that_was_seen_to_store(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:
     fetched, grown = threading.Event(), threading.Event()
 
-    def slowly(log: Log) -> Staged:
+    def slowly(log: Log) -> StagedLog:
         fetched.set()
         assert grown.wait(60)
         return stage(log)
@@ -262,7 +262,7 @@ def test_init_warns_of_an_existing_archive(tmp_path: Path, directory: str, warni
 
 
 def test_none_begins_beside_one_that_has_begun_meanwhile(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:
-    def overtaken(staged: Log) -> Staged:
+    def overtaken(staged: Log) -> StagedLog:
         monkeypatch.setattr(bootstrap, "stage", stage)
         with lost.node("other") as (node, log, _):
             node.start(BootstrapRequest(from_archive=True))

@@ -11,14 +11,14 @@ from unit.admin.fakes import FakeNode, FakeOrders
 from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.server import AdminServer
 from kingbus_node.config.schema import AdminSettings
-from kingbus_node.store.errors import LaterError
+from kingbus_node.store.errors import RetryLaterError
 from kingbus_node.util.addresses import Address
 
 
 class FailingNode(FakeNode):
     def binlog(self, _name, _position):
         yield b"\xfebin"
-        raise LaterError("the store is down")
+        raise RetryLaterError("the store is down")
 
 
 def test_a_download_is_cut_off_and_logged_in_one_line(caplog):

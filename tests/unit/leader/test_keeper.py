@@ -26,7 +26,7 @@ from kingbus_node.retention.planner import PurgePlanner
 from kingbus_node.retention.policy import Decision, RetentionPolicy
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.store.entry import Entry
-from kingbus_node.store.errors import PurgedError, UnknownLogError
+from kingbus_node.store.errors import PurgedError, UnknownFileNameError
 from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.segment import list_segments
@@ -198,7 +198,7 @@ def test_a_purge_to_a_file_leaves_that_one_as_the_oldest(node: Node) -> None:
     assert str(node.log.state.purged) == executed(30)
     assert keeper.purge("binlog.000004", None) is None
     for name in ("binlog.000003", "binlog.000011", "x", ""):
-        with pytest.raises(UnknownLogError):
+        with pytest.raises(UnknownFileNameError):
             keeper.purge(name, None)
     assert keeper.purge("binlog.000010", None) == PurgeOutcome("binlog.000010", 6, 0)
     assert node.files() == names(10)
@@ -273,7 +273,7 @@ def test_an_empty_log_has_nothing_to_purge(tmp_path: Path) -> None:
     keeper = RetentionController(log, cluster, RetentionPolicy(max_age=1e-9, max_bytes=0), source_clock=time.time)
     assert keeper.run_once() == Decision(None)
     assert keeper.purge(None, time.time()) is None
-    with pytest.raises(UnknownLogError):
+    with pytest.raises(UnknownFileNameError):
         keeper.purge("binlog.000001", None)
     write(log, Source().flavor())
     assert keeper.run_once() == Decision(None)

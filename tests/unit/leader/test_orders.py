@@ -35,7 +35,7 @@ from kingbus_node.source.errors import Refused as SourceRefused
 from kingbus_node.source.reader import SourceState, SourceStatus
 from kingbus_node.source.settings import Switch, seed
 from kingbus_node.store.entry import Entry, Kind
-from kingbus_node.store.errors import UnknownLogError
+from kingbus_node.store.errors import UnknownFileNameError
 from kingbus_node.store.state import KEY_SETTINGS, LogState
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
@@ -167,7 +167,7 @@ class Keeper:
     def purge(self, to: str | None, before: float | None, *, dry_run: bool) -> PurgeOutcome | None:
         assert not dry_run
         if to not in (None, "b.000002"):
-            raise UnknownLogError(f"there is no binlog {to}")
+            raise UnknownFileNameError(f"there is no binlog {to}")
         return PurgeOutcome("b.000002", 1, 3) if before is None else None
 
 

@@ -51,12 +51,14 @@ def at(
 
 
 def beyond(
-    held: GtidSet | str | bytes, flags: int = DumpFlag.NON_BLOCK, file: str = "", position: int = FIRST_POSITION
+    executed: GtidSet | str | bytes, flags: int = DumpFlag.NON_BLOCK, file: str = "", position: int = FIRST_POSITION
 ) -> DumpRequest:
-    """Build the COM_BINLOG_DUMP_GTID request of a replica that has `held`. Bytes are passed unchanged."""
-    if isinstance(held, str):
-        held = GtidSet.parse(held)
-    return DumpRequest(DumpKind.GTID, flags, 5, file, position, held if isinstance(held, bytes) else held.encode())
+    """Build the COM_BINLOG_DUMP_GTID request of a replica that has `executed`. Bytes are passed unchanged."""
+    if isinstance(executed, str):
+        executed = GtidSet.parse(executed)
+    return DumpRequest(
+        DumpKind.GTID, flags, 5, file, position, executed if isinstance(executed, bytes) else executed.encode()
+    )
 
 
 def placed(events: Sequence[bytes], start: int = FIRST_POSITION, *, checksum: bool = True) -> list[bytes]:

@@ -47,24 +47,26 @@ def _gtid(event: bytes) -> GtidSet | None:
     return out
 
 
-def mysql_start(files: Sequence[File], held: GtidSet) -> int:
-    """Return the index of the newest file whose previous GTIDs are all in `held`."""
+def mysql_start(files: Sequence[File], executed: GtidSet) -> int:
+    """Return the index of the newest file whose previous GTIDs are all in `executed`."""
     before = GtidSet()
     start = 0
     for number, file in enumerate(files):
-        if held >= before:
+        if executed >= before:
             start = number
         for event in file.events:
             before |= _gtid(event) or GtidSet()
     return start
 
 
-def mysql_stream(files: Sequence[File], held: GtidSet, *, name: str = "", heartbeat_version: int = 1) -> list[bytes]:
+def mysql_stream(
+    files: Sequence[File], executed: GtidSet, *, name: str = "", heartbeat_version: int = 1
+) -> list[bytes]:
     """Return the events of a non-blocking COM_BINLOG_DUMP_GTID."""
     artificial = ArtificialEvents(SERVER_ID, heartbeat_version, True)
-    number = [file.name for file in files].index(name) if name else mysql_start(files, held)
+    number = [file.name for file in files].index(name) if name else mysql_start(files, executed)
     gtids = [gtid for event in files[number].events if (gtid := _gtid(event)) is not None]
-    clears_created = not name and bool(gtids) and held >= gtids[0]
+    clears_created = not name and bool(gtids) and executed >= gtids[0]
     out: list[bytes] = []
     for number_, file in enumerate(files[number:], number):
         artificial.file = file.name
@@ -73,7 +75,7 @@ def mysql_stream(files: Sequence[File], held: GtidSet, *, name: str = "", heartb
         for event in file.events[1:]:
             gtid = _gtid(event)
             if gtid is not None:
-                skipping = held >= gtid
+                skipping = executed >= gtid
             elif event[4] == _T.ROTATE:
                 skipping = False
             if skipping:

@@ -345,7 +345,7 @@ def test_a_log_that_is_being_replaced_for_long_is_no_reason_to_give_up_for_good(
     monkeypatch.setattr(segments, "_REPLACE_TIMEOUT", 0.1)
     with log.served.start(at(flags=0)) as client:
         client.events(3)
-        log.served.log._watermark.publish_change()
+        log.served.log._watermark.bump_generation()
         log.transaction()
         assert client.packet() == b"\xff\x1d\x04"
     assert log.served.run(at()).end == b"\xff\x1d\x04"

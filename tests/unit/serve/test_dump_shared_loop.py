@@ -214,8 +214,8 @@ def test_live_dumps_keep_no_purged_segment_open(log: Growing, tmp_path: Path) ->
         first = min(tmp_path.glob("*.log"))
         for _ in range(3):
             assert commit_rows(log, 5000) == client.events(4)
-        log.served.reader._segments.let_go(log.served.log.last_index)
-        log.served.log._segments.let_go(log.served.log.last_index)
+        log.served.reader._segments.close_purged(log.served.log.last_index)
+        log.served.log._segments.close_purged(log.served.log.last_index)
         assert first not in {link.resolve() for link in Path("/proc/self/fd").iterdir()}
 
 

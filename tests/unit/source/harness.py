@@ -57,7 +57,7 @@ class MemoryLog:
     def state_at(self, index: int) -> LogState:
         state = LogState()
         for number, entry in enumerate(self.entries[:index], start=1):
-            state.fold(encode(entry, number, 1, 0)[0], entry.meta)
+            state.apply(encode(entry, number, 1, 0)[0], entry.meta)
         return state
 
     # source.proposal_queue.Proposer
@@ -68,7 +68,7 @@ class MemoryLog:
             index = len(self.entries) + 1
             header, before = encode(entry, index, 1, 0)
             assert header.body_crc == zlib.crc32(entry.payload, zlib.crc32(before[HEADER_SIZE:]))
-            self.folded.fold(header, entry.meta)
+            self.folded.apply(header, entry.meta)
             self.entries.append(entry)
         if not self.held_back:
             self.release()

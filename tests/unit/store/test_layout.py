@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from kingbus_node.store.catalogue import Catalogue, CatalogueReader, FileInfo
 from kingbus_node.store.durable import FileHandle, HardState
 from kingbus_node.store.errors import CorruptLogError, FormatVersionError
-from kingbus_node.store.index import RECORD, checks, intact, pack_record, set_checks
+from kingbus_node.store.index import RECORD, checks, is_intact, pack_record, set_checks
 from kingbus_node.store.marks import Mark, MarkFile, read_hard_state, write_hard_state
 from kingbus_node.store.segment import SegmentHeader, list_segments, read_header
 from kingbus_node.store.watermark import Watermark
@@ -66,13 +66,13 @@ def test_an_index_record_is_64_bytes_with_a_check_word() -> None:
 
 def test_a_hole_or_a_changed_byte_in_the_index_is_noticed() -> None:
     records = set_checks(np.array([(n, 1, n * 100, 4, 1, 50, 1, n, n + 1, 9, 1, 3, 0) for n in range(10, 20)], RECORD))
-    assert intact(records, 10)
-    assert not intact(records, 11)
-    assert not intact(np.zeros(10, RECORD), 0)
+    assert is_intact(records, 10)
+    assert not is_intact(records, 11)
+    assert not is_intact(np.zeros(10, RECORD), 0)
     for at in range(8, 62):
         data = bytearray(records.tobytes())
         data[64 * 5 + at] ^= 0x40
-        assert not intact(np.frombuffer(data, RECORD), 10)
+        assert not is_intact(np.frombuffer(data, RECORD), 10)
     assert (checks(records) > 0).all()
 
 
@@ -130,7 +130,7 @@ def test_the_catalogue_holds_512_bytes_for_each_file(tmp_path: Path) -> None:
     assert reader.last_id == 1002
     assert list(reader.range(1, 1002)) == files
     assert list(reader.range(500, 500)) == [files[497]]
-    catalogue.cut(600)
+    catalogue.truncate_after(600)
     assert CatalogueReader(tmp_path).last_id == 600
     with pytest.raises(KeyError):
         CatalogueReader(tmp_path).get(2)

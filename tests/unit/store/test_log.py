@@ -14,7 +14,7 @@ from unit.store.samples import CANCEL, NOOP, append, append_bytes, executed, sta
 from kingbus_node.store import log as log_module
 from kingbus_node.store.durable import HardState
 from kingbus_node.store.entry import HEADER_SIZE, Entry, Kind, Meta, encode
-from kingbus_node.store.entry_offsets import Place
+from kingbus_node.store.entry_offsets import EntryLocation
 from kingbus_node.store.errors import (
     InvalidEntryError,
     LogClosedError,
@@ -361,12 +361,12 @@ def test_the_newest_entries_are_found_without_reading_where_the_index_has_them(t
     append(log, [Entry(Kind.NOOP)], 2)
     log.commit(log.last_index)
 
-    def everything(log: Log) -> list[tuple[str, list[Place]]]:
+    def everything(log: Log) -> list[tuple[str, list[EntryLocation]]]:
         found = []
         for first in range(1, log.last_index + 1):
             for last in range(first, log.last_index + 1):
                 for most in (1, 200, 4_000, 15_000, 1 << 20):
-                    file, places = log.places(first, last, most)
+                    file, places = log.locate_entries(first, last, most)
                     found.append((file.path.name, places))
         return found
 
@@ -384,7 +384,7 @@ def test_what_was_cut_off_is_not_remembered(tmp_path: Path) -> None:
     log.truncate_from(last)
     append(log, [Entry(Kind.NOOP)], 2)
     log.commit(last)
-    file, places = log.places(last, last, 1 << 20)
+    file, places = log.locate_entries(last, last, 1 << 20)
     assert (places[0].term, places[0].kind, places[0].size) == (2, Kind.NOOP, HEADER_SIZE)
     assert places[0].offset + HEADER_SIZE == file.size()
     assert log.state.term == 2
@@ -399,7 +399,7 @@ def test_a_log_whose_oldest_events_are_damaged_still_tells_its_size(
     path = log_path(tmp_path, 1)
     before = log.stats()
     assert before.oldest_timestamp == 1_700_000_000
-    at = log.places(2, 2, 1)[1][0].offset + 20
+    at = log.locate_entries(2, 2, 1)[1][0].offset + 20
     read = os.pread
 
     def pread(fd: int, size: int, offset: int) -> bytes:

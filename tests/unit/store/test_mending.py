@@ -26,7 +26,7 @@ SEGMENT = 64 << 10
 
 
 class Other:
-    """A `Holder`: a log in the same process."""
+    """A `RepairSource`: a log in the same process."""
 
     def __init__(self, log: Log) -> None:
         self.log = log
@@ -73,7 +73,7 @@ def cut(path: Path, size: int) -> None:
 
 def entry_at(log: Log, index: int) -> tuple[Path, int, int]:
     """Return an entry's file, offset and size."""
-    file, places = log.places(index, index, 1)
+    file, places = log.locate_entries(index, index, 1)
     return file.path, places[0].offset, places[0].size
 
 

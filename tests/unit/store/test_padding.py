@@ -135,7 +135,7 @@ def test_a_disk_without_space_for_padding_still_takes_entries(tmp_path: Path, mo
         write(log, source.transaction())
     assert refusals
     assert log_path(tmp_path, 1).stat().st_size == log._active.end
-    assert log.refused_at == float("-inf")
+    assert log.disk_full_at == float("-inf")
     assert str(log.state.executed) == executed(COMMITS)
     log.close()
 

@@ -22,8 +22,8 @@ from kingbus_node.store.errors import (
     CorruptLogError,
     LogClosedError,
     PositionInsideEventError,
-    PositionLeftOutError,
     PositionPastEndError,
+    PositionSkippedError,
     PurgedError,
     StoreError,
     UnknownFileError,
@@ -215,7 +215,7 @@ def test_a_position_before_left_out_bytes_means_the_event_behind_them(tmp_path: 
     assert reader.locate(1, edge) == (4, 0)
     assert reader.locate(1, edge + 500) == (5, 0)
     for position in (edge + 1, edge + 499):
-        with pytest.raises(PositionLeftOutError, match=f"ends at {edge}"):
+        with pytest.raises(PositionSkippedError, match=f"ends at {edge}"):
             reader.locate(1, position)
     first, second = (block for block in iter(partial(reader.cursor(3).read, 1 << 20), None))
     assert (first.last_index, second.position) == (3, edge + 500)
@@ -365,7 +365,7 @@ def test_what_was_purged_is_not_kept_open_by_an_idle_reader(tmp_path: Path) -> N
     log, source = started(tmp_path, segment_bytes=4096, transactions=3)
     reader = LogReader(tmp_path)
     assert reader.state().executed
-    log.on_drop = reader.let_go
+    log.on_drop = reader.close_purged
     write(log, *(source.transaction((200, 300)) for _ in range(40)), source.end_of_file(), source.file())
     assert held_although_removed(tmp_path) == []
     write(log, log.purge_entry(2))
@@ -377,7 +377,7 @@ def test_what_was_purged_is_not_kept_open_by_an_idle_reader(tmp_path: Path) -> N
 def test_nor_are_the_files_of_a_log_that_another_one_has_replaced(tmp_path: Path) -> None:
     log, source = started(tmp_path, segment_bytes=4096, transactions=3)
     reader = LogReader(tmp_path)
-    log.on_drop = reader.let_go
+    log.on_drop = reader.close_purged
     write(log, *(source.transaction((200, 300)) for _ in range(40)))
     assert reader.state().executed
     state = log.state.copy()

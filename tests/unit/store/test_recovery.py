@@ -312,7 +312,7 @@ def test_a_full_disk_refuses_entries_and_loses_nothing(
     log.set_hard_state(HardState(2, "a"))
     size = log_path(tmp_path, 1).stat().st_size
     position = source.position
-    assert log.refused_at == float("-inf")
+    assert log.disk_full_at == float("-inf")
     monkeypatch.setattr(os, "pwritev", failing)
     for _ in range(2):
         with pytest.raises(LogFullError, match="No space left"):
@@ -321,7 +321,7 @@ def test_a_full_disk_refuses_entries_and_loses_nothing(
             log.set_hard_state(HardState(3, None))
     monkeypatch.undo()
     assert (log.failure, log.last_index, log.hard_state) == (None, 7, HardState(2, "a"))
-    assert log.refused_at > 0
+    assert log.disk_full_at > 0
     assert log_path(tmp_path, 1).stat().st_size == size
     source.position, source.number = position, 5
     write(log, source.transaction())

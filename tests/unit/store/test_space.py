@@ -19,7 +19,7 @@ class Disk:
         self.free = 10_000
         monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_bavail=self.free, f_frsize=1))
         self.refused = 0.0
-        self.space = DiskSpace(Path("/d"), 1000, grace=3.0, clock=lambda: self.now, refused=lambda: self.refused)
+        self.space = DiskSpace(Path("/d"), 1000, grace=3.0, clock=lambda: self.now, disk_full_at=lambda: self.refused)
 
     def full(self, free: int, after: float = 1.0) -> bool:
         self.now += after
@@ -56,9 +56,9 @@ def test_a_refusal_is_believed_for_a_while_whatever_the_disk_says(disk: Disk) ->
 def test_a_few_mib_are_enough_for_orders_however_large_the_minimum_is(disk: Disk) -> None:
     disk.space.min_free_bytes = 1 << 30
     assert disk.full(30 << 20)
-    assert not disk.space.used_up
+    assert not disk.space.exhausted
     assert disk.full(7 << 20)
-    assert disk.space.used_up
+    assert disk.space.exhausted
 
 
 def test_it_says_why(disk: Disk) -> None:

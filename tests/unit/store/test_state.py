@@ -24,7 +24,7 @@ class Folded:
     def add(self, *entries: Entry, term: int = 1) -> LogState:
         for entry in entries:
             header, _ = encode(entry, self.state.index + 1, term, 0)
-            self.state.fold(header, Meta.decode(entry.meta.encode()))
+            self.state.apply(header, Meta.decode(entry.meta.encode()))
             again = LogState.from_json(json.loads(json.dumps(self.state.to_json())))
             assert again == self.state
             self.state = again
@@ -124,9 +124,9 @@ def test_an_entry_out_of_turn_or_of_a_newer_release_is_refused() -> None:
     state = LogState()
     header, _ = encode(NOOP, 2, 1, 0)
     with pytest.raises(InvalidEntryError, match="expected entry 1, found entry 2"):
-        state.fold(header, Meta())
+        state.apply(header, Meta())
     with pytest.raises(InvalidEntryError, match="unknown kind 77"):
-        state.fold(header._replace(index=1, kind=77), Meta())
+        state.apply(header._replace(index=1, kind=77), Meta())
 
 
 def test_facts_are_merged_and_null_removes_one() -> None:

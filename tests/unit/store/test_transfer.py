@@ -32,7 +32,7 @@ from kingbus_node.store.reader import LogReader
 from kingbus_node.store.segment import SegmentHeader, list_segments, log_path
 from kingbus_node.store.segments import Segments
 from kingbus_node.store.state import LogState
-from kingbus_node.store.transfer import CopyError, Intake, SegmentOffer, SegmentReader, Staged, offers
+from kingbus_node.store.transfer import CopyError, SegmentOffer, SegmentReader, SegmentReceiver, StagedLog, offers
 
 
 def peer(directory: Path, *, purge: int = 0) -> tuple[Log, Source]:
@@ -50,9 +50,9 @@ def peer(directory: Path, *, purge: int = 0) -> tuple[Log, Source]:
     return log, source
 
 
-def copy(origin: Log, directory: Path, block: int = 1000) -> Staged:
+def copy(origin: Log, directory: Path, block: int = 1000) -> StagedLog:
     """Copy all offered segments in blocks, as over a network."""
-    intake = Intake(directory, offers(origin))
+    intake = SegmentReceiver(directory, offers(origin))
     while (wanted := intake.next()) is not None:
         offer, offset = wanted
         reader = SegmentReader(origin.directory, offer.first_index)
@@ -80,7 +80,7 @@ def test_an_adopted_copy_is_the_log(tmp_path: Path, purge: int) -> None:
     log.set_hard_state(HardState(7, "me"))
     staged = copy(origin, tmp_path / "new")
     assert log.last_index == 0
-    log.install(staged.firsts, staged.state)
+    log.install(staged.first_indexes, staged.state)
     same_segments(origin, log)
     last = offers(origin)[-1].last_index
     assert (log.first_index, log.last_index, log.commit_index, log.durable_index) == (origin.first_index, *[last] * 3)
@@ -113,10 +113,10 @@ def test_a_copy_whose_catalogue_finds_no_room_is_not_adopted(tmp_path: Path, mon
         patched.setattr(catalogue_module, "write_at", no_space)
         with pytest.raises(LogFullError, match="out of disk space"):
             copy(origin, tmp_path / "new")
-    done = Intake(tmp_path / "new", offers(origin))
+    done = SegmentReceiver(tmp_path / "new", offers(origin))
     assert done.next() is None  # nothing needs to be fetched again
     staged = done.complete(4096)
-    log.install(staged.firsts, staged.state)
+    log.install(staged.first_indexes, staged.state)
     reader = LogReader(tmp_path / "new")
     assert [file.id for file in reader.files()] == [1, 2, 3, 4]
     log.close()
@@ -127,17 +127,17 @@ def test_a_copy_goes_on_where_it_was_interrupted(tmp_path: Path) -> None:
     origin, _ = peer(tmp_path / "origin")
     wanted = offers(origin)
     first, second = wanted[:2]
-    intake = Intake(tmp_path, wanted)
+    intake = SegmentReceiver(tmp_path, wanted)
     data = SegmentReader(origin.directory, first.first_index).read(0, first.size)
     intake.write(first, 0, data)
     intake.finish(first)
     part = SegmentReader(origin.directory, second.first_index).read(0, 700)
     intake.write(second, 0, part)
-    intake = Intake(tmp_path, wanted)
+    intake = SegmentReceiver(tmp_path, wanted)
     assert intake.next() == (second, 700)
     assert intake.done_bytes == first.size + 700
     # Files that are no longer offered are discarded.
-    intake = Intake(tmp_path, wanted[1:])
+    intake = SegmentReceiver(tmp_path, wanted[1:])
     assert intake.next() == (second, 700)
     assert intake.done_bytes == 700
     origin.close()
@@ -147,7 +147,7 @@ def test_a_copy_goes_on_where_it_was_interrupted(tmp_path: Path) -> None:
 def test_a_damaged_copy_is_noticed_and_fetched_again(tmp_path: Path, at: int) -> None:
     origin, _ = peer(tmp_path / "origin")
     wanted = offers(origin)
-    intake = Intake(tmp_path, wanted)
+    intake = SegmentReceiver(tmp_path, wanted)
     good = SegmentReader(origin.directory, wanted[0].first_index).read(0, wanted[0].size)
     bad = bytearray(good)
     bad[at] ^= 1
@@ -166,7 +166,7 @@ def test_a_damaged_copy_is_noticed_and_fetched_again(tmp_path: Path, at: int) ->
 def test_segments_of_different_logs_make_no_log(tmp_path: Path) -> None:
     origin, _ = peer(tmp_path / "origin")
     wanted = offers(origin)
-    intake = Intake(tmp_path, wanted)
+    intake = SegmentReceiver(tmp_path, wanted)
     for offer in wanted:
         intake.write(offer, 0, SegmentReader(origin.directory, offer.first_index).read(0, offer.size))
         intake.finish(offer)
@@ -180,7 +180,7 @@ def test_segments_of_different_logs_make_no_log(tmp_path: Path) -> None:
         intake.complete(4096)
     assert not (tmp_path / "incoming").exists()
     with pytest.raises(CopyError, match="have a gap at entry"):
-        Intake(tmp_path, [wanted[0], wanted[2]])
+        SegmentReceiver(tmp_path, [wanted[0], wanted[2]])
     origin.close()
 
 
@@ -205,7 +205,7 @@ def test_a_log_that_is_as_long_is_not_replaced(tmp_path: Path) -> None:
     write(log, *[NOOP] * origin.last_index)
     staged = copy(origin, tmp_path / "new")
     with pytest.raises(StoreError, match="cannot replace"):
-        log.install(staged.firsts, staged.state)
+        log.install(staged.first_indexes, staged.state)
     assert log.last_index > origin.last_index
     assert source.number == 0
     log.close()
@@ -241,7 +241,7 @@ def test_a_kill_at_any_system_call_of_an_adoption_leaves_one_log_or_the_other(
         before = log.state.copy()
         staged = copy(origin, directory)
         adopted = staged.state
-        adopt = partial(log.install, staged.firsts, staged.state)
+        adopt = partial(log.install, staged.first_indexes, staged.state)
         finished += ends_before_kill(adopt, number, monkeypatch, also=("replace",))
         abandon(log)
         log = Log.open(directory, segment_bytes=4096)
@@ -278,7 +278,7 @@ def test_a_copy_may_begin_with_the_end_of_a_cancelled_transaction(tmp_path: Path
     assert origin.first_index > 1
     log = Log.open(tmp_path / "new", segment_bytes=4096)
     staged = copy(origin, tmp_path / "new")
-    log.install(staged.firsts, staged.state)
+    log.install(staged.first_indexes, staged.state)
     same_segments(origin, log)
     assert log.state == origin.state_at(log.last_index)
     log.close()
@@ -314,7 +314,7 @@ def test_any_log_can_be_copied_from_any_peer_in_any_pieces(data: st.DataObject) 
         if offers(origin):
             log = Log.open(directory / "new", segment_bytes=4096)
             staged = copy(origin, directory / "new", data.draw(st.sampled_from([100, 999, 4096, 1 << 20])))
-            log.install(staged.firsts, staged.state)
+            log.install(staged.first_indexes, staged.state)
             same_segments(origin, log)
             assert log.state == origin.state_at(log.last_index)
             while log.last_index < origin.last_index:
@@ -336,7 +336,7 @@ def test_a_copied_log_is_as_old_as_the_original(tmp_path: Path) -> None:
         os.utime(log_path(origin.directory, offer.first_index), (written, written))
     log = Log.open(tmp_path / "new", segment_bytes=4096)
     staged = copy(origin, tmp_path / "new")
-    log.install(staged.firsts, staged.state)
+    log.install(staged.first_indexes, staged.state)
     copied = [file.modified for file in log.segment_files()]
     # The last segment is opened as the active one, which rewrites it.
     for number, modified in enumerate(copied[:-1]):

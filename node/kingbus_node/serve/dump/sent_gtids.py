@@ -52,7 +52,7 @@ class SentGtids:
         """Print the set of a replica that was sent the entries up to `index`; '' if the log cannot tell any more."""
         try:
             state = latest = self._shared.pinned or self._reader.state()
-            if index + 1 < self._reader.first_here:  # a report must not wait for the archive
+            if index + 1 < self._reader.first_local_index:  # a report must not wait for the archive
                 return ""
             if index < latest.index:
                 state = self._replayed = self._reader.state_after(index, self._nearest_state(index))

@@ -77,10 +77,10 @@ from kingbus_node.store.cursor import Block, Cursor
 from kingbus_node.store.errors import (
     BeingReplacedError,
     CorruptLogError,
-    LaterError,
     PositionInsideEventError,
-    PositionLeftOutError,
+    PositionSkippedError,
     PurgedError,
+    RetryLaterError,
 )
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import KEY_RESET, accepted_purged
@@ -134,7 +134,7 @@ def run_dump(
     registry.add(dump)
     try:
         _Stream(dump, reader, settings, source, registry).run()
-    except LaterError:
+    except RetryLaterError:
         raise shutting_down() from None
     except CorruptLogError as exc:
         raise corrupt_entry() from exc
@@ -192,7 +192,7 @@ class _Stream:
             self._stream()
         except BeingReplacedError:
             raise
-        except LaterError:
+        except RetryLaterError:
             if not self._artificial.file:
                 self._send_initial_rotate()
             raise archive_unavailable() from None
@@ -307,7 +307,7 @@ class _Stream:
         except PositionInsideEventError as exc:
             self._flush()
             raise misplaced_position(self._reader, start.file, exc.event_start, start.position, self._at) from None
-        except PositionLeftOutError as gap:
+        except PositionSkippedError as gap:
             self._flush()
             raise skipped_range(self._flavor, start.file.name, start.position, gap.before) from None
         self._record_progress(index - 1, start.position, 0)
@@ -365,7 +365,7 @@ class _Stream:
                 return False
             block = self._read(cursor)
         if block is None:
-            cursor.relax()
+            cursor.release_buffers()
             self._dump.index = cursor.next_index - 1  # includes entries without events
             return self._wait_at_end(cursor)
         more = self._queue(block)
